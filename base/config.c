@@ -73,7 +73,8 @@ struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row
     struct kw_config *cfg = kw_calloc_try(1, sizeof(*cfg));
     if (!cfg) return NULL;
     cfg->given = kw_calloc_try(row_count, sizeof(*cfg->given));
-    if (!cfg->given) goto err_after_cfg;
+    cfg->outvotes = kw_calloc_try(row_count, sizeof(*cfg->outvotes));
+    if (!cfg->given || !cfg->outvotes) goto err_after_cfg;
     cfg->rows = rows;
     cfg->settings = settings;
     cfg->checking = checking;
@@ -89,6 +90,8 @@ err_after_rows:
     kw_config_free(cfg);
     return NULL;
 err_after_cfg:
+    kw_free(cfg->given);
+    kw_free(cfg->outvotes);
     kw_free(cfg);
     return NULL;
 }
@@ -107,7 +110,9 @@ void kw_config_free(struct kw_config *cfg) {
         kw_config_value_swap(cfg, &cfg->rows[i], &none);
         kw_config_value_deinit(&cfg->rows[i], &none);
     }
+    kw_config_scratch_deinit(&cfg->file);
     kw_free(cfg->given);
+    kw_free(cfg->outvotes);
     kw_free(cfg->path);
     kw_free(cfg);
 }

@@ -169,6 +169,14 @@ const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const ch
 /* Whether a file, the command line or kw_config_set has named the directive. It must be in the table. */
 bool kw_config_is_given(const struct kw_config *cfg, const char *name);
 
+/*
+ * For SIGHUP: reads the main file again and puts into effect what has changed in it since it was last read, all or
+ * nothing. What CONFIG SET has changed meanwhile stays unless its line has changed, too. Says in the log what it did,
+ * what waits for the next start, and what was wrong with the file. Does nothing without a file, or when it was a pipe.
+ * Blocks on the disk.
+ */
+void kw_config_reload(struct kw_config *cfg); /* config_reload.c */
+
 /* ---- reading lists, tables and sizes ---- */
 
 /* Parses a size such as "64mb", with the units of redis.conf, into bytes. False when it is not one. */

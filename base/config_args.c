@@ -81,10 +81,14 @@ static int take_option(struct kw_config *cfg, char *const *argv, int count, stru
     return rc;
 }
 
-int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
+static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
     int i = 1, end = argc, rc = kw_config_load_environment(cfg, err);
     bool from_stdin = false;
-    if (rc == 0 && i < end && argv[i][0] != '-') rc = kw_config_load_file(cfg, argv[i++], err);
+    if (rc == 0 && i < end && argv[i][0] != '-') {
+        rc = kw_config_load_file(cfg, argv[i++], err);
+        if (rc == 0) rc = kw_config_remember_file(cfg, err);
+    }
+    cfg->past_file = true;
     if (rc == 0 && i < end && is_stdin(argv[i])) {
         from_stdin = true;
         i++;
@@ -104,5 +108,11 @@ int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, stru
         rc = take_option(cfg, argv + i, count, err);
         i += count;
     }
+    return rc;
+}
+
+int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
+    int rc = load_args(cfg, argc, argv, err);
+    cfg->past_file = false;
     return rc;
 }

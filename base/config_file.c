@@ -85,6 +85,7 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
     kw_config_value_swap(cfg, row, &value);
     kw_config_value_deinit(row, &value);
     *given = true;
+    cfg->outvotes[row - cfg->rows] |= cfg->past_file;
     return 0;
 }
 

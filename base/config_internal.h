@@ -10,6 +10,12 @@
 
 #define KW_CONFIG_WHY_MAX 320
 
+/* An engine with the same table but settings of its own. All zero: none. */
+struct kw_config_scratch {
+    struct kw_config *cfg; /* own */
+    void *settings;        /* own */
+};
+
 struct kw_config {
     const struct kw_config_row *rows; /* borrowed */
     size_t row_count;
@@ -17,7 +23,10 @@ struct kw_config {
     void *ctx;      /* borrowed; passed to `apply` */
     char *path;     /* own; absolute; NULL when there was no file */
     bool *given;    /* own; for each row: a file, an argument or CONFIG SET has named it */
-    bool checking;  /* a scratch engine of CONFIG REWRITE: `validate` is not called */
+    bool *outvotes; /* own; for each row: the command line or standard input has named it, and wins over the file */
+    bool past_file; /* what is loaded now wins over the file */
+    struct kw_config_scratch file; /* what the main file said when it was last read; none: it cannot be read again */
+    bool checking;                 /* a scratch engine of CONFIG REWRITE: `validate` is not called */
 };
 
 struct kw_config_value {
@@ -34,6 +43,17 @@ KW_PRINTF(2, 3) void kw_config_fail(struct kw_config_error *err, const char *fmt
 int kw_config_fail_nomem(struct kw_config_error *err); /* returns KW_ENOMEM */
 /* The directive whose name is most like a misspelt one; NULL when none is. */
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len);
+
+/* ---- config_scratch.c ---- */
+
+/* Returns 0 or KW_ENOMEM, when there is nothing to free. `validate` is not called. */
+int kw_config_scratch_init(struct kw_config_scratch *scratch, const struct kw_config *like);
+void kw_config_scratch_deinit(struct kw_config_scratch *scratch);
+
+/* ---- config_reload.c ---- */
+
+/* Notes what the main file says, for kw_config_reload. Returns 0 or KW_ENOMEM. */
+int kw_config_remember_file(struct kw_config *cfg, struct kw_config_error *err);
 
 /* ---- config_words.c: growing text, words and quotes ---- */
 

@@ -32,45 +32,18 @@ struct rewrite {
     bool marker;            /* the file has the marker line */
 };
 
-/* An engine with the same table but its own settings, to find out what a text means. */
-struct scratch {
-    struct kw_config *cfg; /* own */
-    void *settings;        /* own */
-};
-
 /* ---- scratch ---- */
 
-static int scratch_init(struct scratch *scratch, const struct kw_config *like) {
-    size_t size = 0;
-    for (size_t i = 0; i < like->row_count; i++) {
-        size_t end = like->rows[i].offset + kw_config_field_size(&like->rows[i]);
-        if (end > size) size = end;
-    }
-    *scratch = (struct scratch){.settings = kw_calloc_try(1, size)};
-    if (!scratch->settings) return KW_ENOMEM;
-    scratch->cfg = kw_config_new_try(like->rows, like->row_count, scratch->settings, true);
-    if (scratch->cfg) return 0;
-    kw_free(scratch->settings);
-    scratch->settings = NULL;
-    return KW_ENOMEM;
-}
-
-static void scratch_deinit(struct scratch *scratch) {
-    kw_config_free(scratch->cfg);
-    kw_free(scratch->settings);
-    *scratch = (struct scratch){0};
-}
-
 /* Loads the text made so far into a scratch engine. After an error there is nothing to free. */
-static int scratch_load(struct scratch *scratch, struct rewrite *rw, struct kw_config_error *err) {
-    if (rw->out.failed || scratch_init(scratch, rw->cfg)) return kw_config_fail_nomem(err);
+static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, struct kw_config_error *err) {
+    if (rw->out.failed || kw_config_scratch_init(scratch, rw->cfg)) return kw_config_fail_nomem(err);
     struct kw_config_error why = {""};
     const char *text = rw->out.data ? rw->out.data : "";
     int rc = rw->path ? kw_config_load_text_at(scratch->cfg, rw->path, rw->path, text, rw->out.len, &why)
                       : kw_config_load_text(scratch->cfg, "rewritten", text, rw->out.len, &why);
     if (rc == 0) return 0;
     kw_config_fail(err, "the file can't be rewritten: %s", why.text);
-    scratch_deinit(scratch);
+    kw_config_scratch_deinit(scratch);
     return rc;
 }
 
@@ -352,12 +325,12 @@ static bool append_missing(struct rewrite *rw, const struct kw_config *file) {
 /* One round. *done is set when rw->out gives exactly the present values. */
 static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bool last, bool *done,
                          struct kw_config_error *err) {
-    struct scratch scratch = {0};
+    struct kw_config_scratch scratch = {0};
     rewrite_lines(rw, old, old_len);
     int rc = scratch_load(&scratch, rw, err);
     if (rc) return rc;
     bool untidy = append_missing(rw, scratch.cfg);
-    scratch_deinit(&scratch);
+    kw_config_scratch_deinit(&scratch);
     *done = false;
     if (untidy && !last) return 0;
 
@@ -369,7 +342,7 @@ static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bo
         kw_config_fail(err, "the file can't be rewritten: '%s' would not keep its value", rw->cfg->rows[i].name);
         *done = false;
     }
-    scratch_deinit(&scratch);
+    kw_config_scratch_deinit(&scratch);
     return *done ? 0 : KW_EINVALID;
 }
 

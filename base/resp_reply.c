@@ -8,13 +8,17 @@
 
 #include "base/base.h"
 
-enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP };
+enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_UNWRAP };
 
 static const uint64_t PENDING_MAX = 1ULL << 40;
 static const int64_t NUMBER_MAX = 1LL << 32;
 
 bool kw_reply_scan_idle(const struct kw_reply_scan *scan) {
-    return scan->state == STATE_TYPE && scan->pending == 0;
+    return (scan->state == STATE_TYPE || scan->state == STATE_UNWRAP) && scan->pending == 0;
+}
+
+void kw_reply_scan_unwrap(struct kw_reply_scan *scan) {
+    scan->state = STATE_UNWRAP;
 }
 
 /* The state after a type byte; -1 when RESP has no such type. */
@@ -63,7 +67,8 @@ static bool header_done(struct kw_reply_scan *scan) {
         scan->state = STATE_SKIP;
         return true;
     }
-    scan->pending = announced(scan->pending, scan->type, has_payload(scan->type) ? -1 : n);
+    scan->pending = scan->unwraps ? 0 : announced(scan->pending, scan->type, has_payload(scan->type) ? -1 : n);
+    scan->unwraps = false;
     return scan->pending <= PENDING_MAX;
 }
 
@@ -177,6 +182,10 @@ enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, 
             i += whole_elements(scan, buf + i, len - i);
             if (i > 0 && scan->pending == 0) return done(scan, used, i);
             if (i == len) break;
+            if (!step_type(scan, buf[i++])) return KW_REPLY_ERROR;
+            break;
+        case STATE_UNWRAP:
+            scan->unwraps = buf[i] == '*';
             if (!step_type(scan, buf[i++])) return KW_REPLY_ERROR;
             break;
         case STATE_NUMBER:

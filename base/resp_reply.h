@@ -25,9 +25,16 @@ struct kw_reply_scan {
     char first; /* of the whole reply */
     bool negative;
     uint8_t digits;
+    bool unwraps; /* what is read is the header of an array that is unwrapped */
 };
 
 enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used);
+
+/*
+ * Between two replies: if the next one is an array, it ends behind its header, and its elements are replies of their
+ * own.
+ */
+void kw_reply_scan_unwrap(struct kw_reply_scan *scan);
 
 /* Whether the scanner is between two replies. */
 bool kw_reply_scan_idle(const struct kw_reply_scan *scan);

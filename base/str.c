@@ -7,8 +7,6 @@
 
 #include "base/alloc.h"
 
-enum { KW_HEADER_MAX = 24 }; /* the type, 20 digits and CRLF */
-
 static void reserve(struct kw_str *str, size_t more) {
     if (more < str->cap - str->len) return;                    /* "<" leaves room for the NUL */
     KW_ASSERT(more < SIZE_MAX / 4 && str->len < SIZE_MAX / 4); /* catches a negative length, which the sum would hide */
@@ -62,8 +60,7 @@ void kw_str_printf(struct kw_str *str, const char *fmt, ...) {
     va_end(args);
 }
 
-/* Writes "<type><number>\r\n" to `out`, which has KW_HEADER_MAX bytes. Returns the length. */
-static size_t write_header(char *out, char type, unsigned long long number) {
+size_t kw_resp_header(char *out, char type, unsigned long long number) {
     char digits[24];
     size_t at = sizeof(digits);
     do {
@@ -79,15 +76,15 @@ static size_t write_header(char *out, char type, unsigned long long number) {
 }
 
 static void header(struct kw_str *str, char type, size_t count) {
-    reserve(str, KW_HEADER_MAX);
-    str->len += write_header(str->data + str->len, type, count);
+    reserve(str, KW_RESP_HEADER_MAX);
+    str->len += kw_resp_header(str->data + str->len, type, count);
     str->data[str->len] = '\0';
 }
 
 void kw_str_resp_bulk(struct kw_str *str, const void *bytes, size_t len) {
-    reserve(str, KW_HEADER_MAX + len + 2);
+    reserve(str, KW_RESP_HEADER_MAX + len + 2);
     char *at = str->data + str->len;
-    at += write_header(at, '$', len);
+    at += kw_resp_header(at, '$', len);
     if (len) memcpy(at, bytes, len);
     memcpy(at + len, "\r\n", 3); /* with the NUL */
     str->len = (size_t)(at + len + 2 - str->data);

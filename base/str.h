@@ -22,6 +22,11 @@ void kw_str_append(struct kw_str *str, const void *bytes, size_t len);
 void kw_str_append_text(struct kw_str *str, const char *text);
 void kw_str_printf(struct kw_str *str, const char *fmt, ...) KW_PRINTF(2, 3);
 
+enum { KW_RESP_HEADER_MAX = 24 }; /* the type, 20 digits and CRLF */
+
+/* Writes "<type><number>\r\n" to `out`, which has KW_RESP_HEADER_MAX bytes. Returns the length. */
+size_t kw_resp_header(char *out, char type, unsigned long long number);
+
 /* These append RESP2. */
 void kw_str_resp_bulk(struct kw_str *str, const void *bytes, size_t len);
 void kw_str_resp_text(struct kw_str *str, const char *text); /* a bulk string of a C string */

@@ -725,6 +725,34 @@ static void test_rewrite_file(void **state) {
     assert_int_equal(st.st_mode & 07777, 0600);
 }
 
+static void test_reload(void **state) {
+    struct fixture *f = *state;
+    const char *path = put_file(f, "k.conf", "timeout 1\nport 7000\nmaxmemory 3gb\nunixsocketperm 700\n");
+    char *argv[] = {"keyway-proxy", (char *)path, "--unixsocketperm", "750"};
+    assert_int_equal(kw_config_load_args(f->cfg, 4, argv, &f->err), 0);
+    assert_int_equal(SET(f, "maxmemory", "2gb"), 0);
+
+    kw_config_reload(f->cfg); /* nothing has changed in the file */
+    assert_string_equal(get(f, "timeout"), "1");
+    assert_string_equal(get(f, "maxmemory"), "2147483648");
+
+    put_file(f, "k.conf", "timeout 5\nport 7001\nmaxmemory 3gb\nunixsocketperm 770\n");
+    kw_config_reload(f->cfg);
+    assert_string_equal(get(f, "timeout"), "5");
+    assert_string_equal(get(f, "port"), "7000");            /* only at a start */
+    assert_string_equal(get(f, "maxmemory"), "2147483648"); /* its line is the same */
+    assert_string_equal(get(f, "unixsocketperm"), "750");   /* the command line wins */
+
+    put_file(f, "k.conf", "timeout 6\nnonsense 1\n");
+    kw_config_reload(f->cfg);
+    assert_string_equal(get(f, "timeout"), "5");
+
+    put_file(f, "k.conf", "timeout 7\n"); /* a line that is gone: the default */
+    kw_config_reload(f->cfg);
+    assert_string_equal(get(f, "timeout"), "7");
+    assert_string_equal(get(f, "maxmemory"), "1073741824");
+}
+
 static void test_rewrite_with_include(void **state) {
     struct fixture *f = *state;
     put_file(f, "inc", "timeout 2\nfamily a x\nfamily b y\n");
@@ -965,6 +993,7 @@ int main(void) {
         CASE(test_rewrite_changes),
         CASE(test_rewrite_marks_once),
         CASE(test_rewrite_file),
+        CASE(test_reload),
         CASE(test_rewrite_with_include),
         CASE(test_rewrite_refusals),
         CASE(test_rewrite_on_full_disk),

@@ -232,6 +232,30 @@ static void test_depth_costs_nothing(void **state KW_UNUSED) {
     kw_str_deinit(&nested);
 }
 
+/* What EXEC answers to a bundle of commands: see proxy/request/bundle.h. */
+static void test_an_unwrapped_array_ends_behind_its_header(void **state KW_UNUSED) {
+    static const char text[] = "*12\r\n*1\r\n:1\r\n";
+    static const char error[] = "-EXECABORT x\r\n:1\r\n";
+    for (size_t cut = 0; cut <= 5; cut++) { /* the header comes in two pieces */
+        struct kw_reply_scan scan = {0};
+        size_t used = 0, more = 0;
+        kw_reply_scan_unwrap(&scan);
+        assert_true(kw_reply_scan_idle(&scan));
+        if (cut > 0 && cut < 5) assert_int_equal(kw_reply_scan(&scan, text, cut, &used), KW_REPLY_MORE);
+        assert_int_equal(kw_reply_scan(&scan, text + used, sizeof(text) - 1 - used, &more), KW_REPLY_DONE);
+        assert_int_equal(used + more, 5);
+        assert_int_equal(scan.first, '*');
+        assert_int_equal(kw_reply_scan(&scan, text + 5, sizeof(text) - 6, &used), KW_REPLY_DONE);
+        assert_int_equal(used, 8);
+    }
+    struct kw_reply_scan scan = {0};
+    size_t used = 0;
+    kw_reply_scan_unwrap(&scan);
+    assert_int_equal(kw_reply_scan(&scan, error, sizeof(error) - 1, &used), KW_REPLY_DONE);
+    assert_int_equal(used, 14);
+    assert_int_equal(scan.first, '-');
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_kind_ends_where_it_ends),
@@ -241,6 +265,7 @@ int main(void) {
         cmocka_unit_test(test_huge_counts_end_in_an_error_before_they_wrap),
         cmocka_unit_test(test_a_bulk_beyond_four_gigabytes_is_counted_right),
         cmocka_unit_test(test_depth_costs_nothing),
+        cmocka_unit_test(test_an_unwrapped_array_ends_behind_its_header),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
