@@ -31,10 +31,10 @@ INTRO("Commands marked *Valkey 8* exist when the servers behind are Valkey 8 or 
 INTRO("This page is made by `keyway-proxy --commands`; tests keep it so.")
 
 GENERAL("Commands over several slots",
-        "MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by slot. This is not one step: another client may see some parts done and others not. If a part fails the reply is its error, never a nil or a short count. Any other command with keys in several slots is refused with `-CROSSSLOT`, which names two of the keys and a hash tag that would help.")
+        "MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by slot. This is not one step: another client may see some parts done and others not. If a part fails the reply is its error, never a nil or a short count. Any other command with keys in several slots is refused with `-CROSSSLOT`, which names two of the keys and a hash tag that would help; with `cross-slot yes` [it is done all the same](cross-slot.md), in one step.")
 GENERAL("Commands for every shard",
         "DBSIZE, KEYS, FLUSHALL, SCRIPT LOAD and the like run at each shard in its own moment. If one shard fails the reply is its error, while the others have done their part; a write is then `-INDOUBT` where the error would say that it did not run.")
-GENERAL("One database", "There is database 0 only, as in every cluster: SELECT of another one, MOVE, SWAPDB and COPY to another one are errors.")
+GENERAL("Databases", "Database 0 is spread over all shards. Each of 1 to 15 lies whole in one slot, where every command may combine its keys as in a single Redis: [databases](databases.md). SWAPDB is refused, and so are SELECT of another database inside MULTI, and functions other than those of Keyway's library in databases 1 to 15.")
 GENERAL("Order",
         "What a client sends for one slot runs in that order, through redirects, slot moves and failovers; replies leave in the order of the commands. Across slots the shards run at the same time, so nothing is promised of the order there, but that PUBLISH and SPUBLISH wait for the client's writes before them: who hears the message may look at once. With `read-from` other than `primary` a read may be older than the client's own last write.")
 GENERAL("Long scripts",
@@ -80,7 +80,7 @@ HOW("script|load", "OK when every shard did it")
 
 /* ---- From where the proxy has its answer, when it asks shards or nodes. */
 HOW("client|tracking", "on links of the client's own to the shards")
-HOW("client|unblock", "the node is told on which private link it blocks")
+HOW("client|unblock", "the node is told on which private link it blocks; a wait for a lock ends here")
 HOW("cluster|count-failure-reports", "always 0, for a proxy of the list")
 HOW("cluster|info", "the list of the proxies, and the state of the shards' slots")
 HOW("cluster|links", "always empty")
@@ -116,7 +116,7 @@ HOW("pubsub|shardnumsub", "every shard is asked; clients of this process are cou
 HOW("randomkey", "a shard by chance, in proportion to its keys")
 HOW("role", "every shard is asked; the offsets are added")
 HOW("scan", "the shards one after the other")
-HOW("script|exists", "every shard is asked; 1 where all have it, or the proxy has its text")
+HOW("script|exists", "every shard is asked; 1 where all have it, or Keyway has its text")
 HOW("script|kill", "every shard is told; the answer of the one where a script runs")
 HOW("spublish", "the owner of the slot of the name")
 HOW("ssubscribe", "subscribed at the owner of the slot of the name")
@@ -124,16 +124,18 @@ HOW("subscribe", "subscribed at the home; at every shard where the name is of a 
 HOW("wait", "every shard is asked; the smallest number")
 
 /* ---- Keys. */
-DEVIATION("copy", "With DB: only 0, since a cluster has one database.")
+DEVIATION("copy", "To another database: in three steps, so another client may see the key there a moment before the reply. Not inside MULTI.")
+DEVIATION("move", "In three steps: for a moment the key is in both databases. What is written to it meanwhile moves, too.")
 DEVIATION("del", "Over several slots not one step; after an error some keys are gone and others not.")
 DEVIATION("exists", "Over several slots the keys are not looked at in one moment.")
 DEVIATION("keys", "The shards are not asked in one moment.")
-DEVIATION("scan", "A cursor carries the number of the shard and names the process that gave it, so it is not one of Redis's, and is good at every proxy, but at Keyway only. When the shard has a new primary, or its primary was restarted, the shard is begun anew: keys may come twice, none is missed. One call goes on to further shards, 16 at most, while it has less than COUNT asks for. A key whose slot is moved to another shard during the scan may come twice, or not at all.")
+DEVIATION("scan", "A cursor carries the number of the shard and names the process that gave it, so it is not one of Redis's, and is good at every proxy, but at Keyway only. When the shard has a new primary, or its primary was restarted, the shard is begun anew: keys may come twice, none is missed. One call goes on to further shards, 16 at most, while it has less than COUNT asks for. When slots have moved to other shards during the scan, all shards are visited again.")
+DEVIATION("fenced", "FENCED name token COMMAND ...: runs a command of one slot, unless a higher token of that lock was seen there (-STALETOKEN). It runs in a script: whole numbers beyond 2^53 are rounded, and where there is nothing RESP2 has one kind of nil. [Locks](locks.md) says what it is for. The tokens are keys of their own, which SCAN and RANDOMKEY do not show; KEYS and DBSIZE do.")
 DEVIATION("hscan", "A cursor names the process that gave it. When another one answers, since the shard has a new primary or its primary was restarted, the proxy begins anew: elements may come twice, none is missed. In MULTI and in scripts the cursor is the node's own, as in Redis: after a failover it misses elements. With `read-from` other than `primary`, all calls for a key read at one replica.")
 DEVIATION("sscan", "As HSCAN.")
 DEVIATION("zscan", "As HSCAN.")
-DEVIATION("sort", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works.")
-DEVIATION("sort_ro", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works.")
+DEVIATION("sort", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does.")
+DEVIATION("sort_ro", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does.")
 DEVIATION("touch", "Over several slots the keys are not looked at in one moment.")
 DEVIATION("unlink", "Over several slots not one step; after an error some keys are gone and others not.")
 DEVIATION("wait", "The number of replicas is the least over the shards, for what the client wrote may be at any of them.")
@@ -171,17 +173,18 @@ DEVIATION("subscribe", "Answered when the nodes have confirmed; `-CLUSTERDOWN` i
 
 /* ---- Transactions. */
 DEVIATION("exec", "What only the node can know of a queued command (it is out of memory, say) is told here, as `-EXECABORT` with the reason, where Redis says it in place of QUEUED. Nil also when the link on which keys are watched was lost before it was sent, or their slot has moved: then nobody can say whether they were changed. `-INDOUBT` when the link was lost after it was sent.")
-DEVIATION("watch", "All that is watched must share a slot (`-CROSSSLOT`), for it is watched on one link.")
+DEVIATION("watch", "All that is watched must share a slot (`-CROSSSLOT`), for it is watched on one link; not with `cross-slot yes`.")
 
 /* ---- Scripts. */
 DEVIATION("eval", "See above: declared keys of one slot.")
 DEVIATION("eval_ro", "See above: declared keys of one slot.")
-DEVIATION("evalsha", "See above: declared keys of one slot. A script that this process has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it; `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
-DEVIATION("evalsha_ro", "See above: declared keys of one slot. A script that this process has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it; `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
+DEVIATION("evalsha", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
+DEVIATION("evalsha_ro", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
 DEVIATION("fcall", "See above: declared keys of one slot.")
 DEVIATION("fcall_ro", "See above: declared keys of one slot.")
 DEVIATION("function|kill", "Functions that run at several shards are all ended.")
 DEVIATION("script|debug", "NO only: the debugger needs a connection to the node that runs the script.")
+DEVIATION("script|flush", "The copies that proxies and the metadata service keep are forgotten, too.")
 DEVIATION("script|kill", "Scripts that run at several shards are all ended.")
 
 /* ---- Connection. */
@@ -196,19 +199,19 @@ DEVIATION("client|tracking", "Reads of a client that tracks go to the primaries.
 DEVIATION("client|unblock", "Clients of this process.")
 DEVIATION("client|unpause", "This process.")
 DEVIATION("hello", "`id` is unique in one process; `role` is always `master`; `mode` is `cluster` at the `cluster-port`, else `standalone`.")
-DEVIATION("select", "0 only: there is one database.")
+DEVIATION("select", "Inside MULTI only the database that is selected already. At the `cluster-port` only 0, as in every cluster.")
 
 /* ---- Server. */
 DEVIATION("acl|dryrun", "For the user `default`, who may do everything.")
 DEVIATION("acl|log", "Always empty: nothing is denied to the one user, and failed logins are not kept.")
 DEVIATION("client|help", "That of a node: it tells of CLIENT CAPA and NO-TOUCH too where the servers have them.")
-DEVIATION("config|get", "`databases` is 1, and `cluster-enabled` is `yes` only where the client is shown a cluster (`cluster-port`), whatever the nodes say. A name that both have is Keyway's. A secret is shown as `(redacted)`, or empty where there is none.")
+DEVIATION("config|get", "`cluster-enabled` is `yes` only where the client is shown a cluster (`cluster-port`), whatever the nodes say. A name that both have is Keyway's. A secret is shown as `(redacted)`, or empty where there is none.")
 DEVIATION("config|resetstat", "A node that is down is left out.")
 DEVIATION("config|rewrite", "Keyway's own file only; what was set at the nodes is not in it.")
 DEVIATION("config|set", "Nothing is changed while a node is down, for it would come back with the old value. If a node refuses or is lost in the middle, the error says how many nodes have the new value. Limits such as `maxmemory` hold for each node.")
 DEVIATION("flushall", "Not in one moment.")
 DEVIATION("flushdb", "Not in one moment.")
-DEVIATION("keyway", "Not a command of Redis's, which COMMAND tells of by name only. SLOWLOG GET, LEN and RESET are the slow log with the time at the node and in the proxy apart, CLIENTS is what waits for each client. STATUS, SHARDS, SLOTS, NODES, PROXIES, OPS and CONFIG GET, also behind LINEAR, CONFIG SET and CONFIG DEL ask the metadata service (setting `meta-nodes`); anything else there is for `keyway-cli`. KEYWAY HELP has them all.")
+DEVIATION("keyway", "Not a command of Redis's, which COMMAND tells of by name only. SLOWLOG GET, LEN and RESET are the slow log with the time at the node and in the proxy apart, CLIENTS is what waits for each client, FAMILY SET and DEL change [families](families.md) at all proxies, LIST and STATS show them. STATUS, SHARDS, SLOTS, NODES, PROXIES, OPS and CONFIG GET, also behind LINEAR, CONFIG SET and CONFIG DEL ask the metadata service (setting `meta-nodes`); anything else there is for `keyway-cli`. KEYWAY HELP has them all.")
 DEVIATION("info", "Sections and fields are those of the servers' version: sums where a sum has a meaning, the proxy's own where a field speaks of clients, network or the process; of percentiles the largest; no `slave0` and the like. Sections of its own, shown by name and with `everything`: `INFO keyway`, `INFO metadata`. A shard that does not answer within a second is left out (`shards_answering`).")
 DEVIATION("lastsave", "The oldest of the shards' last saves: everything is as safe as that.")
 DEVIATION("latency|latest", "Of an event on several shards the newest sample and the largest maximum.")

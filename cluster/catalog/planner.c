@@ -138,6 +138,7 @@ static void plan_cross_slot(struct kw_planner *planner, const struct kw_command 
         break;
     default:
         cross_slot_error(&planner->error, cmd, &argv[planner->keys.pos[0]], &argv[planner->keys.pos[other]]);
+        plan->crosses = true;
         break;
     }
     plan_error(planner, plan);

@@ -42,6 +42,7 @@ struct kw_plan {
     const uint32_t *key_part;         /* for each key the index of its part */
     const unsigned *keys;             /* positions in argv */
     const struct kw_str *error;
+    bool crosses; /* the error is that the keys are in several slots */
 };
 
 struct kw_planner *kw_planner_new(void);

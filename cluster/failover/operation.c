@@ -1,4 +1,5 @@
-/* The text: "failover STEP reason=WORD from=ID [to=ID]". Words that a newer version adds at the end are passed over. */
+/* The text: "failover STEP reason=WORD from=ID [to=ID [before=N]]". Words that a newer version adds at the end are
+ * passed over. */
 #include "cluster/failover/operation.h"
 
 #include <stdio.h>
@@ -31,6 +32,7 @@ const char *kw_failover_reason_text(enum kw_failover_reason reason) {
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op) {
     kw_str_printf(out, "failover %s reason=%s from=%s", steps[op->step], reasons[op->reason], op->from);
     if (op->to[0]) kw_str_printf(out, " to=%s", op->to);
+    if (op->to[0] && op->before) kw_str_printf(out, " before=%u", op->before);
 }
 
 static int index_of(const char *const *words, int count, const char *word) {
@@ -45,7 +47,8 @@ bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t le
     memcpy(line, text, len);
     line[len] = '\0';
     *op = (struct kw_failover_op){0};
-    int fields = sscanf(line, "failover %15s reason=%15s from=%40s to=%40s", step, reason, op->from, op->to);
+    int fields = sscanf(line, "failover %15s reason=%15s from=%40s to=%40s before=%u", step, reason, op->from, op->to,
+                        &op->before);
     if (fields < 3) return false;
     int nth_step = index_of(steps, KW_FAILOVER_STEPS, step), nth = index_of(reasons, KW_FAILOVER_REASONS, reason);
     op->step = (enum kw_failover_step)nth_step;

@@ -33,6 +33,7 @@ struct kw_failover_op {
     enum kw_failover_step step;
     char from[KW_TOPO_ID_LEN + 1]; /* the old primary */
     char to[KW_TOPO_ID_LEN + 1];   /* ""; or the replica that is promoted */
+    unsigned before;               /* how many were chosen before `to`, and may have been promoted */
 };
 
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op);

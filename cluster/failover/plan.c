@@ -3,11 +3,13 @@
  *
  *   dead:    ask the replicas - RECORD promote - TAKEOVER - VIEW - FINISH
  *   silent:  RECORD fence - proxies stop - ask the replicas - RECORD promote - TAKEOVER - VIEW - FINISH
- *   planned: RECORD promote - PAUSE the old primary - the replica catches up - TAKEOVER - VIEW - RESUME - FINISH
+ *   planned: RECORD promote - proxies hold durable writes - PAUSE the old primary - the replica catches up -
+ *            TAKEOVER - VIEW - RESUME - FINISH
  *
  * TAKEOVER has no vote and no check of its own: two replicas of a shard that get it both acknowledge writes for
  * seconds, and the loser's are dropped. So it is sent to one committed replica, and to another only when that one has
- * died. A TAKEOVER that was sent may still arrive: an operation is given up only when that cannot be any more.
+ * died, or has been silent until it is certain that it was not promoted. A TAKEOVER that was sent may still arrive: an
+ * operation is given up only when that cannot be any more.
  */
 #include "cluster/failover/plan.h"
 
@@ -19,14 +21,16 @@ enum {
     SETTLE_MS = 50,        /* between two failovers: until all nodes know the first */
     ANSWER_MS = 100,       /* replicas that have not said by then how far they are do not delay the others */
     TOGETHER_MS = 150,     /* shards that fall silent together are noticed within this time */
+    AT_ONCE_MS = 5000,     /* what lies further apart has not one cause */
     RETRY_MS = 200,        /* a TAKEOVER without effect is sent again */
     HEAR_AGAIN_MS = 20,    /* between two looks at what a replica has heard */
     DOUBT_MS = 600,        /* the votes about a node that this leader does not hear have come by then */
     AGAIN_MS = 2,          /* between two questions to a node that is still on its way */
     CATCH_UP_MS = 1500,    /* a planned failover is given up when the replica has not caught up by then */
+    CONFIRM_MS = 100,      /* proxies whose last durable writes are not confirmed by then do not delay the others */
     HEAR_MS = 500,         /* by then all nodes should have heard of the last failover */
     PAUSE_MS = 1000,       /* then PAUSE is renewed: it must outlast a TAKEOVER that is sent now */
-    GIVE_UP_MS = 5000,     /* a fence is taken back when no replica can be promoted */
+    GIVE_UP_MS = 5000,     /* a fence is taken back when no replica can be promoted; so is a replica that is silent */
     STAY_SILENT_MS = 10000 /* how much more time a primary gets that has replaced a silent one */
 };
 
@@ -127,6 +131,7 @@ static void record(struct kw_failover_next *next, const struct kw_failover_op *o
     next->action = KW_DO_RECORD;
     next->op = *op;
     if (!to) return;
+    next->op.before += op->step == KW_FAILOVER_PROMOTE && strcmp(op->to, to) != 0;
     next->op.step = KW_FAILOVER_PROMOTE;
     memcpy(next->op.to, to, KW_TOPO_ID_LEN);
 }
@@ -168,30 +173,46 @@ static void begin(struct kw_failover_next *next, const struct kw_failover_world 
     record(next, &op, gone ? world->nodes[to].id : NULL);
 }
 
+static bool is_down(const struct kw_failover_world *world, unsigned index) {
+    enum kw_health health = world->nodes[index].health;
+    return is_primary(world, index) && (health == KW_HEALTH_GONE || health == KW_HEALTH_SILENT);
+}
+
+/*
+ * More than a third of the shards went down together with this one. A shard that nobody could help for longer says
+ * nothing about the observers.
+ */
+static bool fell_with_many(const struct kw_failover_world *world, unsigned primary) {
+    uint64_t when = world->nodes[primary].health_ms;
+    unsigned shards = 0, down = 0;
+    for (unsigned i = 0; i < world->count; i++) {
+        uint64_t then = world->nodes[i].health_ms;
+        shards += is_primary(world, i);
+        down += is_down(world, i) && then < when + AT_ONCE_MS && when < then + AT_ONCE_MS;
+    }
+    return down > 1 && down * 3 > shards;
+}
+
 /* Shards that cannot be helped do not keep the others waiting. */
 static void begin_any(struct kw_failover_next *next, const struct kw_failover_world *world, enum kw_health health) {
     for (unsigned i = 0; i < world->count; i++) {
         if (!is_primary(world, i) || world->nodes[i].health != health) continue;
-        begin(next, world, i);
+        if (fell_with_many(world, i)) {
+            alarm_about(next, i,
+                        "more than a third of the shards look dead at once: it is likelier that the metadata nodes are "
+                        "cut off");
+        } else {
+            begin(next, world, i);
+        }
         if (next->action != KW_DO_ALARM) return;
     }
 }
 
 static void detect(struct kw_failover_next *next, const struct kw_failover_world *world) {
-    unsigned shards = 0, down = 0, last = 0;
-    for (unsigned i = 0; i < world->count; i++) {
-        if (!is_primary(world, i)) continue;
-        shards++;
-        if (world->nodes[i].health != KW_HEALTH_GONE && world->nodes[i].health != KW_HEALTH_SILENT) continue;
-        down++;
-        last = i;
-    }
+    unsigned down = 0;
+    for (unsigned i = 0; i < world->count; i++) down += is_down(world, i);
     if (down == 0) return;
-    if (down > 1 && down * 3 > shards) {
-        alarm_about(next, last,
-                    "more than a third of the shards look dead at once: it is likelier that the metadata nodes are cut "
-                    "off");
-    } else if (world->ended_ms && world->now_ms - world->ended_ms < SETTLE_MS) {
+    if (world->ended_ms && world->now_ms - world->ended_ms < SETTLE_MS) {
         wait_for(next, SETTLE_MS);
     } else {
         begin_any(next, world, KW_HEALTH_GONE);
@@ -262,6 +283,12 @@ static void leave(struct kw_failover_next *next, const struct kw_failover_world 
     say(next, holds && up ? KW_DO_RESUME : KW_DO_CANCEL, (int)from, why);
 }
 
+/* When the last TAKEOVER was sent to `to`, by this leader or the one before, at the latest. */
+static uint64_t tried_last_ms(const struct kw_failover_world *world) {
+    const struct kw_failover_progress *progress = &world->progress;
+    return progress->tried_ms ? progress->tried_ms : progress->since_ms;
+}
+
 /*
  * Gives the operation up, once it is certain that `to` was not promoted and will not be: whoever sent it a TAKEOVER,
  * this leader or the one before, that has expired.
@@ -269,8 +296,7 @@ static void leave(struct kw_failover_next *next, const struct kw_failover_world 
 static void give_up(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from, unsigned to,
                     const char *why) {
     const struct kw_failover_progress *progress = &world->progress;
-    uint64_t last_ms = progress->tried_ms ? progress->tried_ms : progress->since_ms;
-    uint64_t certain_ms = last_ms + KW_FAILOVER_EXPIRE_MS;
+    uint64_t certain_ms = tried_last_ms(world) + KW_FAILOVER_EXPIRE_MS;
     if (progress->view_ms > certain_ms) {
         leave(next, world, from, why);
     } else if (world->now_ms > certain_ms) {
@@ -313,11 +339,19 @@ static bool is_out(struct kw_failover_next *next, const struct kw_failover_world
     return false;
 }
 
+/*
+ * The highest epoch that any node may have. A replica that was chosen before `to` may have taken one and told only
+ * some: they would not follow another primary with the same.
+ */
+static uint64_t highest_epoch(const struct kw_failover_world *world) {
+    return world->highest_epoch + world->op->before;
+}
+
 /* `to` says that it is the primary. */
 static void conclude(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from, unsigned to) {
     const struct kw_failover_progress *progress = &world->progress;
     if (!is_out(next, world, from)) return;
-    bool low = progress->epoch <= world->highest_epoch && !is_primary(world, to);
+    bool low = progress->epoch <= highest_epoch(world) && !is_primary(world, to);
     if (!low || world->now_ms - progress->since_ms >= HEAR_MS) {
         say(next, KW_DO_FINISH, (int)to, NULL);
     } else if (progress->bumped_ms && world->now_ms - progress->bumped_ms < SETTLE_MS) {
@@ -336,6 +370,8 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_wo
         give_up(next, world, from, to, "the primary does not answer any more");
     } else if (progress->resumed || world->now_ms - progress->since_ms >= CATCH_UP_MS) {
         give_up(next, world, from, to, "the replica did not catch up in time");
+    } else if (!progress->fenced_ms && !progress->paused_ms && world->now_ms - progress->since_ms < CONFIRM_MS) {
+        wait_for(next, CONFIRM_MS); /* while it is paused it does not ask its replicas what they have */
     } else if (!progress->paused_ms || world->now_ms - progress->paused_ms >= PAUSE_MS) {
         say(next, KW_DO_PAUSE, (int)from, NULL);
     } else if (!old->info || old->info_ms <= progress->held_ms) { /* in the same millisecond it may have been before */
@@ -349,21 +385,40 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_wo
 }
 
 /*
- * The chosen replica has died. Had it been promoted already, the old primary follows it, and comes back as a replica
- * that serves nothing: then only the dead one has the newest writes. A shard that nobody can help does not keep the
- * others waiting.
+ * Whether the chosen replica is out of the question. One that is only silent may have been promoted before: then all
+ * have heard of it after a while, and the map names it. Later it can not be promoted any more, since a TAKEOVER that
+ * waits in its socket has expired.
+ */
+static bool is_lost(const struct kw_failover_world *world, unsigned to) {
+    if (world->nodes[to].health != KW_HEALTH_SILENT) return world->nodes[to].health == KW_HEALTH_GONE;
+    return is_primary(world, to) || world->now_ms - tried_last_ms(world) >= GIVE_UP_MS;
+}
+
+/*
+ * The chosen replica has died, or is silent for good. Had it been promoted already, the old primary follows it, and
+ * comes back as a replica that serves nothing: then only the dead one has the newest writes. A shard that nobody can
+ * help does not keep the others waiting.
  */
 static void choose_again(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
                          unsigned dead) {
     const struct kw_failover_node *old = &world->nodes[from];
+    uint64_t heard_ms = world->nodes[dead].health_ms + SETTLE_MS; /* by then the old primary knows of the new one */
+    if (old->health == KW_HEALTH_UP && is_primary(world, from) && (!old->info || old->info_ms < heard_ms)) {
+        if (world->now_ms < heard_ms) {
+            wait_for(next, (unsigned)(heard_ms - world->now_ms));
+        } else {
+            ask(next, world, from);
+        }
+        return;
+    }
     if (old->health == KW_HEALTH_UP && old->info && old->info_ms >= world->progress.since_ms &&
         !kw_node_info_is_replica(old->info)) {
-        leave(next, world, from, "the chosen replica has died, and the primary answers");
+        leave(next, world, from, "the chosen replica does not answer, and the primary does");
         return;
     }
     if (!is_primary(world, from)) {
         if (!is_out(next, world, from)) return;
-        say(next, KW_DO_CANCEL, (int)from, "the chosen replica has died, and the map names another primary");
+        say(next, KW_DO_CANCEL, (int)from, "the chosen replica does not answer, and the map names another primary");
         return;
     }
     int to = choose(next, world, from, world->nodes[dead].health_ms);
@@ -381,7 +436,7 @@ static void choose_again(struct kw_failover_next *next, const struct kw_failover
 static bool has_heard(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
                       unsigned to) {
     const struct kw_failover_progress *progress = &world->progress;
-    if (progress->highest_epoch >= world->highest_epoch) return true;
+    if (progress->highest_epoch >= highest_epoch(world)) return true;
     if (world->now_ms - progress->since_ms >= HEAR_MS) return true;
     if (world->now_ms - progress->view_ms < HEAR_AGAIN_MS) {
         wait_for(next, HEAR_AGAIN_MS);
@@ -415,10 +470,11 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_worl
     enum kw_health health = world->nodes[to].health;
     if (progress->view_ms && progress->primary && progress->slots) {
         conclude(next, world, from, to);
-    } else if (health == KW_HEALTH_GONE) {
+    } else if (is_lost(world, to)) {
         choose_again(next, world, from, to);
     } else if (health == KW_HEALTH_SILENT) {
-        alarm_about(next, to, "the replica that is being promoted does not answer, and no other may take its place");
+        alarm_about(next, to,
+                    "the replica that is being promoted does not answer, and no other may take its place yet");
     } else if (!progress->view_ms) {
         say(next, KW_DO_VIEW, (int)to, NULL);
     } else if (!is_primary(world, from)) {

@@ -50,7 +50,7 @@ struct kw_failover_progress {
     unsigned slots;
     uint64_t epoch, highest_epoch; /* its own, and the highest that it knows of */
     uint64_t bumped_ms;            /* when `to`, or another, was told to take a higher epoch */
-    uint64_t fenced_ms;            /* since when no proxy sends to `from` any more; 0: some may */
+    uint64_t fenced_ms; /* since when no proxy sends to `from` (planned: durable writes) any more; 0: some may */
 };
 
 struct kw_failover_world {

@@ -28,6 +28,7 @@
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/secret.h"
+#include "base/str.h"
 
 enum {
     BACKOFF_MIN_MS = 50,
@@ -74,6 +75,8 @@ struct kw_control_link {
     struct conn *conn;    /* only while GREETING and UP */
     struct pending *head, **tail;
     unsigned pending_count;
+    struct kw_str gathered; /* own; commands that were not written yet */
+    bool gathers;
     struct kw_dial_memory memory;
     struct kw_backoff backoff;
     char refusal[WHY_SIZE]; /* the node's error reply to AUTH */
@@ -97,6 +100,7 @@ static void conn_abandon(struct kw_control_link *link) {
     if (!conn) return;
     link->conn = NULL;
     conn->link = NULL;
+    kw_str_clear(&link->gathered);
     kw_stream_close(&conn->stream);
 }
 
@@ -180,7 +184,12 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
     char *bytes;
     int len = (int)redisFormatCommandArgv(&bytes, argc, argv, argv_len);
     if (len < 0) return KW_ENOMEM;
-    int err = kw_stream_write(&link->conn->stream, bytes, (size_t)len);
+    int err = 0;
+    if (link->gathers) {
+        kw_str_append(&link->gathered, bytes, (size_t)len);
+    } else {
+        err = kw_stream_write(&link->conn->stream, bytes, (size_t)len);
+    }
     free(bytes);
     if (err != 0) return KW_EUNREACHABLE;
     struct pending *p = kw_calloc(1, sizeof(*p));
@@ -412,6 +421,14 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
     return send_command(link, fn, ctx, argc, argv, argv_len);
 }
 
+void kw_control_link_gather(struct kw_control_link *link, bool on) {
+    link->gathers = on;
+    if (on || !link->gathered.len || !link->conn) return;
+    /* A broken connection shows when it is read. */
+    (void)kw_stream_write(&link->conn->stream, link->gathered.data, link->gathered.len);
+    kw_str_clear(&link->gathered);
+}
+
 const char *kw_control_link_address(const struct kw_control_link *link) {
     static _Thread_local char text[INET6_ADDRSTRLEN];
     const struct sockaddr_storage *served = &link->memory.served;
@@ -428,6 +445,7 @@ static void on_timer_closed(uv_handle_t *handle) {
     struct kw_control_link *link = handle->data;
     void (*closed)(void *ctx) = link->closed;
     void *ctx = link->closed_ctx;
+    kw_str_deinit(&link->gathered);
     kw_free(link->host);
     kw_free(link);
     if (closed) closed(ctx);

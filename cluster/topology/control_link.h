@@ -57,6 +57,12 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
                             const char **argv, const size_t *argv_len);
 
 /*
+ * Between `true` and `false` commands are gathered, and leave in one write. So the node does them one after the other:
+ * what belongs together and fits into one packet (1,400 bytes) is not interrupted by another client.
+ */
+void kw_control_link_gather(struct kw_control_link *link, bool on);
+
+/*
  * The address that the link is connected to, in numbers and without the port; while it is not up, the one that it had
  * last; "" before the first. Valid until the next call.
  */

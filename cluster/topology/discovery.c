@@ -27,6 +27,7 @@
 enum {
     REFRESH_MS = 1000,
     TROUBLED_MS = 100,       /* the period while slots have no working owner */
+    FENCE_MAX_MS = 30000,    /* a fence holds for so long when the metadata service is lost */
     SOON_MS = 50,            /* shortest time between the starts of two rounds */
     SETTLE_MS = 2,           /* from the last answer to the merge */
     GRACE_MS = 20,           /* from the first change to the merge while some node has not answered */
@@ -126,8 +127,9 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
 
 /* ---- rounds ---- */
 
+/* Without the metadata service only the nodes themselves say that a primary was replaced. */
 static bool in_trouble(const struct kw_discovery *d) {
-    return !d->current || kw_topology_troubled(d->current);
+    return !d->current || d->majority || kw_topology_troubled(d->current);
 }
 
 static void schedule_round(struct kw_discovery *d) {
@@ -155,6 +157,9 @@ static void on_round(uv_timer_t *timer) {
 
     d->round++;
     d->round_began_ms = kw_clock_ms();
+    /* Who ordered the fence seems to be gone for good. */
+    bool forgotten = d->fenced[0] && d->majority && d->round_began_ms - d->majority_ms >= FENCE_MAX_MS;
+    if (forgotten) kw_discovery_fence(d, NULL, false, NULL, NULL);
     d->soon = false;
     d->waiting = 0;
     if (count_views(d) == 0) ensure_seeds(d);
@@ -225,7 +230,9 @@ static void mark_fenced(const struct kw_discovery *d, struct kw_topology *topo) 
     }
     bool cut_off = d->majority && 2 * answer <= topo->primary_count;
     for (unsigned i = 0; i < topo->node_count; i++) {
-        topo->nodes[i].fenced = cut_off || strcmp(topo->nodes[i].id, d->fenced) == 0;
+        bool named = strcmp(topo->nodes[i].id, d->fenced) == 0;
+        topo->nodes[i].fenced = cut_off || (named && !d->leaving);
+        topo->nodes[i].leaving = named && d->leaving;
     }
     if (!cut_off) return;
     static struct kw_log_limit limit;
@@ -425,9 +432,10 @@ void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     kw_discovery_refresh_soon(d);
 }
 
-void kw_discovery_fence(struct kw_discovery *d, const char *id, void (*done)(void *ctx), void *ctx) {
+void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx) {
     KW_ASSERT(!d->closing);
     snprintf(d->fenced, sizeof(d->fenced), "%s", id ? id : "");
+    d->leaving = leaving;
     d->fence_done = done;
     d->fence_ctx = ctx;
     uv_update_time(d->loop);
@@ -437,6 +445,7 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, void (*done)(voi
 void kw_discovery_need_majority(struct kw_discovery *d, bool on) {
     if (d->closing || d->majority == on) return;
     d->majority = on;
+    d->majority_ms = kw_clock_ms();
     d->news = true;
     uv_update_time(d->loop);
     uv_timer_start(&d->merge_timer, on_merge, 0, 0);

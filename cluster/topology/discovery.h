@@ -74,10 +74,10 @@ void kw_discovery_refresh_soon(struct kw_discovery *d);
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
 
 /*
- * Marks a node as fenced from now on, until another is, or NULL. `done` (may be NULL) runs once, later, when the
- * topology that was published last respects it.
+ * Marks a node as fenced (or only `leaving`) from now on, until another is, or NULL, or a majority was needed for half
+ * a minute. `done` (may be NULL) runs once, later, when the topology that was published last respects it.
  */
-void kw_discovery_fence(struct kw_discovery *d, const char *id, void (*done)(void *ctx), void *ctx);
+void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx);
 
 /*
  * While `on`, nothing is sent to any node unless a majority of the primaries answers: then a primary that was replaced

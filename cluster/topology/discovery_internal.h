@@ -50,7 +50,9 @@ struct kw_discovery {
     struct kw_topology *current;     /* ref */
     struct kw_disc_hint *hint;       /* own; NULL: none */
     char fenced[KW_TOPO_ID_LEN + 1]; /* "": none */
+    bool leaving;                    /* it is only that */
     bool majority;                   /* see kw_discovery_need_majority */
+    uint64_t majority_ms;            /* since when */
     void (*fence_done)(void *ctx);   /* NULL: nobody waits for it */
     void *fence_ctx;
     uint64_t version;

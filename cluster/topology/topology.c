@@ -63,7 +63,44 @@ static bool has_primary(const struct kw_topology *topo, const struct kw_topo_nod
     return !node->primary && node->primary_index >= 0 && topo->nodes[node->primary_index].primary;
 }
 
+/* FNV-1a over where one share ends and which begins. Shares are numbered in the order of their lowest slots. */
+static uint32_t name_sharing(const struct kw_topology *topo) {
+    unsigned *numbers = kw_calloc((size_t)topo->node_count + 1, sizeof(*numbers)), count = 0;
+    uint32_t name = 2166136261U;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = topo->owner[slot];
+        if (slot > 0 && owner == topo->owner[slot - 1]) continue;
+        if (owner >= 0 && !numbers[owner]) numbers[owner] = ++count;
+        unsigned share = owner >= 0 ? numbers[owner] : 0;
+        name = (name ^ slot) * 16777619U;
+        name = (name ^ share) * 16777619U;
+    }
+    kw_free(numbers);
+    return name ^ name >> 16;
+}
+
+/* A shard is named by the lowest id of its nodes, which is the same after a failover. */
+static uint32_t name_order(const struct kw_topology *topo) {
+    bool *seen = kw_calloc((size_t)topo->node_count + 1, sizeof(*seen));
+    uint32_t name = 2166136261U;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = topo->owner[slot];
+        if (owner < 0 || seen[owner]) continue;
+        const struct kw_topo_node *node = &topo->nodes[owner];
+        int lowest = owner;
+        seen[owner] = true;
+        for (unsigned i = 0; i < node->replica_count; i++) {
+            int replica = topo->replicas[node->replica_first + i];
+            if (replica < lowest) lowest = replica;
+        }
+        for (const char *c = topo->nodes[lowest].id; *c; c++) name = (name ^ (unsigned char)*c) * 16777619U;
+    }
+    kw_free(seen);
+    return name;
+}
+
 void kw_topology_index(struct kw_topology *topo) {
+    topo->sharing = name_sharing(topo);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topo->owner[slot] < 0) continue;
         topo->nodes[topo->owner[slot]].slot_count++;
@@ -86,6 +123,7 @@ void kw_topology_index(struct kw_topology *topo) {
         struct kw_topo_node *primary = &topo->nodes[topo->nodes[i].primary_index];
         topo->replicas[primary->replica_first + primary->replica_count++] = (uint16_t)i;
     }
+    topo->order = name_order(topo);
 }
 
 int kw_topology_replica(const struct kw_topology *topo, unsigned primary_index, unsigned nth) {
@@ -119,8 +157,9 @@ int kw_topology_find_addr(const struct kw_topology *topo, const char *host, unsi
 static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *b) {
     return strcmp(a->id, b->id) == 0 && a->port == b->port && strcmp(a->host, b->host) == 0 &&
            strcmp(a->name, b->name) == 0 && a->primary == b->primary && a->failed == b->failed &&
-           a->reachable == b->reachable && a->fenced == b->fenced && a->primary_index == b->primary_index &&
-           a->config_epoch == b->config_epoch && a->repl_offset == b->repl_offset;
+           a->reachable == b->reachable && a->fenced == b->fenced && a->leaving == b->leaving &&
+           a->primary_index == b->primary_index && a->config_epoch == b->config_epoch &&
+           a->repl_offset == b->repl_offset;
 }
 
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {

@@ -37,6 +37,7 @@ struct kw_topo_node {
      */
     bool failed;
     bool fenced;            /* the metadata service is giving its slots to another node: nothing may be sent to it */
+    bool leaving;           /* the same, but as planned: only writes that replicas must confirm wait for the other */
     bool reachable;         /* our control link is up, and the node has sent a view */
     int primary_index;      /* node index of a replica's primary; its own for a primary; -1 when unknown */
     unsigned slot_count;    /* slots it owns */
@@ -59,6 +60,8 @@ struct kw_topology {
     struct kw_topo_node *nodes;              /* own; sorted by id */
     uint16_t *replicas;                      /* own; node indexes, grouped by primary */
     int16_t owner[KW_SLOT_COUNT];            /* node index of the primary, or -1 */
+    uint32_t sharing;                        /* names how the slots are shared out: the same after a failover */
+    uint32_t order;                          /* names the order of the shards by their lowest slots, likewise */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* bit set: the slot is migrating or importing somewhere */
     _Atomic unsigned refs;                   /* used only by ref and unref; must be the last member */
 };
@@ -128,6 +131,8 @@ bool kw_topo_view_self_primary(const struct kw_topo_view *view);
 void kw_topo_view_self_claims(const struct kw_topo_view *view, unsigned *slots, uint64_t *epoch);
 /* The highest configuration epoch of any node that it knows of. */
 uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view);
+/* The id of the node that owns the slot, as that node has heard; NULL: it knows of none. Borrowed from the view. */
+const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot);
 /* Whether both say the same of the cluster. Ping and pong times are not part of a view. */
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b);
 

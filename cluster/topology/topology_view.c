@@ -137,6 +137,7 @@ static bool parse_slots(struct kw_topo_view *view, struct span rest, unsigned in
         if (!span_number(cut(&token, '-'), KW_SLOT_COUNT - 1, &first)) return false;
         last = first;
         if (range && (!span_number(token, KW_SLOT_COUNT - 1, &last) || last < first)) return false;
+        if (!view->nodes[index].primary) continue; /* it owns none, whatever it says: it would count as a shard */
         for (uint64_t slot = first; slot <= last; slot++) {
             if (view->owner[slot] >= 0) return false; /* a view cannot have two owners for a slot */
             view->owner[slot] = (int16_t)index;
@@ -251,6 +252,10 @@ uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view) {
         if (view->nodes[i].epoch > highest) highest = view->nodes[i].epoch;
     }
     return highest;
+}
+
+const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot) {
+    return view->owner[slot] >= 0 ? view->nodes[view->owner[slot]].id : NULL;
 }
 
 bool kw_topo_view_self_primary(const struct kw_topo_view *view) {

@@ -51,10 +51,39 @@ CATEGORIES = ["keyspace", "read", "write", "set", "sortedset", "list", "hash", "
               "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
               "scripting"]
 
+
+def own_lock(arity, summary):
+    return {"arity": arity, "flags": {"noscript", "loading", "stale"}, "cats": {"slow"},
+            "docs": {"summary": summary, "since": "0.1.0", "group": "generic"}}
+
+
+def own_container(summary, group):
+    return {"arity": -2, "flags": set(), "cats": {"slow"}, "docs": {"summary": summary, "since": "0.1.0", "group": group}}
+
+
 # What Keyway adds. COMMAND tells of it by name only: its lists are those of one Redis.
 OWN = {
+    "fenced": {"arity": -5, "flags": {"write", "denyoom", "noscript"}, "cats": {"write", "slow"},
+               "docs": {"summary": "Runs a command unless its shard has seen a higher token of that lock.",
+                        "since": "0.1.0", "group": "generic"}},
     "keyway": {"arity": -2, "flags": {"admin", "noscript", "loading", "stale"}, "cats": {"admin", "slow", "dangerous"},
                "docs": {"summary": "Asks the metadata service.", "since": "0.1.0", "group": "server"}},
+    "lock": own_container("Locks that no failure gives to two.", "generic"),
+    "lock|acquire": own_lock(-5, "Takes a lock, or several together; returns the fencing token, or nil."),
+    "lock|cancel": own_lock(-5, "Ends an owner's wait for a lock."),
+    "lock|check": own_lock(5, "Returns the token by which an owner holds a lock, or nil."),
+    "lock|force": own_lock(-3, "Takes a lock away from all who hold it."),
+    "lock|help": own_lock(2, "Returns helpful text about the subcommands."),
+    "lock|info": own_lock(3, "Returns who holds a lock and who waits for it."),
+    "lock|list": own_lock(-2, "Walks through the locks."),
+    "lock|release": own_lock(-5, "Gives a lock back."),
+    "lock|renew": own_lock(-5, "Keeps a lock for longer."),
+    "session": own_container("Sessions, each of them one lease for many locks.", "generic"),
+    "session|close": own_lock(3, "Ends a session and releases its locks."),
+    "session|help": own_lock(2, "Returns helpful text about the subcommands."),
+    "session|keep": own_lock(-3, "Keeps a session, and so all its locks."),
+    "session|list": own_lock(-2, "Walks through the sessions."),
+    "session|open": own_lock(-4, "Begins a session; returns its id."),
 }
 
 # ------------------------------------------------------------------------------------------------------ live servers
@@ -208,7 +237,7 @@ def merge(redis, valkey):
 
 def own_row(name, row):
     return {"name": name, "origin": "OWN", "arity_newer": row["arity"], "first": 0, "last": 0, "step": 0, "tips": [],
-            "specs": [], "subs": [], "request_policy": "DEFAULT", "response_policy": "DEFAULT", **row}
+            "specs": [], "subs": [sub for sub in sorted(OWN) if sub.startswith(name + "|")], "request_policy": "DEFAULT", "response_policy": "DEFAULT", **row}
 
 
 def spec_positions(spec, argc):

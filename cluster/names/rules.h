@@ -1,0 +1,35 @@
+/*
+ * Where commands have names of keys, for clients in a numbered database: in the request, and in the reply. The table is
+ * in rules.c. A command that it lacks is refused there: with names that are not mapped it would touch other keys.
+ */
+#ifndef KW_CLUSTER_NAMES_RULES_H
+#define KW_CLUSTER_NAMES_RULES_H
+
+#include <stdbool.h>
+
+#include "cluster/catalog/command.h"
+
+enum kw_name_rule {
+    KW_NAMES_UNKNOWN, /* the command is refused */
+    KW_NAMES_NONE,    /* nowhere */
+    KW_NAMES_KEYS,    /* where kw_command_keys() finds them; none in the reply */
+    KW_NAMES_FIRST,   /* the same, and the reply's first element is one */
+    KW_NAMES_STREAMS, /* the same, and the reply has one in front of each stream's entries */
+    KW_NAMES_TRANSACTION /* each element of the reply by the rule of its command */,
+    KW_NAMES_SCRIPT,   /* keys, and what the script makes of them */
+    KW_NAMES_FUNCTION, /* the keys that it is given; others only if it is known to touch none */
+    KW_NAMES_PREFIXES, /* CLIENT TRACKING */
+    KW_NAMES_SORT,     /* keys, and patterns behind BY and GET */
+    KW_NAMES_COPY,     /* keys, and a number of a database */
+    KW_NAMES_SELECT,   /* a number of a database */
+    KW_NAMES_DATABASE, /* none in the request, but it goes through the whole database */
+};
+
+enum kw_name_rule kw_name_rule(const struct kw_command *cmd);
+
+/* Whether the reply may have names. */
+static inline bool kw_name_rule_replies(enum kw_name_rule rule) {
+    return rule == KW_NAMES_FIRST || rule == KW_NAMES_STREAMS || rule == KW_NAMES_TRANSACTION;
+}
+
+#endif
