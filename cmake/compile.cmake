@@ -14,7 +14,7 @@ set(CMAKE_C_FLAGS_RELEASE "-O3 -g -fno-strict-aliasing")
 # in place of a function (kw_wrap) must be called from every file; so the objects carry both kinds of code.
 if(CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
   target_compile_options(kw_flags INTERFACE -flto=auto -ffat-lto-objects)
-  set(KEYWAY_LINK_WHOLE -flto=auto)
+  set(KEYWAY_LINK_WHOLE $<IF:$<BOOL:${KEYWAY_LTO}>,-flto=auto,-fno-lto>)
   set(KEYWAY_LINK_PARTS -fno-lto)
 endif()
 if(KEYWAY_SANITIZE)

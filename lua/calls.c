@@ -36,6 +36,11 @@ bool kw_script_takes_text(const struct kw_arg *number_of_keys, size_t argc) {
     return kw_arg_int(number_of_keys, &keys) && keys >= 0 && keys <= (long long)argc - 3;
 }
 
+bool kw_script_is_flush(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (!(cmd->traits & KW_TRAIT_SCRIPT_FLUSH)) return false;
+    return argc == 2 || (argc == 3 && (kw_arg_is(&argv[2], "async") || kw_arg_is(&argv[2], "sync")));
+}
+
 void kw_scripts_remember_all(struct kw_scripts *scripts, const char *bytes, size_t len) {
     struct walk walk = {.at = bytes, .left = len};
     kw_request_parse_init(&walk.parse);

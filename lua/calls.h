@@ -9,6 +9,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
+#include "cluster/catalog/command.h"
 
 struct kw_scripts;
 
@@ -17,6 +18,9 @@ struct kw_scripts;
  * that.
  */
 bool kw_script_takes_text(const struct kw_arg *number_of_keys, size_t argc);
+
+/* Whether the command is a SCRIPT FLUSH that a node would carry out. */
+bool kw_script_is_flush(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Stores the script of each EVAL and EVAL_RO among the commands. Call it before they run. */
 void kw_scripts_remember_all(struct kw_scripts *scripts, const char *bytes, size_t len);

@@ -4,7 +4,6 @@
  */
 #include "lua/sent_scripts.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -16,12 +15,13 @@ void kw_script_set_deinit(struct kw_script_set *set) {
     *set = (struct kw_script_set){0};
 }
 
-/* 64 bits of the digest; never 0. */
+/* Made of 16 digits of the digest, in any case; never 0. */
 static uint64_t key_of(const char *sha1) {
-    char text[17];
-    memcpy(text, sha1, 16);
-    text[16] = '\0';
-    return strtoull(text, NULL, 16) | 1;
+    static const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
+    uint64_t words[2];
+    memcpy(words, sha1, sizeof(words));
+    uint64_t key = ((words[0] | lower) * 0x9e3779b97f4a7c15U) ^ (words[1] | lower);
+    return (key ^ key >> 32) | 1;
 }
 
 static void put(uint64_t *digests, uint32_t cap, uint64_t key) {

@@ -1,0 +1,44 @@
+-- What every step begins with. A slot with a lock is shut: MIGRATING to a node that does not import it, so that everybody else
+-- is sent away. look() opens a slot for the time of the step; tail.lua shuts it again while it has locks. Nobody sees the time
+-- between. Names: texts.h. ARGV[1] is the id of another primary.
+local call,try=redis.call,redis.pcall
+local seen,locked={},{}
+local function own(tag,what) return 'keyway:{'..tag..'}'..what end
+local function quiet() redis.set_repl(redis.REPL_NONE) end
+local function loud() redis.set_repl(redis.REPL_ALL) end
+local function shut(slot)
+  if not try('CLUSTER','SETSLOT',slot,'MIGRATING',ARGV[1]).err then return end
+  for id,role in call('CLUSTER','NODES'):gmatch('(%x+) %S+ (%S+) %S+ %d+ %d+ %d+ connected') do
+    if role:find('master') and not role:find('myself') and not try('CLUSTER','SETSLOT',slot,'MIGRATING',id).err then return end
+  end
+end
+-- False: this node does not serve the slot, or is giving it away. The HDEL of nothing makes this a script that has written:
+-- from here on neither SCRIPT KILL nor maxmemory stops it half-way.
+local function look(slot,tag)
+  if seen[slot] then return true end
+  local locks=own(tag,'l') local has=try('EXISTS',locks)
+  if type(has)=='table' then return false end
+  if has==1 then call('HDEL',locks,'') call('CLUSTER','SETSLOT',slot,'STABLE') locked[slot]=true end
+  seen[slot]=locks return true
+end
+-- Values of more than 32 MB do not travel: the node would do nothing else for about a second.
+local function weigh(k)
+  local size=call('MEMORY','USAGE',k,'SAMPLES',5) or 0
+  if size>32*2^20 then
+    error({err=string.format("CROSSSLOT the value of '%s' has %d MB, too many to travel to another shard: a common hash tag in all names would fix it",k:sub(1,100),size/2^20)})
+  end
+end
+-- The old value of a locked key. Replicas are not told: readers there go on with it.
+local function old(k,tag) return own(tag,'h'..k) end
+local function hide(k,tag) redis.set_repl(redis.REPL_AOF) call('RENAME',k,old(k,tag)) loud() end
+local function drop(k) quiet() call('SET',k,'') loud() call('UNLINK',k) end
+-- The old value returns. A replica has it in place (COPY does nothing then), or was filled meanwhile and has the hidden name.
+local function back(k,tag)
+  local hidden,t=old(k,tag),own(tag,'b'..k)
+  if call('EXISTS',hidden)==0 then return drop(k) end
+  redis.set_repl(redis.REPL_AOF) call('RENAME',hidden,t) quiet() call('SET',hidden,'')
+  redis.set_repl(redis.REPL_REPLICA) call('COPY',hidden,k) call('UNLINK',hidden)
+  redis.set_repl(redis.REPL_AOF) call('RENAME',t,k) loud()
+end
+local function gone(k,tag) call('UNLINK',old(k,tag)) drop(k) end
+local function step()

@@ -1,0 +1,47 @@
+/*
+ * Commands of Redis that Keyway serves by a script of its own, because they concern a whole numbered database, which is
+ * one slot among others at its node; or because a node in cluster mode refuses them (SORT BY). The script's arguments
+ * are the client's own words, so that whoever looks at the request can tell what the client has sent.
+ *
+ *   EVAL_RO <script> 1 {db3q} KEYS user:*
+ */
+#ifndef KW_LUA_SERVED_H
+#define KW_LUA_SERVED_H
+
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
+
+/* The script for the command; NULL: there is none. The last key that it expects is the name of the empty key. Any
+ * thread. */
+const char *kw_served_script(const struct kw_command *cmd);
+
+/*
+ * Where the client's own words begin in the command that is sent to the node; 0: it is no such command. Any thread.
+ */
+size_t kw_served_words(const struct kw_arg *argv, size_t argc);
+
+/*
+ * For database 0, or one that is spread, at each shard. They leave out the other databases. kw_served_put_0() appends
+ * the call for the database with these names, NULL for 0, with `count` more words.
+ */
+extern const char kw_served_dbsize_0[];    /* the number of keys */
+extern const char kw_served_randomkey_0[]; /* that number, and a key or nil */
+
+extern const char kw_served_sizes_0[]; /* the number of all keys, and those of database 1, 2... */
+extern const char kw_served_info_0[];  /* INFO with the other words, and the number of keys of database 1, 2... */
+
+/*
+ * Deletes some keys. The first is for one shard of database 0, and takes a cursor, at first "0". The second is for a
+ * numbered database. Both reply with a cursor; "0" when nothing is left.
+ */
+extern const char kw_served_flush_0[];
+extern const char kw_served_flush[];
+
+struct kw_space;
+void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
+                     size_t count);
+
+#endif
