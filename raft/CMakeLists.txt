@@ -9,9 +9,9 @@ function(kw_meta_library name depends)
   target_link_libraries(${name} PUBLIC kw_flags ${depends})
 endfunction()
 
-kw_meta_library(kw_meta_state kw_cluster state/*.c)
+kw_meta_library(kw_meta_state "kw_cluster;PkgConfig::LUA" state/*.c state/recipe/*.c)
 kw_meta_library(kw_meta_client kw_meta_state client/*.c)
-kw_meta_library(kw_meta "kw_meta_state;PkgConfig::RAFT" store/*.c leader/*.c api/*.c *.c)
+kw_meta_library(kw_meta "kw_meta_state;kw_lua;PkgConfig::RAFT" store/*.c leader/*.c api/*.c *.c)
 
 add_executable(keyway-meta main.c)
 target_link_libraries(keyway-meta PRIVATE kw_meta)

@@ -23,10 +23,13 @@
 #include "base/descriptors.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/notify.h"
 #include "base/pidfile.h"
 #include "base/trouble.h"
 #include "raft/api/api.h"
 #include "raft/leader/failover.h"
+#include "raft/leader/leases.h"
+#include "raft/leader/moves.h"
 #include "raft/leader/observer.h"
 #include "raft/settings.h"
 #include "raft/store/replica.h"
@@ -47,6 +50,8 @@ struct kw_meta_server {
     struct kw_replica *replica;
     struct kw_observer *observer;
     struct kw_failover *failover;
+    struct kw_leases *leases;
+    struct kw_moves *moves;
     struct kw_control_link_auth nodes_auth; /* towards the Redis nodes; borrows from the settings */
     struct kw_api *api;
     bool stopping, closing;
@@ -65,6 +70,8 @@ static void on_applied(void *ctx) {
     kw_api_applied(server->api);
     kw_observer_update(server->observer, kw_replica_role(server->replica) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
+    kw_moves_update(server->moves);
+    kw_leases_update(server->leases, kw_replica_role(server->replica) == KW_ROLE_LEADER);
 }
 
 static void on_role(void *ctx) {
@@ -73,6 +80,8 @@ static void on_role(void *ctx) {
     kw_api_role(server->api);
     kw_observer_update(server->observer, kw_replica_role(server->replica) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
+    kw_moves_update(server->moves);
+    kw_leases_update(server->leases, kw_replica_role(server->replica) == KW_ROLE_LEADER);
 }
 
 static void on_fatal(void *ctx, int code, const char *why) {
@@ -127,13 +136,23 @@ static void on_failover_closed(void *ctx) {
     ((struct kw_meta_server *)ctx)->failover = NULL;
 }
 
+static void on_leases_closed(void *ctx) {
+    ((struct kw_meta_server *)ctx)->leases = NULL;
+}
+
+static void on_moves_closed(void *ctx) {
+    ((struct kw_meta_server *)ctx)->moves = NULL;
+}
+
 static void close_all(struct kw_meta_server *server) {
     if (server->closing) return;
     server->closing = true;
     uv_timer_stop(&server->hand_on);
     kw_api_stop_serving(server->api);
     kw_observer_close(server->observer, on_observer_closed, server);
+    kw_moves_close(server->moves, on_moves_closed, server);
     kw_failover_close(server->failover, on_failover_closed, server);
+    kw_leases_close(server->leases, on_leases_closed, server);
     kw_replica_close(server->replica, on_replica_closed, server);
 }
 
@@ -154,6 +173,7 @@ static void on_handed_on(void *ctx, int code, const struct kw_meta_result *resul
 static void stop(struct kw_meta_server *server) {
     if (server->stopping) return;
     server->stopping = true;
+    kw_notify("STOPPING=1");
     kw_api_stop_accepting(server->api);
     uv_timer_start(&server->hand_on, on_hand_on_over, HAND_ON_MS, 0);
     bool leads = kw_replica_role(server->replica) == KW_ROLE_LEADER;
@@ -172,9 +192,10 @@ static void on_signal(uv_signal_t *handle, int signum) {
 }
 
 static void on_hangup(uv_signal_t *handle, int signum) {
-    (void)handle;
+    struct kw_meta_server *server = handle->data;
     (void)signum;
     kw_log_reopen();
+    kw_config_reload(server->cfg);
 }
 
 static void on_shutdown(void *ctx) {
@@ -222,7 +243,7 @@ static void start_signals(struct kw_meta_server *server) {
     uv_signal_init(&server->loop, &server->on_int);
     uv_timer_init(&server->loop, &server->hand_on);
     uv_signal_init(&server->loop, &server->on_hup);
-    server->on_term.data = server->on_int.data = server->hand_on.data = server;
+    server->on_term.data = server->on_int.data = server->on_hup.data = server->hand_on.data = server;
     uv_signal_start(&server->on_term, on_signal, SIGTERM);
     uv_signal_start(&server->on_int, on_signal, SIGINT);
     uv_signal_start(&server->on_hup, on_hangup, SIGHUP);
@@ -232,6 +253,7 @@ static void say_ready(const struct kw_meta_settings *settings) {
     const char *cursor = settings->bind;
     struct kw_bind_host at;
     if (!kw_bind_next(&cursor, &at)) return;
+    kw_notify("READY=1");
     kw_log(KW_LOG_NOTICE, "ready: node %lld serves clients on %.*s:%lld", settings->id, (int)at.len, at.host,
            settings->port);
 }
@@ -266,13 +288,21 @@ static void start_leader_work(struct kw_meta_server *server) {
         .secret = settings->secret,
         .auth = &server->nodes_auth,
         .enabled = &settings->failover,
+        .keep_lost = &settings->keep_lost,
         .down_after_ms = &settings->down_after_ms,
+        .election_ms = (unsigned)settings->election_timeout_ms,
         .fenced = proxies_are_fenced,
         .ctx = server,
     };
     server->observer =
         kw_observer_new(&server->loop, server->replica, settings->cluster_username, settings->cluster_password);
     server->failover = kw_failover_new(&server->loop, &options);
+    struct kw_moves_options moves = {.replica = server->replica,
+                                     .failover = server->failover,
+                                     .auth = &server->nodes_auth,
+                                     .max_block_ms = &settings->move_max_block_ms};
+    server->moves = kw_moves_new(&server->loop, &moves);
+    server->leases = kw_leases_new(&server->loop, server->replica);
 }
 
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings) {
@@ -287,7 +317,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     int code = open_all(server);
     if (code) return code; /* nothing is closed: the process ends */
     start_leader_work(server);
-    kw_api_start(server->api, server->replica, server->observer, server->failover);
+    kw_api_start(server->api, server->replica, server->observer, server->failover, server->leases, server->moves);
     on_role(server);
     say_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);

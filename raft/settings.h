@@ -28,8 +28,9 @@ struct kw_meta_settings {
     long long disk_timeout_ms;
     long long snapshot_entries;
     long long maxclients;
-    bool failover;
+    bool failover, keep_lost;
     long long down_after_ms;
+    long long move_max_block_ms;
     char *cluster_username;
     char *cluster_password;
     int loglevel;

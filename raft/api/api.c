@@ -53,6 +53,10 @@ static void on_tick(uv_timer_t *timer) {
     watch_leader(api);
     kw_api_watch_alive(api);
     kw_api_proxies_tick(api);
+    kw_api_recipe_tick(api);
+    kw_api_scripts_tick(api);
+    kw_api_families_tick(api);
+    kw_api_counts_tick(api);
 }
 
 static void on_connection(uv_stream_t *listener, int status) {
@@ -74,6 +78,7 @@ void kw_api_applied(struct kw_api *api) {
 void kw_api_role(struct kw_api *api) {
     if (!api->replica) return;
     kw_api_proxies_role(api);
+    kw_api_recipe_role(api);
     if (kw_replica_leader(api->replica, NULL) != api->alive_leader) kw_api_watch_alive(api);
 }
 
@@ -132,10 +137,13 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
 }
 
 void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_observer *observer,
-                  struct kw_failover *failover) {
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves) {
     api->replica = replica;
     api->observer = observer;
     api->failover = failover;
+    api->leases = leases;
+    api->moves = moves;
+    if (leases) kw_leases_listen(leases, kw_api_lock_event, api);
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
     kw_api_applied(api);
@@ -150,6 +158,8 @@ static void free_when_last(struct kw_api *api) {
     void *ctx = api->closed_ctx;
     kw_api_watch_deinit(api);
     kw_api_proxies_deinit(api);
+    kw_api_scripts_deinit(api);
+    kw_api_counts_deinit(api);
     kw_str_deinit(&api->scratch);
     kw_pool_free(api->pool);
     kw_free(api->argv);
@@ -186,6 +196,8 @@ void kw_api_stop_serving(struct kw_api *api) {
     api->replica = NULL;
     api->observer = NULL;
     api->failover = NULL;
+    api->leases = NULL;
+    api->moves = NULL;
     for (struct kw_api_session *session = api->sessions; session; session = session->next) {
         kw_api_read_stop(session);
     }

@@ -12,6 +12,8 @@
 
 #include "base/config.h"
 #include "raft/leader/failover.h"
+#include "raft/leader/leases.h"
+#include "raft/leader/moves.h"
 #include "raft/leader/observer.h"
 #include "raft/settings.h"
 #include "raft/store/replica.h"
@@ -29,7 +31,7 @@ struct kw_api_options {
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why, size_t why_size);
 /* Begins to accept clients. All are borrowed until kw_api_stop_serving. */
 void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_observer *observer,
-                  struct kw_failover *failover);
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves);
 
 /* Whether every proxy that may live has stopped sending requests to the primary that the failover of that version
  * replaces. Only the leader knows. */

@@ -27,6 +27,7 @@ enum {
     KW_API_OUTPUT_MAX = 64 * 1024 * 1024, /* unread bytes of one connection; more closes it */
     KW_API_OUT_HIGH = 1024 * 1024,        /* unread bytes from which no more requests are taken */
     KW_API_INFLIGHT_MAX = 1024,           /* requests of one connection that wait; no more are taken then */
+    KW_API_TAGS_MAX = 65536,              /* the same of a tagged connection; more are refused */
     KW_API_MAPS_KEPT = 8,                 /* older maps, to send a watcher that reconnects only the difference */
     KW_API_ADDRESS_SIZE = KW_META_ADDRESS_SIZE,
 };
@@ -49,6 +50,7 @@ enum {
     KW_API_IDLE = 2,    /* waits until everything before it is answered */
     KW_API_INSIST = 4,  /* a read that only the leader answers */
     KW_API_NO_ID = 8,   /* a write that cannot carry a request id */
+    KW_API_LOCKS = 16,  /* a read whose errors are those of LOCK */
 };
 struct kw_api_row {
     const char *name; /* words joined by |, lower case; the table is sorted by it */
@@ -68,9 +70,14 @@ struct kw_api_watch {
     struct kw_api_session *prev, *next;
     struct kw_map *sent; /* own reference: what this connection was sent last; NULL: nothing */
     bool on;
-    bool due; /* the map changed while a long reply was being sent */
+    bool leader_only; /* told who leads, and nothing else ... */
+    bool hears_locks; /* ... but events of locks */
+    bool due;         /* the map changed while a long reply was being sent */
     bool config_due;
     bool fence_due;
+    bool flush_due;
+    bool families_due;
+    bool move_due;
 };
 
 struct kw_api_session {
@@ -105,6 +112,10 @@ struct kw_api_session {
     uv_write_t write;
     size_t write_len; /* bytes of `out` that it carries */
     struct kw_api_watch watch;
+    /* tagged.c */
+    bool tagged;
+    uint64_t tag, tag_seed; /* of the request being run; from the connection's name */
+    struct kw_table tags;   /* pending replies, in place of the queue */
 };
 
 typedef void kw_api_answer(struct kw_api_pending *pending, const struct kw_meta_result *result);
@@ -115,8 +126,11 @@ struct kw_api_pending {
     struct kw_api *api;
     struct kw_api_session *session; /* NULL: the client has gone */
     bool done;
+    bool client_left; /* it has said so: it will not send the request again */
     int resp;
     struct kw_str reply;
+    struct kw_table_node tag_node; /* in a tagged session */
+    uint64_t tag;
     /* Of a write: turns the state machine's result into the reply. */
     kw_api_answer *answer;
     unsigned waiting; /* records under way */
@@ -124,6 +138,7 @@ struct kw_api_pending {
     int code; /* first failure; of a read: whether it is confirmed */
     void *own;
     void (*free_own)(void *own);
+    void (*left)(struct kw_api_pending *pending); /* the client has gone before there was a reply; NULL: no matter */
     /* Of a read: the call, for when it is confirmed. */
     const struct kw_api_row *row;
     bool insist;
@@ -165,6 +180,8 @@ struct kw_api {
     struct kw_replica *replica;   /* borrowed; NULL: not yet, or not any more */
     struct kw_observer *observer; /* borrowed */
     struct kw_failover *failover; /* borrowed */
+    struct kw_leases *leases;     /* borrowed */
+    struct kw_moves *moves;       /* borrowed */
     struct kw_pool *pool;
     char *read_buffer;
     struct kw_arg *argv; /* scratch */
@@ -188,14 +205,34 @@ struct kw_api {
     unsigned older_next;
     struct kw_api_encoded *encoded; /* of `map` */
     uint64_t alive_leader;
+    size_t hearers;          /* watchers that are told of locks */
+    struct kw_str lock_news; /* events for them, in RESP3 */
     uint64_t pushes;
     uint64_t fence_version; /* of the failover whose old primary is fenced; 0: none */
     char fenced[KW_TOPO_ID_LEN + 1];
+    bool fence_planned;
     uint64_t config_newest; /* version of the cluster-wide settings that watchers were last told of */
     size_t config_count;
     /* keyway_proxies.c */
     struct kw_table heard;
     bool leading;
+    /* recipe.c: the state's clock stood at the one when this node's was at the other; 0: not known */
+    uint64_t recipe_stood_ms, recipe_since_ms;
+    /* keyway_scripts.c */
+    struct kw_table script_uses;
+    struct kw_api_flush *flushes; /* own; list */
+    uint64_t scripts_judged;      /* newest version of the table when it was last found small enough */
+    uint64_t scripts_flushed;     /* version of the flush that watchers were last told of; 0: none */
+    /* keyway_moves.c */
+    uint64_t move_version; /* of the record of slots that move; 0: none */
+    uint32_t move;         /* names the move that watchers were last told of; 0: none */
+    /* keyway_families.c */
+    uint64_t families_newest; /* version of the families, or of a change, that watchers were last told of */
+    size_t families_count;
+    uint64_t family_change;   /* version of the change that is watched here; 0: none */
+    uint64_t family_asked_ms; /* when its proxy last asked for it */
+    /* keyway_counts.c */
+    struct kw_api_counts *counts; /* own; list */
 };
 
 /* ---- api.c */
@@ -235,6 +272,19 @@ void kw_api_pending_advance(struct kw_api_session *session);
 void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply);
 /* The client has gone: its pending replies will be dropped. */
 void kw_api_pending_forget(struct kw_api_session *session);
+/* The same for one, which is in its session's queue no more. */
+void kw_api_pending_orphan(struct kw_api_pending *pending);
+
+/* ---- tagged.c */
+/* Reads the tag of a request. False: there is nothing to run. */
+bool kw_api_tag_take(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
+/* The request id that the present tag stands for. */
+void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session);
+/* What stands before a reply. */
+void kw_api_tag_send(struct kw_api_session *session, uint64_t tag);
+void kw_api_tag_add(struct kw_api_pending *pending);
+void kw_api_tag_remove(struct kw_api_pending *pending);
+kw_api_handler kw_api_tagged;
 
 /* ---- output.c */
 /* Appends to what is written at the end of the turn. False: the connection is closed (no memory, or too much). */
@@ -296,6 +346,7 @@ void kw_api_watch_applied(struct kw_api *api);
 void kw_api_watch_alive(struct kw_api *api);
 void kw_api_watch_stop(struct kw_api_session *session);
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
+void kw_api_watch_leader(struct kw_api_session *session); /* tells it who leads, now and after each change */
 void kw_api_watch_deinit(struct kw_api *api);
 kw_api_handler kw_api_watch;
 
@@ -303,7 +354,36 @@ kw_api_handler kw_api_watch;
 void kw_api_proxies_tick(struct kw_api *api);
 void kw_api_proxies_role(struct kw_api *api);
 void kw_api_proxies_deinit(struct kw_api *api);
-kw_api_handler kw_api_proxies, kw_api_proxy_fenced, kw_api_proxy_register, kw_api_proxy_remove;
+/* Whether every proxy that was heard of lately has forgotten the scripts from before that flush. */
+bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
+kw_api_handler kw_api_proxies, kw_api_proxy_fenced, kw_api_proxy_flushed, kw_api_proxy_register, kw_api_proxy_remove;
+
+/* A proxy reads the families, and so has to agree to changes from now on. Returns how many others there are. */
+size_t kw_api_proxy_begins(struct kw_api *api, const struct kw_arg *id);
+/* Appends the proxies that have not agreed to that phase of a change, as bulk strings. Returns how many. */
+size_t kw_api_proxies_disagree(struct kw_api *api, uint64_t version, struct kw_str *list);
+kw_api_handler kw_api_proxy_agrees;
+
+/* ---- keyway_families.c */
+void kw_api_families_tick(struct kw_api *api);
+uint64_t kw_api_families_version(const struct kw_api *api); /* of those in force; 0: none were ever set */
+/* A proxy is forgotten because it is silent. It may serve clients still. */
+void kw_api_families_lost(struct kw_api *api, const struct kw_ptable_item *proxy);
+/* The proxy is back, or has ended; `address`: another one is there now; NULL: nobody. */
+void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
+kw_api_handler kw_api_family_state, kw_api_family_agreed;
+
+/* ---- keyway_counts.c */
+void kw_api_counts_tick(struct kw_api *api);
+void kw_api_counts_deinit(struct kw_api *api);
+kw_api_handler kw_api_family_counts;
+
+/* ---- keyway_scripts.c */
+uint64_t kw_api_scripts_flushed(const struct kw_api *api); /* version of the last flush; 0: there was none */
+void kw_api_scripts_acknowledged(struct kw_api *api);      /* a proxy has said that it knows of a flush */
+void kw_api_scripts_tick(struct kw_api *api);
+void kw_api_scripts_deinit(struct kw_api *api);
+kw_api_handler kw_api_scripts_flush, kw_api_scripts_get, kw_api_scripts_used;
 
 /* ---- keyway_config.c */
 /* True after an error was written: secrets are not replicated. */
@@ -313,6 +393,45 @@ kw_api_handler kw_api_table_config_get, kw_api_table_config_set, kw_api_table_co
 /* ---- keyway_tables.c */
 struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_table *table, const struct kw_arg *key,
                                const struct kw_arg *value, uint64_t expect);
+
+/* ---- lock_args.c: pure */
+/* The words of a LOCK or SESSION command. */
+struct kw_api_lock_words {
+    struct kw_lock_request request; /* points into the words */
+    struct kw_arg req;              /* REQ; len 0: none */
+};
+/* Reads the words behind the command's name. False after an error was written. */
+bool kw_api_lock_read(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
+                      struct kw_api_lock_words *words);
+/* The request id that REQ stands for, all zero without it. Another command with the same REQ has another one. */
+void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_lock_words *words);
+
+/* ---- lock.c, lock_show.c */
+/* As kw_api_outcome, in the words of LOCK. */
+void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code);
+kw_api_handler kw_api_lock_acquire, kw_api_lock_renew, kw_api_lock_release, kw_api_lock_cancel, kw_api_lock_force;
+kw_api_handler kw_api_session_open, kw_api_session_keep, kw_api_session_close;
+kw_api_handler kw_api_lock_check, kw_api_lock_info, kw_api_lock_list, kw_api_session_list;
+
+/* ---- lock_events.c */
+kw_lock_event_fn kw_api_lock_event;
+void kw_api_lock_events_send(struct kw_api *api);
+kw_api_handler kw_api_events;
+/* ---- recipe.c */
+kw_api_handler kw_api_recipe;
+void kw_api_recipe_role(struct kw_api *api); /* role or term changed */
+void kw_api_recipe_tick(struct kw_api *api); /* once a second: time goes on for what will be over some day */
+
+/* ---- keyway_failover.c, keyway_moves.c */
+/* Index of the node with that id or address; -1 after an error was written. */
+int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
+/* The last move of slots stays in the table when it has ended; it is not shown as running. */
+bool kw_api_op_runs(const struct kw_ptable_item *item);
+bool kw_api_moves_run(const struct kw_meta_state *state);
+/* Brings api->move up to date. */
+void kw_api_move_read(struct kw_api *api);
+unsigned kw_api_op_count(const struct kw_meta_state *state);
+kw_api_handler kw_api_rebalance, kw_api_reshard, kw_api_cancel, kw_api_halt, kw_api_go_on;
 
 /* ---- keyway_status.c, keyway_map.c, keyway_tables.c, keyway_members.c, keyway_attach.c, keyway_failover.c,
  * keyway_backup.c */

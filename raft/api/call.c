@@ -105,7 +105,9 @@ void kw_api_read_due(struct kw_api_pending *pending) {
     if (code == 0 || local) {
         run_read(pending, code == 0);
     } else {
-        kw_api_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        bool locks = pending->row->flags & KW_API_LOCKS;
+        if (code == KW_ECLOSED) code = KW_ENOTLEADER;
+        (locks ? kw_api_lock_outcome : kw_api_outcome)(pending->api, &pending->reply, code);
     }
 }
 

@@ -47,6 +47,7 @@ static const struct kw_api_row rows[] = {
     {"keyway", -2, GROUP, 0, NULL, NULL, NULL},
     {"keyway|attach", -3, WRITE, 0, kw_api_attach, "<text of CLUSTER NODES> [REPLACE]", "Adopt an existing cluster; REPLACE also where another one is attached."},
     {"keyway|backup", 2, READ, KW_API_INSIST, kw_api_backup, "", "Return everything as bytes for RESTORE."},
+    {"keyway|cancel", 3, WRITE, 0, kw_api_cancel, "move", "Move no more slots; those that are half moved are finished."},
     {"keyway|config", -3, GROUP, 0, NULL, NULL, NULL},
     {"keyway|config|del", -4, WRITE, 0, kw_api_table_config_del, "<key> [<key> ...]", "Remove settings of the whole."},
     {"keyway|config|get", -4, READ, 0, kw_api_table_config_get, "<pattern> [<pattern> ...]", "Return settings of the whole, and which proxies have them."},
@@ -54,7 +55,12 @@ static const struct kw_api_row rows[] = {
     {"keyway|count", 3, READ, 0, kw_api_count, "<table>", "Return the number of records in a table."},
     {"keyway|delete", -4, WRITE, 0, kw_api_delete, "<table> <key> [EXPECT <version>]", "Remove a record."},
     {"keyway|detach", 2, WRITE, 0, kw_api_detach, "", "Forget the cluster that is attached."},
+    {"keyway|events", 2, LOCAL, 0, kw_api_events, "", "Push what becomes of locks; on a tagged connection."},
     {"keyway|failover", -3, WRITE, KW_API_NO_ID, kw_api_failover, "<node of the shard> [TO <replica>] [FORCE]", "Give a shard another primary; FORCE also where the present one does not answer."},
+    {"keyway|family", -3, GROUP, 0, NULL, NULL, NULL},
+    {"keyway|family|agreed", 4, READ, KW_API_INSIST, kw_api_family_agreed, "<version>", "Return the proxies that do not go along with a change of families yet."},
+    {"keyway|family|counts", -4, WRITE, KW_API_NO_ID, kw_api_family_counts, "<id> [<worker> [<word> ...]]", "Keep what a worker of a proxy has counted about families, or return that of the other proxies."},
+    {"keyway|family|state", 4, READ, KW_API_INSIST, kw_api_family_state, "<id>", "Return the families in force and the change that is under way, to a proxy."},
     {"keyway|get", 4, READ, 0, kw_api_get, "<table> <key>", "Return a record's value."},
     {"keyway|group", -6, WRITE, 0, kw_api_group, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Do all of these writes, or none."},
     {"keyway|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
@@ -65,25 +71,53 @@ static const struct kw_api_row rows[] = {
     {"keyway|meta|remove", 4, WRITE, KW_API_NO_ID, kw_api_meta_remove, "<id>", "Remove a metadata node; its id never comes back."},
     {"keyway|meta|transfer", -3, WRITE, KW_API_NO_ID, kw_api_meta_transfer, "[<id>]", "Hand the leadership to another metadata node."},
     {"keyway|nodes", 2, READ, 0, kw_api_nodes, "", "Return the Redis nodes with role, offset and lag."},
-    {"keyway|ops", 2, READ, 0, kw_api_ops, "", "Return the operations that are running."},
+    {"keyway|ops", -2, READ, 0, kw_api_ops, "[ENDED]", "Return the operations that are running. ENDED: how the last slots moved."},
+    {"keyway|pause", 3, WRITE, 0, kw_api_halt, "move", "Move no further slots until KEYWAY RESUME."},
     {"keyway|proxies", 2, READ, 0, kw_api_proxies, "", "Return the proxies that are registered."},
     {"keyway|proxy", -3, GROUP, 0, NULL, NULL, NULL},
+    {"keyway|proxy|agrees", 5, WRITE, KW_API_NO_ID, kw_api_proxy_agrees, "<id> <version>", "Say that a proxy goes along with a change of families."},
     {"keyway|proxy|fenced", 5, WRITE, KW_API_NO_ID, kw_api_proxy_fenced, "<id> <version>", "Say that a proxy sends nothing more to the primary that a failover replaces."},
+    {"keyway|proxy|flushed", 5, WRITE, KW_API_NO_ID, kw_api_proxy_flushed, "<id> <version>", "Say that a proxy has forgotten its scripts."},
     {"keyway|proxy|register", -8, WRITE, 0, kw_api_proxy_register, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy, and show that it lives."},
     {"keyway|proxy|remove", 4, WRITE, 0, kw_api_proxy_remove, "<id>", "Remove a proxy."},
     {"keyway|put", -5, WRITE, 0, kw_api_put, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record; return its version."},
+    {"keyway|rebalance", -2, WRITE, 0, kw_api_rebalance, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Give every shard as many slots, or by its weight (1 if it is not said), and those after WITHOUT none. LARGE: also slots with keys that block a node for long."},
+    {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "<database> <command>", "Carry out what a lock library has sent, on the lock prefix; for proxies."},
+    {"keyway|reshard", -7, WRITE, 0, kw_api_reshard, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Move slots from one shard to another: so many, or those of ranges such as 0-99,200. DRYRUN only shows which."},
     {"keyway|restore", 3, WRITE, 0, kw_api_restore, "<bytes>", "Bring a backup back into a service that is new and empty."},
+    {"keyway|resume", 3, WRITE, 0, kw_api_go_on, "move", "Go on with slots that KEYWAY PAUSE has halted."},
     {"keyway|scan", -4, READ, 0, kw_api_scan, "<table> <cursor> [COUNT <n>]", "Walk through a table: key, value, version."},
+    {"keyway|scripts", -3, GROUP, 0, NULL, NULL, NULL},
+    {"keyway|scripts|flush", 3, WRITE, KW_API_NO_ID, kw_api_scripts_flush, "", "Forget the texts of all scripts, here and at every proxy."},
+    {"keyway|scripts|get", 4, WRITE, KW_API_NO_ID, kw_api_scripts_get, "<sha1>", "Return the text of a script."},
+    {"keyway|scripts|used", -4, WRITE, KW_API_NO_ID, kw_api_scripts_used, "<sha1> [<sha1> ...]", "Say that scripts are in use; return those whose text is missing."},
     {"keyway|shards", 2, READ, 0, kw_api_shards, "", "Return the shards with their slots."},
     {"keyway|slots", 2, READ, 0, kw_api_slots, "", "Return the slot map in the form of CLUSTER SLOTS."},
     {"keyway|status", 2, READ, 0, kw_api_status, "", "Return what this metadata node is and knows."},
+    {"keyway|tagged", 3, LOCAL, IDLE, kw_api_tagged, "<name>", "Begin each request with a number of your own, and take each reply with it, as soon as it is there."},
     {"keyway|version", 4, READ, 0, kw_api_version, "<table> <key>", "Return a record's version, 0 where there is none."},
     {"keyway|vote", 4, WRITE, KW_API_NO_ID, kw_api_vote, "<id> <text>", "Say which Redis nodes look down from a metadata node."},
     {"keyway|watch", -2, LOCAL, IDLE, kw_api_watch, "[VERSION <version>]", "Push the cluster map, now and after each change."},
+    {"lock", -2, GROUP, 0, NULL, NULL, NULL},
+    {"lock|acquire", -5, WRITE, KW_API_NO_ID, kw_api_lock_acquire, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Take a lock, or several together; return the fencing token, or nil where another has it. KEEPALIVE: at a proxy."},
+    {"lock|cancel", -5, WRITE, KW_API_NO_ID, kw_api_lock_cancel, "<name> [<name> ...] OWNER <owner>", "End an owner's wait."},
+    {"lock|check", 5, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_check, "<name> OWNER <owner>", "Return the token by which the owner holds the lock, or nil."},
+    {"lock|force", -3, WRITE, KW_API_NO_ID, kw_api_lock_force, "<name> [<name> ...]", "Take a lock away from all who hold it; return how many."},
+    {"lock|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
+    {"lock|info", 3, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_info, "<name>", "Return who holds a lock and who waits for it."},
+    {"lock|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_list, "[<cursor> [COUNT <n>]]", "Walk through the locks: name, kind, holders, waiters."},
+    {"lock|release", -5, WRITE, KW_API_NO_ID, kw_api_lock_release, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Give a lock back; return 1, or 0 where the owner did not have it."},
+    {"lock|renew", -5, WRITE, KW_API_NO_ID, kw_api_lock_renew, "<name> [<name> ...] OWNER <owner> PX <ms>", "Keep a lock for that long from now; return 1, or 0 where it is lost."},
     {"ping", -1, LOCAL, 0, kw_api_ping, NULL, NULL},
     {"quit", -1, LOCAL, OPEN | IDLE, kw_api_quit, NULL, NULL},
     {"reset", 1, LOCAL, OPEN | IDLE, kw_api_reset, NULL, NULL},
     {"select", 2, LOCAL, 0, kw_api_select, NULL, NULL},
+    {"session", -2, GROUP, 0, NULL, NULL, NULL},
+    {"session|close", 3, WRITE, KW_API_NO_ID, kw_api_session_close, "<id>", "End a session and release all its locks; return 1, or 0 where there is none."},
+    {"session|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
+    {"session|keep", -3, WRITE, KW_API_NO_ID, kw_api_session_keep, "<id> [PX <ms>]", "Keep a session, and so all its locks; return 1, or 0 where it is lost."},
+    {"session|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_session_list, "[<cursor> [COUNT <n>]]", "Walk through the sessions: id, lease in ms, locks."},
+    {"session|open", -4, WRITE, KW_API_NO_ID, kw_api_session_open, "PX <ms> [REQ <id>]", "Begin a session, which is one lease for many locks; return its id."},
     {"shutdown", -1, LOCAL, IDLE, kw_api_shutdown, NULL, NULL},
 };
 /* clang-format on */
@@ -249,15 +283,33 @@ static void run_row(struct kw_api_call *call, bool insist) {
     }
 }
 
+/* What a tagged connection has beside others. False after an error was written. */
+static bool fit_tagged(struct kw_api_call *call) {
+    if (call->row->flags & IDLE) {
+        kw_str_resp_error(call->out, "ERR '%s' is not for a tagged connection", call->row->name);
+        return false;
+    }
+    if (call->row->kind == WRITE && !call->has_id && !(call->row->flags & KW_API_NO_ID)) {
+        call->has_id = true;
+        kw_api_tag_id(call->request_id, call->session);
+    }
+    return true;
+}
+
 bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
     struct kw_api *api = session->api;
+    if (session->tagged) {
+        if (!kw_api_tag_take(session, argv, argc)) return true;
+        argv++;
+        argc--;
+    }
     struct kw_str out = api->scratch;
     api->scratch = (struct kw_str){0};
     kw_str_clear(&out);
     struct kw_api_call call = {
         .api = api, .session = session, .argv = argv, .argc = argc, .resp = session->resp, .out = &out};
     bool insist = false, waits = false;
-    bool known = kw_api_resolve(&call, &insist);
+    bool known = kw_api_resolve(&call, &insist) && (!session->tagged || fit_tagged(&call));
     if (!session->authenticated && !(known && (call.row->flags & OPEN))) {
         /* Clients that are not authenticated do not learn which commands exist. */
         kw_str_clear(&out);
@@ -356,21 +408,31 @@ static void help_words(struct kw_str *line, const struct kw_api_row *row) {
     if (row->args[0]) kw_str_printf(line, " %s", row->args);
 }
 
+static bool in_help(const struct kw_api_row *row, const char *of) {
+    size_t group = strcspn(of, "|") + 1;
+    return row->help && strncmp(row->name, of, group) == 0;
+}
+
+/* Of the commands that begin with the same word. */
 void kw_api_help(struct kw_api_call *call) {
-    static const char *const first[] = {
-        "KEYWAY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    static const char *const prefixes[] = {
         "ID <32 hex digits> <write ...>",
         "    A write with a request id: sent again it gets the first answer again.",
         "LINEAR <read ...>",
         "    A read that only the leader answers.",
     };
+    const char *of = call->row->name;
+    bool keyway = strncmp(of, "keyway|", 7) == 0;
     size_t shown = 0;
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) shown += rows[i].help != NULL;
-    kw_str_resp_array(call->out, KW_ARRAY_LEN(first) + shown * 2);
-    for (size_t i = 0; i < KW_ARRAY_LEN(first); i++) kw_str_resp_simple(call->out, first[i]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) shown += in_help(&rows[i], of);
     struct kw_str line = {0};
+    for (const char *c = of; *c != '|'; c++) kw_str_printf(&line, "%c", *c - 'a' + 'A');
+    kw_str_append_text(&line, " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    kw_str_resp_array(call->out, 1 + (keyway ? KW_ARRAY_LEN(prefixes) : 0) + shown * 2);
+    kw_str_resp_simple(call->out, line.data);
+    for (size_t i = 0; keyway && i < KW_ARRAY_LEN(prefixes); i++) kw_str_resp_simple(call->out, prefixes[i]);
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        if (!rows[i].help) continue;
+        if (!in_help(&rows[i], of)) continue;
         kw_str_clear(&line);
         help_words(&line, &rows[i]);
         kw_str_resp_simple(call->out, line.data);

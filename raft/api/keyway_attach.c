@@ -67,6 +67,12 @@ void kw_api_detach(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
         return;
     }
+    if (kw_api_moves_run(kw_api_state(call->api))) {
+        kw_str_resp_error(call->out,
+                          "ERR slots are on their way to other shards: KEYWAY CANCEL move, and try again when "
+                          "KEYWAY OPS shows nothing");
+        return;
+    }
     kw_failover_release(call->api->failover);
     struct kw_record record = {.type = KW_RECORD_DETACH, .expect = now->version};
     kw_api_submit(call, &record, kw_api_answer_version);

@@ -18,8 +18,7 @@ void kw_api_vote(struct kw_api_call *call) {
     }
 }
 
-/* Index of the node with that id or address; -1 after an error was written. */
-static int node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
+int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
     char address[KW_API_ADDRESS_SIZE];
     for (unsigned i = 0; i < map->node_count; i++) {
         kw_api_host_port(address, map->nodes[i].host, map->nodes[i].port);
@@ -46,7 +45,7 @@ static bool take_options(struct kw_api_call *call, const struct kw_map *map, int
         if (kw_arg_is(&call->args[i], "force")) {
             *force = true;
         } else if (kw_arg_is(&call->args[i], "to") && i + 1 < call->arg_count) {
-            *to = node_named(call, map, &call->args[++i]);
+            *to = kw_api_node_named(call, map, &call->args[++i]);
             if (*to < 0) return false;
         } else {
             kw_api_syntax(call);
@@ -65,7 +64,7 @@ void kw_api_failover(struct kw_api_call *call) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }
-    int node = node_named(call, map, &call->args[0]);
+    int node = kw_api_node_named(call, map, &call->args[0]);
     if (node < 0 || !take_options(call, map, &to, &force)) return;
     int from = map->nodes[node].primary_index;
     if (to < 0 && from != node && call->arg_count == 1) to = node; /* a replica: it is the one that is meant */

@@ -13,13 +13,16 @@
 #include "base/table.h"
 #include "raft/api/api_internal.h"
 
-enum { SILENCE_MAX_MS = 30 * 1000, DELETES_A_TICK = 256, TEXT_MAX = 256 };
+enum { SILENCE_MAX_MS = 30 * 1000, LATELY_MS = 7 * 1000, DELETES_A_TICK = 256, TEXT_MAX = 256 };
 
 struct heard {
     struct kw_table_node node;
     uint64_t at_ms;
-    uint64_t fenced; /* version of the failover whose old primary it does not use any more */
-    bool spoke;      /* has registered with this leader; else at_ms is the start of the leadership */
+    uint64_t fenced;  /* version of the failover whose old primary it does not use any more */
+    uint64_t flushed; /* version of the last flush of scripts that it has carried out */
+    uint64_t agreed;  /* version of the phase of a change of families that it has gone along with */
+    bool begins;      /* it has read the families, and may not be registered yet */
+    bool spoke;       /* has registered with this leader; else at_ms is the start of the leadership */
     size_t id_len;
     char id[];
 };
@@ -58,6 +61,29 @@ static void forget(struct kw_api *api, const struct kw_ptable *unless_in) {
     }
 }
 
+static struct kw_arg address_of(const struct kw_ptable_item *proxy) {
+    const char *at = proxy->value;
+    return kw_api_word(&at, at + proxy->value_len);
+}
+
+/* The proxy that has taken the place of this one, at its address; NULL: none. */
+static const struct heard *successor(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_PROXIES);
+    const struct heard *own = heard_find((struct kw_api *)api, proxy->key, proxy->key_len);
+    struct kw_arg address = address_of(proxy);
+    struct kw_ptable_item other;
+    uint64_t cursor = 0;
+    while (kw_ptable_next(table, &cursor, &other)) {
+        struct kw_arg its = address_of(&other);
+        const struct heard *one = heard_find((struct kw_api *)api, other.key, other.key_len);
+        if (one && one != own && one->spoke && (!own || one->at_ms > own->at_ms) && its.len == address.len &&
+            memcmp(its.data, address.data, its.len) == 0) {
+            return one;
+        }
+    }
+    return NULL;
+}
+
 static void delete_silent(struct kw_api *api, const struct kw_ptable_item *item) {
     struct kw_record record = {
         .type = KW_RECORD_DELETE,
@@ -66,6 +92,7 @@ static void delete_silent(struct kw_api *api, const struct kw_ptable_item *item)
         .key = item->key,
         .key_len = item->key_len,
     };
+    if (!successor(api, item)) kw_api_families_lost(api, item);
     /* Should the proxy register meanwhile, the version differs from `expect` and the record stays. */
     kw_replica_submit(api->replica, &record, NULL, NULL);
 }
@@ -111,18 +138,85 @@ bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version) {
     return true;
 }
 
-/* FENCED id version */
-void kw_api_proxy_fenced(struct kw_api_call *call) {
+/* ---- flushes of scripts */
+
+bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    while (kw_ptable_next(table, &cursor, &item)) {
+        const struct heard *one = heard_find((struct kw_api *)api, item.key, item.key_len);
+        if (!one || (one->flushed < version && uv_now(api->loop) - one->at_ms < LATELY_MS)) return false;
+    }
+    return true;
+}
+
+/* ---- changes of families */
+
+size_t kw_api_proxy_begins(struct kw_api *api, const struct kw_arg *id) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_PROXIES);
+    struct kw_ptable_item item;
+    heard_get(api, id->data, id->len)->begins = true;
+    return kw_ptable_count(table) - kw_ptable_get(table, id->data, id->len, &item);
+}
+
+static void put_text(struct kw_str *list, const struct kw_arg *who, const char *what) {
+    struct kw_str text = {0};
+    kw_str_printf(&text, "%.*s%s", (int)who->len, who->data, what);
+    kw_str_resp_bulk(list, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+size_t kw_api_proxies_disagree(struct kw_api *api, uint64_t version, struct kw_str *list) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    size_t count = 0;
+    while (kw_ptable_next(table, &cursor, &item)) {
+        const struct heard *one = heard_find(api, item.key, item.key_len), *next = successor(api, &item);
+        if ((one && one->agreed == version) || (next && next->agreed == version)) continue;
+        struct kw_arg address = address_of(&item);
+        put_text(list, &address, "");
+        count++;
+    }
+    for (struct kw_table_node *node = kw_table_next(&api->heard, NULL); node; node = kw_table_next(&api->heard, node)) {
+        const struct heard *one = KW_CONTAINER_OF(node, struct heard, node);
+        if (!one->begins || one->agreed == version || kw_ptable_get(table, one->id, one->id_len, &item)) continue;
+        struct kw_arg id = {one->id, one->id_len};
+        put_text(list, &id, ", which is starting");
+        count++;
+    }
+    return count;
+}
+
+/* ---- what proxies acknowledge: id version */
+
+/* The leader notes the version in the proxy's `member`, a uint64_t of struct heard. True: it was noted. */
+static bool acknowledge(struct kw_api_call *call, size_t member) {
     uint64_t version;
     if (!kw_api_u64(&call->args[1], &version)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
     } else if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else {
-        heard_get(call->api, call->args[0].data, call->args[0].len)->fenced = version;
+        struct heard *one = heard_get(call->api, call->args[0].data, call->args[0].len);
+        memcpy((char *)one + member, &version, sizeof(version));
         kw_str_resp_simple(call->out, "OK");
-        kw_failover_update(call->api->failover);
+        return true;
     }
+    return false;
+}
+
+void kw_api_proxy_fenced(struct kw_api_call *call) {
+    if (acknowledge(call, offsetof(struct heard, fenced))) kw_failover_update(call->api->failover);
+}
+
+void kw_api_proxy_flushed(struct kw_api_call *call) {
+    if (acknowledge(call, offsetof(struct heard, flushed))) kw_api_scripts_acknowledged(call->api);
+}
+
+void kw_api_proxy_agrees(struct kw_api_call *call) {
+    acknowledge(call, offsetof(struct heard, agreed));
 }
 
 /* ---- PROXIES */
@@ -211,6 +305,7 @@ void kw_api_proxy_register(struct kw_api_call *call) {
     one->at_ms = uv_now(api->loop);
     one->spoke = true;
     bool known = kw_ptable_get(kw_meta_state_table(kw_api_state(api), KW_META_PROXIES), id->data, id->len, &item);
+    if (!known) kw_api_families_found(api, id, &call->args[1]);
     if (known && item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0) {
         kw_str_resp_simple(call->out, "OK");
     } else {
@@ -232,6 +327,7 @@ void kw_api_proxy_remove(struct kw_api_call *call) {
     struct kw_api_table table;
     const struct kw_arg *id = &call->args[0];
     if (!proxy_table(call, &table, id)) return;
+    kw_api_families_found(call->api, id, NULL);
     struct kw_record record = {
         .type = KW_RECORD_DELETE,
         .table = KW_META_PROXIES,

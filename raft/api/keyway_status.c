@@ -33,8 +33,7 @@ static void status_cluster(struct kw_api_call *call) {
     kw_api_pair_int(call->out, "nodes", map->node_count);
     kw_api_pair_int(call->out, "slots", slots);
     kw_api_pair_int(call->out, "proxies", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_PROXIES)));
-    kw_api_pair_int(call->out, "operations",
-                    (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_OPERATIONS)));
+    kw_api_pair_int(call->out, "operations", (long long)kw_api_op_count(state));
 }
 
 void kw_api_status(struct kw_api_call *call) {
@@ -60,13 +59,32 @@ void kw_api_status(struct kw_api_call *call) {
     kw_api_members(call->api, &facts, call->out, call->resp);
 }
 
-/* A running operation is recorded as "kind step detail ...". */
+/* Of slots that move also what only the leader knows. */
+static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool moves) {
+    struct kw_str detail = {0};
+    const char *alarm = moves ? kw_moves_alarm(call->api->moves) : NULL;
+    unsigned long long keys = moves ? kw_moves_keys(call->api->moves) : 0;
+    if (keys) kw_str_printf(&detail, "now=%llu ", keys);
+    kw_str_append(&detail, text, len);
+    if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
+    kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);
+    kw_str_deinit(&detail);
+}
+
+/* OPS [ENDED]. An operation is recorded as "kind step detail ...". */
 void kw_api_ops(struct kw_api_call *call) {
     const struct kw_ptable *table = kw_meta_state_table(kw_api_state(call->api), KW_META_OPERATIONS);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
-    kw_str_resp_array(call->out, kw_ptable_count(table));
+    size_t running = kw_api_op_count(kw_api_state(call->api));
+    bool ended = call->arg_count == 1 && kw_arg_is(&call->args[0], "ended");
+    if (call->arg_count > ended) {
+        kw_api_syntax(call);
+        return;
+    }
+    kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
     while (kw_ptable_next(table, &cursor, &item)) {
+        if (kw_api_op_runs(&item) == ended) continue;
         const char *at = item.value, *end = at + item.value_len;
         struct kw_arg kind = kw_api_word(&at, end), step = kw_api_word(&at, end);
         if (at < end) at++;
@@ -74,6 +92,6 @@ void kw_api_ops(struct kw_api_call *call) {
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_pair_bulk(call->out, "kind", kind.data, kind.len);
         kw_api_pair_bulk(call->out, "step", step.data, step.len);
-        kw_api_pair_bulk(call->out, "detail", at, (size_t)(end - at));
+        add_detail(call, at, (size_t)(end - at), kw_arg_is(&kind, "move"));
     }
 }

@@ -112,13 +112,20 @@ struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_tab
     };
 }
 
+/* False after an error was written: the tables of locks follow rules of their own. */
+static bool may_be_written(struct kw_api_call *call, const struct kw_api_table *table) {
+    if (!kw_lock_has_table(table->table)) return true;
+    kw_str_resp_error(call->out, "ERR '%s' is written by LOCK and SESSION alone: see LOCK HELP", table->name);
+    return false;
+}
+
 /* table key value [EXPECT (version|ABSENT)]. False after an error was written. */
 static bool read_put(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
     struct kw_api_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1], *value = &args[2];
-    if (!kw_api_table_find(call->out, &args[0], &table) || kw_api_is_secret_setting(call, &table, key) ||
-        !kw_api_expect(call->out, args + 3, count - 3, true, &expect) ||
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
+        kw_api_is_secret_setting(call, &table, key) || !kw_api_expect(call->out, args + 3, count - 3, true, &expect) ||
         !kw_api_table_fits(call->out, &table, key, value))
         return false;
     *record = kw_api_record(KW_RECORD_PUT, &table, key, value, expect);
@@ -130,7 +137,7 @@ static bool read_delete(struct kw_api_call *call, const struct kw_arg *args, siz
     struct kw_api_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1];
-    if (!kw_api_table_find(call->out, &args[0], &table) ||
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
         !kw_api_expect(call->out, args + 2, count - 2, false, &expect) ||
         !kw_api_table_fits(call->out, &table, key, NULL))
         return false;

@@ -17,7 +17,7 @@ enum {
     NAMED_MAX = 4,                /* nodes that a sentence names; the others are counted */
 };
 
-enum fault { NO_REPLICA, NO_ANSWER, COPYING, NO_LINK, BEHIND, NOT_SAVED, FAULTS };
+enum fault { NO_REPLICA, NO_ANSWER, ASTRAY, COPYING, NO_LINK, BEHIND, NOT_SAVED, FAULTS };
 
 static const struct words {
     const char *one, *several, *advice;
@@ -26,6 +26,10 @@ static const struct words {
                     "nobody would take over. Add one: `keyway-cli node add HOST:PORT --replica-of NODE`"},
     [NO_ANSWER] = {"has no replica that answers", "have no replica that answers",
                    "nobody would take over. Start a replica, or add one: `keyway-cli node add`"},
+    [ASTRAY] =
+        {"is back, and does not replicate its successor yet", "are back, and do not replicate their successors yet",
+         "that is put right within seconds. With `keep-lost yes` people have to: save its data, then `FLUSHALL` and "
+         "`CLUSTER REPLICATE` there"},
     [COPYING] = {"is still copying the data of its primary", "are still copying the data of their primaries",
                  "a replica cannot take over before that is done. Wait"},
     [NO_LINK] = {"has no link to its primary", "have no link to their primaries",
@@ -60,8 +64,10 @@ static bool is_up(const struct kw_probe *probe) {
 
 static void look_at_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
-    if (!is_up(probe) || !is_up(primary) || !kw_node_info_is_replica(&probe->info)) return;
-    if (probe->info.syncing || probe->info.loading) {
+    if (!is_up(probe) || !is_up(primary)) return;
+    if (!kw_node_info_is_replica(&probe->info)) {
+        add(all, ASTRAY, node);
+    } else if (probe->info.syncing || probe->info.loading) {
         add(all, COPYING, node);
     } else if (probe->unlinked_ms) {
         if (kw_clock_ms() - probe->unlinked_ms >= UNLINKED_MS) add(all, NO_LINK, node);
@@ -142,6 +148,22 @@ static size_t say_alarm(struct kw_str *out, const struct kw_api *api) {
     return 1;
 }
 
+static size_t say_moves(struct kw_str *out, const struct kw_api *api) {
+    const char *alarm = kw_moves_alarm(api->moves);
+    struct kw_str text = {0};
+    if (!alarm) return 0;
+    kw_str_printf(&text, "slots that are to move have to wait: %s. `keyway-cli ops` shows which", alarm);
+    kw_str_resp_text(out, text.data);
+    kw_str_deinit(&text);
+    return 1;
+}
+
+static size_t say_losses(struct kw_str *out, const struct kw_api *api) {
+    unsigned count = 0;
+    for (const char *text; (text = kw_failover_loss(api->failover, count)); count++) kw_str_resp_text(out, text);
+    return count;
+}
+
 static size_t say_running(struct kw_str *out, const struct kw_api *api) {
     const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
     const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
@@ -171,7 +193,8 @@ void kw_api_warnings(const struct kw_api *api, struct kw_str *out) {
     struct kw_str sentences = {0};
     findings_init(&all, api);
     look_at_all(&all);
-    size_t count = say_alarm(&sentences, api) + say_running(&sentences, api);
+    size_t count = say_alarm(&sentences, api) + say_running(&sentences, api) + say_losses(&sentences, api) +
+                   say_moves(&sentences, api);
     for (enum fault fault = 0; fault < FAULTS; fault++) count += say_fault(&sentences, &all, fault);
     kw_str_resp_array(out, count);
     if (count > 0) kw_str_append(out, sentences.data, sentences.len);

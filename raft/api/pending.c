@@ -20,6 +20,10 @@ static void enqueue(struct kw_api_session *session, struct kw_api_pending *pendi
     pending->api = session->api;
     pending->session = session;
     pending->resp = session->resp;
+    if (session->tagged) {
+        kw_api_tag_add(pending);
+        return;
+    }
     if (session->tail) {
         session->tail->next = pending;
     } else {
@@ -72,10 +76,29 @@ void kw_api_pending_advance(struct kw_api_session *session) {
     if (!session->closing && (session->paused || session->held)) kw_api_mark(session);
 }
 
+/* Of a tagged session: the reply leaves now, whatever waits. */
+static void send_tagged(struct kw_api_pending *pending) {
+    struct kw_api_session *session = pending->session;
+    kw_api_tag_remove(pending);
+    if (pending->read_due) kw_api_read_due(pending);
+    if (pending->image) {
+        kw_str_clear(&pending->reply);
+        kw_str_resp_error(&pending->reply, "ERR too long for a tagged connection");
+    }
+    count_error(pending);
+    kw_api_tag_send(session, pending->tag);
+    kw_api_send(session, pending->reply.data, pending->reply.len);
+    pending_free(pending);
+}
+
 void kw_api_pending_done(struct kw_api_pending *pending) {
     struct kw_api_session *session = pending->session;
     if (!session) {
         pending_free(pending);
+        return;
+    }
+    if (session->tagged) {
+        send_tagged(pending);
         return;
     }
     pending->done = true;
@@ -92,6 +115,7 @@ void kw_api_pending_done(struct kw_api_pending *pending) {
 void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply) {
     if (!session->head) {
         if (reply->len && reply->data[0] == '-') session->api->errors++;
+        if (session->tagged) kw_api_tag_send(session, session->tag);
         kw_api_send(session, reply->data, reply->len);
         return;
     }
@@ -100,16 +124,35 @@ void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply) {
     kw_api_pending_done(pending);
 }
 
+void kw_api_pending_orphan(struct kw_api_pending *pending) {
+    pending->session = NULL;
+    pending->next = NULL;
+    if (pending->done)
+        pending_free(pending);
+    else if (pending->left)
+        pending->left(pending);
+}
+
+static void forget_tagged(struct kw_api_session *session) {
+    struct kw_table_node *next = kw_table_next(&session->tags, NULL);
+    while (next) {
+        struct kw_api_pending *pending = KW_CONTAINER_OF(next, struct kw_api_pending, tag_node);
+        next = kw_table_next(&session->tags, next);
+        kw_api_tag_remove(pending);
+        kw_api_pending_orphan(pending);
+    }
+    kw_table_deinit(&session->tags);
+}
+
 void kw_api_pending_forget(struct kw_api_session *session) {
+    if (session->tagged) forget_tagged(session);
     struct kw_api_pending *pending = session->head;
     session->head = session->tail = NULL;
     session->pending_count = 0;
     session->held_bytes = 0;
     while (pending) {
         struct kw_api_pending *next = pending->next;
-        pending->session = NULL;
-        pending->next = NULL;
-        if (pending->done) pending_free(pending);
+        kw_api_pending_orphan(pending);
         pending = next;
     }
 }

@@ -29,7 +29,7 @@ static struct kw_request_limits limits_of(const struct kw_api_session *session) 
 /* ---- bytes in */
 
 static bool too_much(const struct kw_api_session *session) {
-    return session->slowed_until_ms != 0 || session->pending_count >= KW_API_INFLIGHT_MAX ||
+    return session->slowed_until_ms != 0 || (!session->tagged && session->pending_count >= KW_API_INFLIGHT_MAX) ||
            kw_api_unread_bytes(session) >= KW_API_OUT_HIGH;
 }
 

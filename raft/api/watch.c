@@ -118,24 +118,33 @@ static void tell_followers(struct kw_api *api) {
     if (kw_replica_role(api->replica) == KW_ROLE_LEADER) kw_replica_submit(api->replica, &nothing, NULL, NULL);
 }
 
-/* Says only that cluster-wide settings have changed: the watcher then asks for them. They are few and change seldom. */
-static void push_config(struct kw_api_session *session) {
+/* Says only that something has another version now: the watcher then asks for it. */
+static void push_version(struct kw_api_session *session, const char *what, uint64_t version, bool *due) {
     struct kw_str frame = {0};
     kw_str_resp_push(&frame, session->resp, 3);
     kw_str_resp_text(&frame, "keyway");
-    kw_str_resp_text(&frame, "config");
-    kw_str_resp_int(&frame, (long long)session->api->config_newest);
-    session->watch.config_due = in_long_reply(session);
-    if (!session->watch.config_due) kw_api_send(session, frame.data, frame.len);
+    kw_str_resp_text(&frame, what);
+    kw_str_resp_int(&frame, (long long)version);
+    *due = in_long_reply(session);
+    if (!*due) kw_api_send(session, frame.data, frame.len);
     kw_str_deinit(&frame);
 }
 
-/* Which primary is being replaced: proxies stop sending to it, and say so (PROXY FENCED). */
+/* Cluster-wide settings are few and change seldom. */
+static void push_config(struct kw_api_session *session) {
+    push_version(session, "config", session->api->config_newest, &session->watch.config_due);
+}
+
+/*
+ * Which primary is being replaced: proxies stop sending to it, and say so (PROXY FENCED). "leaving": as planned. It
+ * holds the writes itself then, but would not ask its replicas any more what they have. So only writes that these must
+ * confirm stay away from it, and the proxy answers when those under way are confirmed.
+ */
 static void push_fence(struct kw_api_session *session) {
     struct kw_str frame = {0};
     kw_str_resp_push(&frame, session->resp, 4);
     kw_str_resp_text(&frame, "keyway");
-    kw_str_resp_text(&frame, "fence");
+    kw_str_resp_text(&frame, session->api->fence_planned ? "leaving" : "fence");
     kw_str_resp_int(&frame, (long long)session->api->fence_version);
     kw_str_resp_text(&frame, session->api->fenced);
     session->watch.fence_due = in_long_reply(session);
@@ -143,28 +152,52 @@ static void push_fence(struct kw_api_session *session) {
     kw_str_deinit(&frame);
 }
 
+/* The scripts of clients were flushed: proxies forget theirs, and say so (PROXY FLUSHED). */
+static void push_flush(struct kw_api_session *session) {
+    push_version(session, "flush", session->api->scripts_flushed, &session->watch.flush_due);
+}
+
+/* The families, or a change of them, are new: proxies ask for them. */
+static void push_families(struct kw_api_session *session) {
+    push_version(session, "families", session->api->families_newest, &session->watch.families_due);
+}
+
+/* Slots begin to move, or have moved: a SCAN has to know. */
+static void push_move(struct kw_api_session *session) {
+    push_version(session, "move", session->api->move, &session->watch.move_due);
+}
+
 /* A push may close its session. */
 static void push_to_all(struct kw_api *api, void (*push)(struct kw_api_session *session)) {
     struct kw_api_session *next;
     for (struct kw_api_session *session = api->watchers; session; session = next) {
         next = session->watch.next;
-        push(session);
+        if (!session->watch.leader_only) push(session);
     }
 }
 
-/* A planned failover needs no fence: the old primary holds the writes itself. */
 static void fence_applied(struct kw_api *api) {
     struct kw_failover_op op = {0};
     struct kw_ptable_item item;
     const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
     bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item) &&
-                 kw_failover_op_parse(&op, item.value, item.value_len) && op.reason != KW_FAILOVER_PLANNED;
+                 kw_failover_op_parse(&op, item.value, item.value_len) &&
+                 (op.reason != KW_FAILOVER_PLANNED || op.step == KW_FAILOVER_PROMOTE);
     uint64_t version = there ? item.version : 0;
     if (version == api->fence_version) return;
     api->fence_version = version;
+    api->fence_planned = there && op.reason == KW_FAILOVER_PLANNED;
     memcpy(api->fenced, there ? op.from : "", there ? sizeof(api->fenced) : 1);
     tell_followers(api);
     push_to_all(api, push_fence);
+}
+
+static void flush_applied(struct kw_api *api) {
+    uint64_t version = kw_api_scripts_flushed(api);
+    if (version == api->scripts_flushed) return;
+    api->scripts_flushed = version;
+    tell_followers(api);
+    push_to_all(api, push_flush);
 }
 
 static void config_applied(struct kw_api *api) {
@@ -176,6 +209,25 @@ static void config_applied(struct kw_api *api) {
     api->config_count = count;
     tell_followers(api);
     push_to_all(api, push_config);
+}
+
+static void families_applied(struct kw_api *api) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_FAMILIES);
+    uint64_t newest = kw_ptable_newest(table);
+    size_t count = kw_ptable_count(table);
+    if (newest == api->families_newest && count == api->families_count) return;
+    api->families_newest = newest;
+    api->families_count = count;
+    tell_followers(api);
+    push_to_all(api, push_families);
+}
+
+static void move_applied(struct kw_api *api) {
+    uint32_t before = api->move;
+    kw_api_move_read(api);
+    if (api->move == before) return;
+    tell_followers(api);
+    push_to_all(api, push_move);
 }
 
 static void map_applied(struct kw_api *api) {
@@ -193,8 +245,12 @@ static void map_applied(struct kw_api *api) {
 /* The map comes first: when a fence is lifted, proxies must know the new primary already. */
 void kw_api_watch_applied(struct kw_api *api) {
     config_applied(api);
+    flush_applied(api);
+    families_applied(api);
     map_applied(api);
+    move_applied(api);
     fence_applied(api);
+    kw_api_lock_events_send(api);
 }
 
 void kw_api_watch_resume(struct kw_api_session *session) {
@@ -202,22 +258,28 @@ void kw_api_watch_resume(struct kw_api_session *session) {
     push_map(session);
     if (session->watch.config_due && !session->closing) push_config(session);
     if (session->watch.fence_due && !session->closing) push_fence(session);
+    if (session->watch.flush_due && !session->closing) push_flush(session);
+    if (session->watch.families_due && !session->closing) push_families(session);
+    if (session->watch.move_due && !session->closing) push_move(session);
 }
 
 /* ---- signs of life */
 
 static struct kw_chunk *alive_frame(struct kw_api *api) {
     struct kw_meta_address address;
+    struct kw_replica_facts facts;
     char leader[KW_API_ADDRESS_SIZE] = "";
     struct kw_str frame = {0};
     api->alive_leader = kw_replica_leader(api->replica, &address);
     if (api->alive_leader) kw_api_host_port(leader, address.host, address.port);
-    kw_str_append_text(&frame, "5\r\n");
+    kw_replica_facts(api->replica, &facts);
+    kw_str_append_text(&frame, "6\r\n");
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_text(&frame, "alive");
     kw_str_resp_int(&frame, (long long)kw_meta_state_index(kw_api_state(api)));
     kw_str_resp_int(&frame, (long long)api->alive_leader);
     kw_str_resp_text(&frame, leader);
+    kw_str_resp_int(&frame, (long long)facts.term);
     struct kw_chunk *chunk = chunk_of(api, &frame);
     kw_str_deinit(&frame);
     return chunk;
@@ -261,6 +323,8 @@ void kw_api_watch_stop(struct kw_api_session *session) {
     session->watch.due = false;
     if (!session->watch.on) return;
     session->watch.on = false;
+    api->hearers -= session->watch.hears_locks;
+    session->watch.hears_locks = false;
     api->watcher_count--;
     if (session->watch.prev) {
         session->watch.prev->watch.next = session->watch.next;
@@ -272,8 +336,22 @@ void kw_api_watch_stop(struct kw_api_session *session) {
 
 void kw_api_watch_deinit(struct kw_api *api) {
     encoded_drop(api);
+    kw_str_deinit(&api->lock_news);
     kw_map_unref(api->map);
     for (unsigned i = 0; i < KW_API_MAPS_KEPT; i++) kw_map_unref(api->older[i]);
+}
+
+static void push_alive(struct kw_api_session *session) {
+    struct kw_chunk *alive = session->closing ? NULL : alive_frame(session->api);
+    if (!alive) return;
+    send_frame(session, alive);
+    kw_chunk_unref(alive);
+}
+
+void kw_api_watch_leader(struct kw_api_session *session) {
+    session->watch.leader_only = true;
+    watch_start(session);
+    push_alive(session);
 }
 
 /* WATCH [VERSION v] */
@@ -297,11 +375,11 @@ void kw_api_watch(struct kw_api_call *call) {
     if (session->closing) return;
     watch_start(session);
     push_map(session);
-    struct kw_chunk *alive = session->closing ? NULL : alive_frame(call->api);
-    if (!alive) return;
-    send_frame(session, alive);
-    kw_chunk_unref(alive);
+    push_alive(session);
     if (!session->closing) push_config(session);
+    if (!session->closing) push_flush(session);
+    if (!session->closing) push_families(session);
+    if (!session->closing) push_move(session);
     /* Also where there is none: the watcher may have missed the end of one while it was not connected. */
     if (!session->closing) push_fence(session);
 }

@@ -307,7 +307,7 @@ static void note_leader(struct kw_meta_client *c, const struct kw_meta_push *pus
 static void on_fence(struct kw_meta_client *c, const struct kw_meta_push *push) {
     char id[KW_TOPO_ID_LEN + 1] = "";
     if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
-    if (c->opts.on_fence) c->opts.on_fence(c->opts.ctx, push->number, id);
+    if (c->opts.on_fence) c->opts.on_fence(c->opts.ctx, push->number, id, push->kind == KW_META_PUSH_LEAVING);
 }
 
 static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
@@ -326,7 +326,18 @@ static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
     case KW_META_PUSH_CONFIG:
         if (c->opts.on_config) c->opts.on_config(c->opts.ctx);
         break;
-    case KW_META_PUSH_FENCE: on_fence(c, &push); break;
+    case KW_META_PUSH_FLUSH:
+        if (c->opts.on_flush) c->opts.on_flush(c->opts.ctx, push.number);
+        break;
+    case KW_META_PUSH_FAMILIES:
+        if (c->opts.on_families) c->opts.on_families(c->opts.ctx);
+        break;
+    case KW_META_PUSH_MOVE:
+        if (c->opts.on_move) c->opts.on_move(c->opts.ctx, (uint32_t)push.number);
+        break;
+    case KW_META_PUSH_FENCE:
+    case KW_META_PUSH_LEAVING: on_fence(c, &push); break;
+    case KW_META_PUSH_LOCK: /* not asked for here */
     case KW_META_PUSH_OTHER: break;
     }
 }

@@ -69,10 +69,16 @@ struct kw_meta_client_options {
     void (*on_facts)(void *ctx, const struct kw_meta_client_facts *facts); /* something of them is new; may be NULL */
     /*
      * A failover replaces the Redis node `id`: nothing may be sent to it until the next call. "": none any more.
-     * `version` is that of the failover. May be NULL.
+     * `version` is that of the failover. `planned`: the node works still, and only writes that its replicas must
+     * confirm stay away. May be NULL.
      */
-    void (*on_fence)(void *ctx, uint64_t version, const char *id);
+    void (*on_fence)(void *ctx, uint64_t version, const char *id, bool planned);
     void (*on_config)(void *ctx); /* cluster-wide settings have changed, or may have; may be NULL */
+    /* The scripts of clients were flushed, perhaps long ago: to be answered by PROXY FLUSHED. May be NULL. */
+    void (*on_flush)(void *ctx, uint64_t version);
+    /* Slots begin to move, or (0) have moved. `name`: the same for moves that go the same way. May be NULL. */
+    void (*on_move)(void *ctx, uint32_t name);
+    void (*on_families)(void *ctx); /* the families, or a change of them, are new, or may be; may be NULL */
     void *ctx;
 };
 

@@ -101,16 +101,28 @@ static int parse_map(struct kw_meta_push *out, struct cursor *c, uint64_t fields
 
 static int parse_alive(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
     if (fields < 3 || !next_number(c, &out->number) || !next_number(c, &out->leader_id) ||
-        !next_text(c, &out->leader)) {
+        !next_text(c, &out->leader) || (fields > 3 && !next_number(c, &out->term))) {
         return KW_EPROTOCOL;
     }
     out->kind = KW_META_PUSH_ALIVE;
     return 0;
 }
 
-static int parse_fence(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
+static int parse_fence(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct cursor *c, uint64_t fields) {
     if (fields < 2 || !next_number(c, &out->number) || !next_text(c, &out->bytes)) return KW_EPROTOCOL;
-    out->kind = KW_META_PUSH_FENCE;
+    out->kind = kind;
+    return 0;
+}
+
+static int parse_lock(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
+    if (fields < 2 || !next_text(c, &out->bytes) || !next_text(c, &out->text)) return KW_EPROTOCOL;
+    out->kind = KW_META_PUSH_LOCK;
+    return 0;
+}
+
+static int parse_number(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct cursor *c, uint64_t fields) {
+    if (fields < 1 || !next_number(c, &out->number)) return KW_EPROTOCOL;
+    out->kind = kind;
     return 0;
 }
 
@@ -124,8 +136,13 @@ int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) 
     if (head.count < 2 || !next_text(&c, &what)) return KW_EPROTOCOL;
     if (arg_is(&what, "map")) return parse_map(out, &c, head.count - 2);
     if (arg_is(&what, "config")) out->kind = KW_META_PUSH_CONFIG;
+    if (arg_is(&what, "families")) out->kind = KW_META_PUSH_FAMILIES;
     if (arg_is(&what, "alive")) return parse_alive(out, &c, head.count - 2);
-    if (arg_is(&what, "fence")) return parse_fence(out, &c, head.count - 2);
+    if (arg_is(&what, "lock")) return parse_lock(out, &c, head.count - 2);
+    if (arg_is(&what, "flush")) return parse_number(out, KW_META_PUSH_FLUSH, &c, head.count - 2);
+    if (arg_is(&what, "move")) return parse_number(out, KW_META_PUSH_MOVE, &c, head.count - 2);
+    if (arg_is(&what, "fence")) return parse_fence(out, KW_META_PUSH_FENCE, &c, head.count - 2);
+    if (arg_is(&what, "leaving")) return parse_fence(out, KW_META_PUSH_LEAVING, &c, head.count - 2);
     return 0;
 }
 

@@ -15,12 +15,17 @@
 #include "base/str.h"
 
 enum kw_meta_push_kind {
-    KW_META_PUSH_MAP,    /* `bytes` are a map */
-    KW_META_PUSH_DIFF,   /* `bytes` lead to the map of `number` */
-    KW_META_PUSH_ALIVE,  /* `number` is the applied index */
-    KW_META_PUSH_CONFIG, /* cluster-wide settings have changed */
-    KW_META_PUSH_FENCE,  /* `bytes` is the id of a Redis node that nothing may be sent to, or empty */
-    KW_META_PUSH_OTHER,  /* of another subject: to be passed over */
+    KW_META_PUSH_MAP,      /* `bytes` are a map */
+    KW_META_PUSH_DIFF,     /* `bytes` lead to the map of `number` */
+    KW_META_PUSH_ALIVE,    /* `number` is the applied index */
+    KW_META_PUSH_CONFIG,   /* cluster-wide settings have changed */
+    KW_META_PUSH_FLUSH,    /* the scripts of clients were flushed; `number` is the version of that */
+    KW_META_PUSH_FAMILIES, /* the families, or a change of them, are new */
+    KW_META_PUSH_MOVE,     /* slots begin to move, or have moved; `number` names the move, 0: none */
+    KW_META_PUSH_FENCE,    /* `bytes` is the id of a Redis node that nothing may be sent to, or empty */
+    KW_META_PUSH_LEAVING,  /* the same, but as planned: see topology.h */
+    KW_META_PUSH_LOCK,     /* `text` is what has become of the lock `bytes` */
+    KW_META_PUSH_OTHER,    /* of another subject: to be passed over */
 };
 
 struct kw_meta_push {
@@ -29,6 +34,8 @@ struct kw_meta_push {
     struct kw_arg bytes; /* borrowed */
     uint64_t leader_id;
     struct kw_arg leader; /* borrowed; "host:port" or empty */
+    struct kw_arg text;   /* borrowed */
+    uint64_t term;        /* 0: an older node, which does not say it */
 };
 
 /* 0, or KW_EPROTOCOL. */

@@ -6,7 +6,7 @@
  * What can fail: a step's answer may not come (the link is lost, leadership is lost). Then the next look decides anew
  * from what is committed and what the nodes say.
  */
-#include "raft/leader/failover.h"
+#include "raft/leader/failover_internal.h"
 
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -18,66 +18,8 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
-#include "cluster/failover/plan.h"
-#include "raft/leader/reporter.h"
-#include "raft/leader/tend.h"
-#include "raft/leader/votes.h"
-#include "raft/state/map.h"
-#include "raft/store/replica.h"
 
-enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, RELEASED_MS = 5000, LEASE_MS = 5000 };
-
-/* What this leader remembers of a Redis node. */
-struct memory {
-    enum kw_health health; /* by the majority */
-    uint64_t health_ms, relieved_ms;
-    unsigned slots;                 /* that it owns by the map */
-    char tended[KW_RUN_ID_LEN + 1]; /* the run that has the settings of tend.h */
-};
-
-/* Somebody who asked for a failover. */
-struct waiter {
-    struct waiter *next;
-    struct kw_failover *failover;
-    char from[KW_TOPO_ID_LEN + 1];
-    kw_failover_done *done;
-    void *ctx;
-    bool begun; /* its operation is committed: the end of that is the answer */
-};
-
-struct kw_failover {
-    uv_loop_t *loop;
-    struct kw_failover_options options;
-    struct kw_prober *prober; /* own; NULL: no cluster is attached */
-    struct kw_reporter *reporter;
-    struct kw_votes votes;
-    struct kw_str vote; /* own; what this node sees */
-    uv_timer_t tick;
-    uv_timer_t soon;    /* the next look */
-    struct kw_map *map; /* own reference; `memories` belong to its nodes */
-    struct memory *memories;
-    struct kw_failover_op op;
-    uint64_t op_version; /* of its record; 0: none runs */
-    bool foreign;        /* a newer version wrote it: it is left to others */
-    struct kw_failover_progress progress;
-    struct kw_failover_next doing; /* the step that is under way */
-    uint64_t doing_ms;             /* since when */
-    uint64_t doing_version;        /* for which operation */
-    bool busy;
-    uint64_t ended_ms;
-    struct waiter *waiters;
-    const char *cancelled; /* why the last operation was given up; static */
-    struct kw_str alarm;   /* own; "": there is none */
-    uint64_t released_ms;  /* when the nodes were given back to their own elections; 0: they were not */
-    bool leads, closing;
-    unsigned open;
-    void (*closed)(void *ctx);
-    void *ctx;
-};
-
-static bool enabled(const struct kw_failover *failover) {
-    return *failover->options.enabled;
-}
+enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, LEASE_MS = 5000, NEWS_MS = 1000 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -88,26 +30,7 @@ static void look_soon(struct kw_failover *failover, unsigned ms) {
     uv_timer_start(&failover->soon, on_soon, ms, 0);
 }
 
-/* ---- those who asked for a failover */
-
-static void answer(struct waiter *waiter, const char *why) {
-    struct waiter **at = &waiter->failover->waiters;
-    while (*at != waiter) at = &(*at)->next;
-    *at = waiter->next;
-    waiter->done(waiter->ctx, why);
-    kw_free(waiter);
-}
-
-/* Answers those whose operation has begun; with `from` only those of that primary. */
-static void answer_all(struct kw_failover *failover, const char *from, const char *why) {
-    struct waiter *next;
-    for (struct waiter *waiter = failover->waiters; waiter; waiter = next) {
-        next = waiter->next;
-        if (waiter->begun && (!from || strcmp(waiter->from, from) == 0)) answer(waiter, why);
-    }
-}
-
-static void free_when_done(struct kw_failover *failover) {
+void kw_failover_free_when_done(struct kw_failover *failover) {
     if (!failover->closing || failover->open > 0) return;
     void (*closed)(void *) = failover->closed;
     void *ctx = failover->ctx;
@@ -118,6 +41,11 @@ static void free_when_done(struct kw_failover *failover) {
     kw_free(failover->memories);
     kw_free(failover);
     if (closed) closed(ctx);
+}
+
+void kw_failover_done_step(struct kw_failover *failover, bool good) {
+    failover->busy = false;
+    look_soon(failover, good ? 0 : AGAIN_MS);
 }
 
 /* ---- the picture */
@@ -164,7 +92,7 @@ static void judge_nodes(struct kw_failover *failover, uint64_t now) {
     struct kw_vote_count *counts = count_votes(failover, now, &voters);
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        struct memory *memory = &failover->memories[i];
+        struct kw_failover_memory *memory = &failover->memories[i];
         enum kw_health health = kw_votes_judge(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
         if (health == memory->health) continue;
         memory->health = health;
@@ -178,7 +106,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, map->nodes[i].id);
-        const struct memory *memory = &failover->memories[i];
+        const struct kw_failover_memory *memory = &failover->memories[i];
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
@@ -191,180 +119,6 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .info_ms = probe ? probe->info_ms : 0,
         };
     }
-}
-
-/* ---- the steps */
-
-/* What did not succeed is not tried again at once. */
-static void done_step(struct kw_failover *failover, bool good) {
-    failover->busy = false;
-    look_soon(failover, good ? 0 : AGAIN_MS);
-}
-
-static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
-    struct kw_failover *failover = ctx;
-    if (!code && result) code = result->code;
-    if (code) kw_log(KW_LOG_NOTICE, "failover: step not recorded: %s", kw_error_text(code));
-    failover->open--;
-    if (failover->closing) {
-        free_when_done(failover);
-    } else {
-        done_step(failover, code == 0);
-    }
-}
-
-static bool submit(struct kw_failover *failover, const struct kw_record *record) {
-    if (kw_replica_submit(failover->options.replica, record, on_recorded, failover)) return false;
-    failover->open++;
-    return true;
-}
-
-static struct kw_record op_record(const struct kw_failover *failover, enum kw_record_type type) {
-    return (struct kw_record){.type = type,
-                              .table = KW_META_OPERATIONS,
-                              .expect = failover->op_version ? failover->op_version : KW_EXPECT_ABSENT,
-                              .key = KW_FAILOVER_KEY,
-                              .key_len = sizeof(KW_FAILOVER_KEY) - 1};
-}
-
-static bool record_op(struct kw_failover *failover, const struct kw_failover_op *op) {
-    struct kw_str text = {0};
-    kw_failover_op_print(&text, op);
-    struct kw_record record = op_record(failover, KW_RECORD_PUT);
-    record.value = text.data;
-    record.value_len = text.len;
-    bool sent = submit(failover, &record);
-    kw_str_deinit(&text);
-    return sent;
-}
-
-/*
- * Both or neither: the map may have changed meanwhile, and then the step is done again. While a member of an older
- * version is there, the two are submitted in one turn, which makes them one entry of the log.
- */
-static bool finish(struct kw_failover *failover, unsigned to) {
-    struct kw_replica *replica = failover->options.replica;
-    bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
-    struct kw_map *fresh = kw_map_promote(failover->map, to, failover->progress.epoch, dead);
-    struct kw_str bytes = {0}, both = {0};
-    kw_map_encode(&bytes, fresh);
-    struct kw_record map = {
-        .type = KW_RECORD_MAP, .expect = failover->map->version, .value = bytes.data, .value_len = bytes.len};
-    struct kw_record forget = op_record(failover, KW_RECORD_DELETE);
-    kw_record_encode(&both, &map, kw_replica_level(replica));
-    kw_record_encode(&both, &forget, kw_replica_level(replica));
-    struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    bool sent = kw_record_allowed(&group, kw_replica_level(replica))
-                    ? submit(failover, &group)
-                    : kw_replica_submit(replica, &map, NULL, NULL) == 0 && submit(failover, &forget);
-    kw_str_deinit(&bytes);
-    kw_str_deinit(&both);
-    kw_map_unref(fresh);
-    return sent;
-}
-
-/* What `to` says of itself in CLUSTER NODES. */
-static void take_view(struct kw_failover *failover, const redisReply *reply) {
-    struct kw_topo_view *view;
-    if (reply->type != REDIS_REPLY_STRING || kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1")) return;
-    failover->progress.primary = kw_topo_view_self_primary(view);
-    kw_topo_view_self_claims(view, &failover->progress.slots, &failover->progress.epoch);
-    failover->progress.highest_epoch = kw_topo_view_highest_epoch(view);
-    failover->progress.view_ms = failover->doing_ms;
-    kw_topo_view_free(view);
-}
-
-static void on_answer(void *ctx, const redisReply *reply) {
-    struct kw_failover *failover = ctx;
-    struct kw_failover_progress *progress = &failover->progress;
-    if (failover->closing) return;
-    bool good = reply && reply->type != REDIS_REPLY_ERROR;
-    if (reply && !good) kw_log(KW_LOG_NOTICE, "failover: a node refuses a step: %.100s", reply->str);
-    bool counts = good && failover->doing_version == failover->op_version;
-    switch (counts ? failover->doing.action : KW_DO_NOTHING) {
-    case KW_DO_PAUSE:
-        progress->paused_ms = failover->doing_ms;
-        progress->held_ms = kw_clock_ms();
-        break;
-    case KW_DO_RESUME: progress->resumed = true; break;
-    case KW_DO_VIEW: take_view(failover, reply); break;
-    default: break;
-    }
-    done_step(failover, good);
-}
-
-/* The time of a node's clock at which a TAKEOVER that is sent now expires. A little early, if its INFO was slow. */
-static long long expiry_us(const struct kw_probe *probe) {
-    if (!probe->info.time_us) return INT64_MAX;
-    return probe->info.time_us + (long long)(kw_clock_ms() - probe->told_ms + KW_FAILOVER_EXPIRE_MS) * 1000;
-}
-
-/*
- * TAKEOVER is sent in a script that looks at the clock and at the process: the command may wait in the socket of a
- * frozen node, or on the way, until the old primary serves again; and a replica that was started anew may have lost its
- * data.
- */
-static bool send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
-    static const char takeover[] =
-        "local now = redis.call('TIME')\n"
-        "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
-        "if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then return redis.error_reply('ERR restarted') "
-        "end\n"
-        "return redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')";
-    static const struct {
-        int argc;
-        const char *argv[5];
-    } commands[] = {
-        [KW_DO_PAUSE] = {4, {"CLIENT", "PAUSE", "7000", "WRITE"}}, /* KW_FAILOVER_HOLD_MS */
-        [KW_DO_RESUME] = {2, {"CLIENT", "UNPAUSE"}},
-        [KW_DO_TAKEOVER] = {5, {"EVAL", takeover, "0"}},
-        [KW_DO_VIEW] = {2, {"CLUSTER", "NODES"}},
-        [KW_DO_BUMP] = {2, {"CLUSTER", "BUMPEPOCH"}},
-    };
-    struct kw_failover_progress *progress = &failover->progress;
-    const struct kw_probe *probe = kw_prober_find(failover->prober, id);
-    const char *argv[5];
-    char expiry[24];
-    if (!probe) return false;
-    memcpy(argv, commands[action].argv, sizeof(argv));
-    failover->doing_ms = kw_clock_ms();
-    failover->doing_version = failover->op_version;
-    if (action == KW_DO_TAKEOVER) {
-        snprintf(expiry, sizeof(expiry), "%lld", expiry_us(probe));
-        argv[3] = expiry;
-        argv[4] = probe->info.run_id;
-        progress->tried_ms = failover->doing_ms;
-    }
-    if (action == KW_DO_BUMP) progress->bumped_ms = failover->doing_ms;
-    if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
-    return kw_prober_command(failover->prober, id, on_answer, failover, commands[action].argc, argv) == 0;
-}
-
-static void take_op(struct kw_failover *failover);
-
-static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
-    struct kw_failover *failover = ctx;
-    uint64_t version = failover->op_version;
-    failover->open--;
-    if (failover->closing) {
-        free_when_done(failover);
-        return;
-    }
-    if (!code) take_op(failover);
-    bool still = !code && failover->leads && version == failover->op_version &&
-                 kw_clock_ms() - failover->doing_ms < ANSWER_MS; /* what the plan knew may not hold for longer */
-    if (!still || !send_step(failover, failover->op.to, KW_DO_TAKEOVER)) done_step(failover, false);
-}
-
-/*
- * A leader that is new, or was stopped for a while, may not know the latest record. Before it does what cannot be
- * undone a majority has to confirm that it leads.
- */
-static bool take_over(struct kw_failover *failover) {
-    failover->doing_ms = kw_clock_ms();
-    if (kw_replica_read(failover->options.replica, on_confirmed, failover)) return false;
-    failover->open++;
-    return true;
 }
 
 static void act(struct kw_failover *failover, const struct kw_failover_next *next) {
@@ -388,35 +142,43 @@ static void act(struct kw_failover *failover, const struct kw_failover_next *nex
         }
         look_soon(failover, ANSWER_MS);
         break;
-    case KW_DO_RECORD: failover->busy = record_op(failover, &next->op); break;
-    case KW_DO_FINISH: failover->busy = finish(failover, next->node); break;
+    case KW_DO_RECORD: failover->busy = kw_failover_record_op(failover, &next->op); break;
+    case KW_DO_FINISH: failover->busy = kw_failover_finish(failover, next->node); break;
     case KW_DO_CANCEL: {
-        struct kw_record forget = op_record(failover, KW_RECORD_DELETE);
+        struct kw_record forget = kw_failover_record(failover, KW_RECORD_DELETE);
         failover->cancelled = next->why;
-        failover->busy = submit(failover, &forget);
+        failover->busy = kw_failover_submit(failover, &forget);
         break;
     }
-    case KW_DO_TAKEOVER: failover->busy = take_over(failover); break;
+    case KW_DO_TAKEOVER: failover->busy = kw_failover_take_over(failover); break;
     case KW_DO_PAUSE:
     case KW_DO_RESUME:
     case KW_DO_VIEW:
-    case KW_DO_BUMP: failover->busy = send_step(failover, node->id, next->action); break;
+    case KW_DO_BUMP: failover->busy = kw_failover_send_step(failover, node->id, next->action); break;
     }
     if (next->wait_ms) look_soon(failover, next->wait_ms);
 }
 
-/* A proxy that cannot be told anything has by then seen for itself that it is cut off (kw_discovery_need_majority). */
+/*
+ * A proxy that cannot be told anything has by then seen for itself that it is cut off (kw_discovery_need_majority). It
+ * may follow a metadata node that is cut off too, and that notices after two election timeouts at most.
+ */
+static unsigned lease_ms(const struct kw_failover *failover) {
+    unsigned noticed_ms = 2 * failover->options.election_ms + NEWS_MS;
+    return noticed_ms > LEASE_MS ? noticed_ms : LEASE_MS;
+}
+
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
-    if (now - progress->since_ms < LEASE_MS && !failover->options.fenced(failover->options.ctx, failover->op_version)) {
-        return;
-    }
+    bool told = failover->options.fenced(failover->options.ctx, failover->op_version);
+    if (!told && now - progress->since_ms < lease_ms(failover)) return;
     progress->fenced_ms = now;
 }
 
 static void look(struct kw_failover *failover) {
-    if (!failover->leads || !failover->prober || failover->busy || failover->foreign || !enabled(failover)) return;
+    if (!failover->leads || !failover->prober || failover->busy || failover->foreign || !kw_failover_enabled(failover))
+        return;
     struct kw_failover_next next;
     uint64_t now = kw_clock_ms();
     judge_nodes(failover, now);
@@ -462,6 +224,13 @@ static bool owns_slots(const struct kw_map *map, int node) {
     return slot < KW_SLOT_COUNT;
 }
 
+static void count_lost(struct kw_failover *failover, int from, int to) {
+    const struct kw_map_node *old = &failover->map->nodes[from];
+    const struct kw_probe *probe = failover->prober ? kw_prober_find(failover->prober, old->id) : NULL;
+    if (!probe || failover->op.reason == KW_FAILOVER_PLANNED) return;
+    kw_lost_begin(failover->lost, old, &failover->map->nodes[to], &probe->info);
+}
+
 /* The operation is over: by FINISH, when the map has another primary, or by CANCEL. */
 static void conclude(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
@@ -471,12 +240,13 @@ static void conclude(struct kw_failover *failover) {
         if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
         kw_log(KW_LOG_WARNING, "failover: %s is the primary in place of %s", name_of(&failover->map->nodes[to]),
                name_of(&failover->map->nodes[from]));
+        count_lost(failover, from, to);
     } else {
         kw_log(KW_LOG_WARNING, "failover: given up: %s",
                failover->cancelled ? failover->cancelled : "by another leader");
     }
     const char *why = failover->cancelled ? failover->cancelled : "it was given up by another leader";
-    answer_all(failover, failover->op.from, done ? NULL : why);
+    kw_failover_answer_all(failover, failover->op.from, done ? NULL : why);
     failover->cancelled = NULL;
 }
 
@@ -486,7 +256,7 @@ static uint64_t still_fenced(const struct kw_failover *failover, const struct kw
     return same && before->reason != KW_FAILOVER_PLANNED ? failover->progress.fenced_ms : 0;
 }
 
-static void take_op(struct kw_failover *failover) {
+void kw_failover_take_op(struct kw_failover *failover) {
     const struct kw_ptable *table =
         kw_meta_state_table(kw_replica_state(failover->options.replica), KW_META_OPERATIONS);
     struct kw_ptable_item item;
@@ -509,83 +279,6 @@ static void take_op(struct kw_failover *failover) {
                                                        .fenced_ms = was ? still_fenced(failover, &before) : 0};
 }
 
-/* ---- the map */
-
-static void keep_memories(struct kw_failover *failover, struct kw_map *map) {
-    struct memory *fresh = kw_calloc(map->node_count + 1, sizeof(*fresh));
-    for (unsigned i = 0; failover->map && i < failover->map->node_count; i++) {
-        int at = kw_map_find(map, failover->map->nodes[i].id);
-        if (at >= 0) fresh[at] = failover->memories[i];
-    }
-    for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        if (map->owner[slot] >= 0) fresh[map->owner[slot]].slots++;
-    }
-    kw_free(failover->memories);
-    kw_map_unref(failover->map);
-    failover->memories = fresh;
-    failover->map = kw_map_ref(map);
-}
-
-static void follow_nodes(struct kw_failover *failover) {
-    const struct kw_map *map = failover->map;
-    struct kw_probe_target *targets = kw_calloc(map->node_count + 1, sizeof(*targets));
-    for (unsigned i = 0; i < map->node_count; i++) {
-        targets[i] = (struct kw_probe_target){map->nodes[i].id, map->nodes[i].host, map->nodes[i].port};
-    }
-    kw_prober_follow(failover->prober, targets, map->node_count);
-    kw_free(targets);
-}
-
-static void on_part_closed(void *ctx);
-static void on_news(void *ctx, const struct kw_probe *probe);
-
-static void take_map(struct kw_failover *failover) {
-    struct kw_map *map = kw_meta_state_map(kw_replica_state(failover->options.replica));
-    if (map == failover->map) return;
-    keep_memories(failover, map);
-    bool wanted = map->node_count > 0 && !map->standalone;
-    if (wanted && !failover->prober) {
-        struct kw_prober_options options = {.auth = failover->options.auth,
-                                            .down_after_ms = failover->options.down_after_ms,
-                                            .on_news = on_news,
-                                            .ctx = failover};
-        failover->prober = kw_prober_new(failover->loop, &options);
-    } else if (!wanted && failover->prober) {
-        failover->open++;
-        kw_prober_close(failover->prober, on_part_closed, failover);
-        failover->prober = NULL;
-    }
-    if (failover->prober) follow_nodes(failover);
-}
-
-/* ---- the nodes' settings */
-
-static void tend(struct kw_failover *failover) {
-    if (!failover->leads || !failover->prober) return;
-    if (failover->released_ms && kw_clock_ms() - failover->released_ms < RELEASED_MS) return;
-    bool ours = enabled(failover);
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        struct memory *memory = &failover->memories[i];
-        if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
-        if (ours == (strcmp(memory->tended, probe->info.run_id) == 0)) continue;
-        if (!ours && !memory->tended[0]) continue;
-        kw_tend(failover->prober, probe, ours);
-        memcpy(memory->tended, ours ? probe->info.run_id : "", ours ? sizeof(memory->tended) : 1);
-    }
-}
-
-void kw_failover_release(struct kw_failover *failover) {
-    if (!failover) return;
-    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        if (probe && failover->memories[i].tended[0]) kw_tend(failover->prober, probe, false);
-        failover->memories[i].tended[0] = '\0';
-    }
-    failover->released_ms = kw_clock_ms();
-}
-
 /* ---- news */
 
 static void vote(struct kw_failover *failover) {
@@ -597,17 +290,30 @@ static void vote(struct kw_failover *failover) {
     kw_reporter_send(failover->reporter, &failover->vote);
 }
 
+static void compare_sight(struct kw_failover *failover) {
+    unsigned down = 0;
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
+    }
+    if (kw_failover_enabled(failover)) {
+        kw_sight_compare(&failover->sight, failover->options.replica, &failover->votes, down, kw_clock_ms());
+    }
+}
+
 static void on_soon(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
     if (failover->leads) {
-        tend(failover);
+        compare_sight(failover);
+        kw_failover_tend(failover);
+        kw_failover_bring_back(failover, kw_clock_ms());
         look(failover);
     } else {
         vote(failover);
     }
 }
 
-static void on_news(void *ctx, const struct kw_probe *probe KW_UNUSED) {
+void kw_failover_news(void *ctx, const struct kw_probe *probe KW_UNUSED) {
     look_soon(ctx, 0);
 }
 
@@ -624,19 +330,21 @@ static void on_tick(uv_timer_t *timer) {
 void kw_failover_update(struct kw_failover *failover) {
     if (!failover) return;
     bool leads = kw_replica_role(failover->options.replica) == KW_ROLE_LEADER;
-    take_map(failover);
+    kw_failover_take_map(failover);
     if (leads != failover->leads) {
         failover->leads = leads;
+        failover->sight = (struct kw_sight){0};
         failover->ended_ms = kw_clock_ms();
         failover->op_version = 0; /* to be taken up anew */
         failover->foreign = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
-            failover->memories[i] = (struct memory){.slots = failover->memories[i].slots};
+            failover->memories[i] = (struct kw_failover_memory){.slots = failover->memories[i].slots};
         }
-        if (!leads) answer_all(failover, NULL, "the leadership was lost: see KEYWAY OPS at the new leader");
+        if (!leads) kw_lost_keep(failover->lost, NULL);
+        if (!leads) kw_failover_answer_all(failover, NULL, "the leadership was lost: see KEYWAY OPS at the new leader");
     }
     kw_reporter_follow(failover->reporter);
-    take_op(failover);
+    kw_failover_take_op(failover);
     look_soon(failover, 0);
 }
 
@@ -644,55 +352,18 @@ const char *kw_failover_alarm(const struct kw_failover *failover) {
     return failover && failover->leads && failover->alarm.len ? failover->alarm.data : NULL;
 }
 
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
+    return failover && failover->leads ? kw_lost_text(failover->lost, nth) : NULL;
+}
+
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id) {
     return failover && failover->prober ? kw_prober_find(failover->prober, id) : NULL;
 }
 
-/* ---- asked for */
-
-static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
-    struct waiter *waiter = ctx;
-    struct kw_failover *failover = waiter->failover;
-    if (!code) code = result->code;
-    failover->open--;
-    if (code) {
-        answer(waiter, code == KW_ECONFLICT ? "another failover is running" : kw_error_text(code));
-    } else {
-        waiter->begun = true;
-    }
-    free_when_done(failover);
-}
-
-void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
-                         kw_failover_done *done, void *ctx) {
-    if (!failover) {
-        done(ctx, "this metadata node does not watch the Redis nodes");
-        return;
-    }
-    if (!enabled(failover)) {
-        done(ctx, "it is left to the Redis nodes (failover no): send CLUSTER FAILOVER to the replica");
-        return;
-    }
-    struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
-    struct kw_str text = {0};
-    struct waiter *waiter = kw_calloc(1, sizeof(*waiter));
-    snprintf(op.from, sizeof(op.from), "%s", from);
-    snprintf(op.to, sizeof(op.to), "%s", to ? to : "");
-    *waiter = (struct waiter){.next = failover->waiters, .failover = failover, .done = done, .ctx = ctx};
-    memcpy(waiter->from, op.from, sizeof(waiter->from));
-    failover->waiters = waiter;
-    kw_failover_op_print(&text, &op);
-    struct kw_record record = op_record(failover, KW_RECORD_PUT);
-    record.expect = KW_EXPECT_ABSENT;
-    record.value = text.data;
-    record.value_len = text.len;
-    int err = kw_replica_submit(failover->options.replica, &record, on_asked, waiter);
-    kw_str_deinit(&text);
-    if (err) {
-        answer(waiter, kw_error_text(err));
-    } else {
-        failover->open++;
-    }
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv) {
+    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv)
+                                        : KW_EUNREACHABLE;
 }
 
 /* ---- life */
@@ -702,6 +373,7 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->loop = loop;
     failover->options = *options;
     failover->reporter = kw_reporter_new(loop, options->replica, options->secret);
+    failover->lost = kw_lost_new(loop, options->auth, options->keep_lost);
     failover->map = kw_map_empty();
     failover->memories = kw_calloc(1, sizeof(*failover->memories));
     uv_timer_init(loop, &failover->tick);
@@ -711,25 +383,39 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     return failover;
 }
 
-static void on_part_closed(void *ctx) {
+void kw_failover_part_closed(void *ctx) {
     struct kw_failover *failover = ctx;
     failover->open--;
-    free_when_done(failover);
+    kw_failover_free_when_done(failover);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    on_part_closed(handle->data);
+    kw_failover_part_closed(handle->data);
+}
+
+static void on_published(void *ctx, const redisReply *reply) {
+    (void)ctx, (void)reply;
+}
+
+void kw_failover_publish(struct kw_failover *failover, const char *channel, const char *text) {
+    const char *argv[] = {"PUBLISH", channel, text};
+    if (!failover || !failover->prober) return;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const char *id = failover->map->nodes[i].id;
+        if (kw_prober_command(failover->prober, id, on_published, NULL, KW_ARRAY_LEN(argv), argv) == 0) return;
+    }
 }
 
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
     failover->closing = true;
     failover->closed = closed;
     failover->ctx = ctx;
-    failover->open += failover->prober ? 4 : 3;
-    answer_all(failover, NULL, "this metadata node is stopping: see KEYWAY OPS at the new leader");
-    if (failover->prober) kw_prober_close(failover->prober, on_part_closed, failover);
+    failover->open += failover->prober ? 5 : 4;
+    kw_failover_answer_all(failover, NULL, "this metadata node is stopping: see KEYWAY OPS at the new leader");
+    if (failover->prober) kw_prober_close(failover->prober, kw_failover_part_closed, failover);
     failover->prober = NULL;
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
     uv_close((uv_handle_t *)&failover->soon, on_timer_closed);
-    kw_reporter_close(failover->reporter, on_part_closed, failover);
+    kw_reporter_close(failover->reporter, kw_failover_part_closed, failover);
+    kw_lost_close(failover->lost, kw_failover_part_closed, failover);
 }

@@ -23,7 +23,9 @@ struct kw_failover_options {
     const char *secret;                      /* of the metadata service; borrowed */
     const struct kw_control_link_auth *auth; /* towards the Redis nodes; borrowed */
     const bool *enabled;                     /* borrowed, as the next: settings that may change */
+    const bool *keep_lost;
     const long long *down_after_ms;
+    unsigned election_ms; /* see store/replica.h */
     /* Whether no proxy sends requests to the primary that the operation of that version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
     void *ctx;
@@ -58,8 +60,18 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
  */
 const char *kw_failover_alarm(const struct kw_failover *failover);
 
+/* What was lost in failovers: see lost.h. */
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
+
 /* What this node knows of a Redis node; NULL: nothing. Borrowed until the next turn. */
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
+
+/* Publishes at a Redis node that is connected, for all of them. Where there is none the message is lost. */
+void kw_failover_publish(struct kw_failover *failover, const char *channel, const char *text);
+
+/* Sends a command on the connection by which the node is watched; as kw_prober_command. */
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv);
 
 /* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. Those who wait are told at once. */
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx);

@@ -85,6 +85,27 @@ const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topolo
     return NULL;
 }
 
+/*
+ * A replaced primary that is back may call itself one for a while, with the epoch that it had. It stays the replica
+ * that the map has made it, and the leader sees to it that this comes true (rejoin.h).
+ */
+static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        struct kw_map_node *node = &fresh->nodes[i];
+        int before = kw_map_find(map, node->id);
+        if (!node->primary || before < 0 || map->nodes[before].primary) continue;
+        const struct kw_map_node *recorded = &map->nodes[before];
+        int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
+        if (successor < 0 || !fresh->nodes[successor].primary || node->config_epoch >= recorded->config_epoch) continue;
+        unsigned slot = 0;
+        while (slot < KW_SLOT_COUNT && fresh->owner[slot] != (int)i) slot++;
+        if (slot < KW_SLOT_COUNT) continue;
+        node->primary = false;
+        node->primary_index = successor;
+        node->config_epoch = recorded->config_epoch;
+    }
+}
+
 /* ---- writing what changed */
 
 static void remember(struct kw_observer *observer, struct kw_map *map, struct kw_topology *seen) {
@@ -155,6 +176,7 @@ static void look(struct kw_observer *observer) {
     if (map == observer->judged_map && seen == observer->judged_seen) return;
     remember(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
+    keep_replaced(map, fresh);
     const char *refusal = kw_observer_refusal(map, seen, fresh);
     if (seen->version == observer->overtaken && goes_back(map, seen, fresh, true)) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */

@@ -64,6 +64,26 @@ void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct k
     }
 }
 
+/* Two words for each node that is down. */
+static unsigned down_in(const struct kw_str *text) {
+    unsigned blanks = 0;
+    for (size_t i = 0; i < text->len; i++) blanks += text->data[i] == ' ';
+    return blanks / 2;
+}
+
+uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down) {
+    uint64_t best = 0;
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        const struct kw_vote *vote = &votes->list[i];
+        if (!vote->voter || now_ms - vote->at_ms > VALID_MS) continue;
+        unsigned of_this = down_in(&vote->text);
+        if (best && of_this >= *down) continue;
+        best = vote->voter;
+        *down = of_this;
+    }
+    return best;
+}
+
 enum kw_health kw_votes_judge(const struct kw_vote_count *count, unsigned voters, enum kw_health own) {
     if (count->gone * 2 > voters) return KW_HEALTH_GONE;
     if (count->down * 2 > voters) return KW_HEALTH_SILENT;

@@ -40,6 +40,9 @@ void kw_vote_count(struct kw_vote_count *count, enum kw_health health);
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms);
 
+/* Who says of the fewest nodes that they are down, and of how many. 0: nobody has voted lately. */
+uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down);
+
 /* The health by the majority. Where that does not say that the node is down, UP if this one can reach it (`own`), else
  * UNKNOWN. */
 enum kw_health kw_votes_judge(const struct kw_vote_count *count, unsigned voters, enum kw_health own);

@@ -176,3 +176,18 @@ struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t ep
     }
     return fresh;
 }
+
+struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch) {
+    struct kw_map *fresh = kw_map_new_try(map->node_count);
+    KW_ASSERT(fresh);
+    fresh->highest_epoch = epoch > map->highest_epoch ? epoch : map->highest_epoch;
+    memcpy(fresh->owner, map->owner, sizeof(fresh->owner));
+    memcpy(fresh->nodes, map->nodes, map->node_count * sizeof(*fresh->nodes));
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        if (fresh->nodes[i].primary_index == (int)to) fresh->nodes[i].config_epoch = epoch;
+    }
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
+        fresh->owner[slot] = (int16_t)to;
+    }
+    return fresh;
+}

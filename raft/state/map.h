@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
+#include "cluster/moves/slot_set.h"
 #include "cluster/topology/topology.h"
 
 struct kw_map_node {
@@ -65,6 +66,9 @@ int kw_map_find(const struct kw_map *map, const char *id);
  * replicas follow it. `dead`: the old one counts as failed until it is seen again. The caller holds the only reference.
  */
 struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t epoch, bool dead);
+
+/* The map after slots have moved to the primary `to`, which has a new epoch. The caller holds the only reference. */
+struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch);
 
 /* The map as a view for discovery (kw_discovery_hint); own. NULL: there is no cluster, or it cannot be shown so. */
 struct kw_topo_view *kw_map_view(const struct kw_map *map);

@@ -18,6 +18,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
+#include "raft/state/lock.h"
+#include "raft/state/recipe/recipe.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
 
@@ -44,6 +46,8 @@ static const struct layout layouts[] = {
     {KW_RECORD_NOP, 1, 1, PART_VALUE},
     {KW_RECORD_GROUP, 1, 2, PART_VALUE},
     {KW_RECORD_LEVEL, 1, 2, PART_VALUE},
+    {KW_RECORD_LOCK, 1, 3, PART_VALUE},
+    {KW_RECORD_RECIPE, 1, 4, PART_VALUE},
 };
 
 /* The row of a type in that version (0: the newest) that a format level has. NULL: none. */
@@ -82,6 +86,14 @@ static int check_value(const struct kw_record *record) {
     unsigned level, count;
     uint32_t since;
     if (record->type == KW_RECORD_GROUP) return kw_group_read(parts, &count, record);
+    if (record->type == KW_RECORD_LOCK) {
+        struct kw_lock_request request;
+        return kw_lock_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
+    }
+    if (record->type == KW_RECORD_RECIPE) {
+        struct kw_recipe_request request;
+        return kw_recipe_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
+    }
     bool sound = record->type != KW_RECORD_LEVEL || kw_record_level_read(record, &level, &since);
     return sound ? 0 : KW_EINVALID;
 }

@@ -16,6 +16,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "raft/state/recipe/recipe.h"
 #include "raft/state/state_internal.h"
 
 void kw_meta_state_init(struct kw_meta_state *state) {
@@ -28,6 +29,16 @@ void kw_meta_state_deinit(struct kw_meta_state *state) {
     kw_ptable_free(state->parts);
     kw_requests_deinit(&state->requests);
     kw_map_unref(state->map);
+    kw_str_deinit(&state->scratch);
+    kw_str_deinit(&state->stirred);
+}
+
+void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh) {
+    fresh->listener = state->listener;
+    fresh->listener_ctx = state->listener_ctx;
+    kw_meta_state_deinit(state);
+    *state = *fresh;
+    kw_lock_replaced(state);
 }
 
 struct kw_meta_state *kw_meta_state_new(void) {
@@ -40,6 +51,11 @@ void kw_meta_state_free(struct kw_meta_state *state) {
     if (!state) return;
     kw_meta_state_deinit(state);
     kw_free(state);
+}
+
+bool kw_meta_state_knows(const struct kw_meta_state *state, const unsigned char *request_id) {
+    struct kw_meta_result result;
+    return kw_requests_find(&state->requests, request_id, &result);
 }
 
 uint64_t kw_meta_state_index(const struct kw_meta_state *state) {
@@ -69,8 +85,7 @@ size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
     return bytes + sizeof(*state->map) + state->map->node_count * sizeof(*state->map->nodes);
 }
 
-/* The version of a write that is about to be done. */
-static uint64_t next_version(struct kw_meta_state *state) {
+uint64_t kw_meta_next_version(struct kw_meta_state *state) {
     state->clock = state->clock + 1 > state->index ? state->clock + 1 : state->index;
     return state->clock;
 }
@@ -92,12 +107,17 @@ typedef void judge_fn(const struct kw_meta_state *state, const struct kw_record 
                       struct kw_meta_result *result);
 typedef void write_fn(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 
-/* Whether what the record expects holds; the version that stands there (0: none) in `result`. */
+/* Whether what the record expects holds; the version that stands there (0: none) in `result`. Nobody writes the tables
+ * of locks past their rules. */
 static bool expectation_holds(const struct kw_meta_state *state, const struct kw_record *record,
                               struct kw_meta_result *result) {
     struct kw_ptable_item item;
     bool there = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
     result->version = there ? item.version : 0;
+    if ((state->level >= KW_LOCK_LEVEL && kw_lock_has_table(record->table)) || kw_recipe_has_table(record->table)) {
+        *result = (struct kw_meta_result){.code = KW_EINVALID};
+        return false;
+    }
     if (record->expect == KW_EXPECT_ANY || record->expect == result->version) return true;
     result->code = KW_ECONFLICT;
     return false;
@@ -111,7 +131,7 @@ static void judge_put(const struct kw_meta_state *state, const struct kw_record 
 }
 
 static void write_put(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
-    result->version = next_version(state);
+    result->version = kw_meta_next_version(state);
     kw_ptable_put(state->tables[record->table], record->key, record->key_len, record->value, record->value_len,
                   result->version);
     note_write(state, record->table != KW_META_PROXIES);
@@ -125,7 +145,7 @@ static void judge_delete(const struct kw_meta_state *state, const struct kw_reco
 
 static void write_delete(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     kw_ptable_delete(state->tables[record->table], record->key, record->key_len);
-    result->version = next_version(state);
+    result->version = kw_meta_next_version(state);
     note_write(state, record->table != KW_META_PROXIES);
 }
 
@@ -179,19 +199,31 @@ static void write_detach(struct kw_meta_state *state, const struct kw_record *re
     replace_map(state, kw_map_empty(), result);
 }
 
-/* ---- levels, groups and nothing ---- */
+/* ---- levels, groups, locks and nothing ---- */
 
 /* Not a write of the service's data: a backup can still be restored. */
 static void write_level(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     unsigned level = 0;
     uint32_t since;
     kw_record_level_read(record, &level, &since);
+    if (state->level < KW_LOCK_LEVEL && level >= KW_LOCK_LEVEL) kw_lock_begin(state);
     if (state->level < level) state->level = level;
     result->version = state->level;
 }
 
 static void write_nothing(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     (void)state, (void)record, (void)result;
+}
+
+static void write_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    uint64_t before = state->clock;
+    kw_lock_apply(state, record, result);
+    if (state->clock != before) note_write(state, true);
+}
+
+static void write_recipe(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    kw_recipe_apply(state, record, result);
+    note_write(state, true);
 }
 
 static judge_fn judge_group;
@@ -209,6 +241,8 @@ static const struct action {
     [KW_RECORD_NOP] = {NULL, write_nothing},
     [KW_RECORD_GROUP] = {judge_group, write_group},
     [KW_RECORD_LEVEL] = {NULL, write_level},
+    [KW_RECORD_LOCK] = {NULL, write_lock},
+    [KW_RECORD_RECIPE] = {NULL, write_recipe},
 };
 
 /* No two records of a group write the same, so what holds for each of them now holds when its turn comes. */
@@ -243,7 +277,11 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
     bool id = kw_record_has_id(record);
     struct kw_meta_result known;
     *result = (struct kw_meta_result){0};
-    if (id && kw_requests_find(&state->requests, record->request_id, result)) return;
+    if (id && kw_requests_find(&state->requests, record->request_id, result)) {
+        result->known = true;
+        if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) kw_lock_repeat(state, record);
+        return;
+    }
     result->code = check_record(state, record);
     if (result->code == 0 && action->judge) action->judge(state, record, 1, result);
     if (result->code == 0) action->write(state, record, result);

@@ -26,6 +26,7 @@ struct kw_meta_result {
                          (CONFLICT); 0: nothing. Versions of records are never below the entry's index, and no two
                          writes have the same. Of a GROUP: that of its last record; where it was refused, which of its
                          records would have had this code, from 0: the first one */
+    bool known;       /* the answer that this request id got before */
 };
 
 /* One call a record, in order, from within kw_meta_state_apply. */
@@ -49,6 +50,8 @@ unsigned kw_meta_state_level(const struct kw_meta_state *state); /* the format l
 struct kw_map *kw_meta_state_map(const struct kw_meta_state *state); /* kw_map_ref to keep it */
 const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
 size_t kw_meta_state_bytes(const struct kw_meta_state *state);
+/* Whether a request with that id was applied, lately enough to be remembered. */
+bool kw_meta_state_knows(const struct kw_meta_state *state, const unsigned char *request_id);
 
 /*
  * Snapshot: an image of everything, in pieces to be written one behind the other (borrowed until it is freed). Taking

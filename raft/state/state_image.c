@@ -200,6 +200,8 @@ static int load_all(struct loading *l, size_t len) {
     if (rc == 0) rc = load_map(l);
     for (unsigned i = 0; rc == 0 && i < l->tables; i++) rc = load_table(l, i);
     if (rc == 0 && !kw_meta_parts_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible parts of a backup");
+    if (rc == 0 && !kw_lock_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible locks");
+    if (rc == 0 && !kw_recipe_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible keys of lock libraries");
     if (rc == 0) rc = load_requests(l);
     if (rc == 0 && kw_reader_left(&l->reader) > 0) rc = refuse(l, KW_EPROTOCOL, "bytes behind its end");
     return rc;
@@ -217,7 +219,6 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
         kw_meta_state_deinit(&fresh);
         return rc;
     }
-    kw_meta_state_deinit(state);
-    *state = fresh;
+    kw_meta_state_replace(state, &fresh);
     return 0;
 }

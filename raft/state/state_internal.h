@@ -4,6 +4,8 @@
 
 #include <stdbool.h>
 
+#include "base/str.h"
+#include "raft/state/lock.h"
 #include "raft/state/requests.h"
 #include "raft/state/state.h"
 
@@ -21,10 +23,20 @@ struct kw_meta_state {
     uint64_t clock; /* version given last */
     unsigned level; /* format level: of the records that follow, and of snapshots */
     bool touched;   /* something was written: it is too late to restore */
+    /* Not replicated. */
+    kw_lock_event_fn *listener; /* NULL: none */
+    void *listener_ctx;
+    uint64_t lock_op;      /* the request being applied, for the listener */
+    struct kw_str scratch; /* a value that is being written */
+    struct kw_str stirred; /* locks that a claim has left (lock_queue.c); empty between requests */
 };
 
 void kw_meta_state_init(struct kw_meta_state *state);
 void kw_meta_state_deinit(struct kw_meta_state *state);
+/* Puts `fresh`, which is gone then, in the place of what is in `state`; the listener stays. */
+void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
+/* The version of a write that is about to be done. */
+uint64_t kw_meta_next_version(struct kw_meta_state *state);
 
 /* The entry of a RESTORE record at `index`. */
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
@@ -32,5 +44,20 @@ void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *
 bool kw_meta_parts_valid(const struct kw_meta_state *state);
 /* Drops the parts of an incomplete backup. */
 void kw_meta_drop_parts(struct kw_meta_state *state);
+
+/* lock.c: what a LOCK record does. */
+void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
+/* A LOCK record whose request was answered before: it is a sign of life of what came of it. */
+void kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record);
+/* The tables of locks are empty from now on: until their format level people could write there by hand. */
+void kw_lock_begin(struct kw_meta_state *state);
+/* Tells the listener that another state was loaded. */
+void kw_lock_replaced(const struct kw_meta_state *state);
+/* lock_check.c: whether the locks of a loaded snapshot can have come about. */
+bool kw_lock_state_valid(const struct kw_meta_state *state);
+
+/* recipe/apply.c: what a RECIPE record does, and whether what a snapshot has of them can have come about. */
+void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
+bool kw_recipe_state_valid(const struct kw_meta_state *state);
 
 #endif

@@ -121,6 +121,7 @@ static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup)
     state->tables[KW_META_PROXIES] = backup->tables[KW_META_PROXIES];
     backup->tables[KW_META_PROXIES] = proxies;
     backup->index = state->index;
+    if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_begin(backup);
     backup->level = state->level;
     backup->recovery_epoch++;
     if (backup->clock < state->clock) backup->clock = state->clock;
@@ -129,8 +130,7 @@ static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup)
     backup->touched = true;
     kw_meta_drop_parts(backup);
     carry_requests(backup, state);
-    kw_meta_state_deinit(state);
-    *state = *backup;
+    kw_meta_state_replace(state, backup);
 }
 
 static bool restore(struct kw_meta_state *state) {

@@ -19,6 +19,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "raft/state/lock.h"
 #include "raft/state/state.h"
 #include "raft/store/address.h"
 
@@ -87,6 +88,13 @@ int kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx
 
 /* The state as this node has it: on a leader between turns everything applied. Borrowed. */
 const struct kw_meta_state *kw_replica_state(const struct kw_replica *replica);
+
+/* Who is told what happens to locks (raft/state/lock.h): from within this replica's work, so it notes the event and
+ * acts later, in on_applied at the earliest. One listener; NULL: none. */
+void kw_replica_listen(struct kw_replica *replica, kw_lock_event_fn *fn, void *ctx);
+/* For that listener: whether the entry that is being applied was submitted here. Otherwise another leader may have
+ * answered its requests. */
+bool kw_replica_applies_own(const struct kw_replica *replica);
 
 /* The format level in force, as this node knows it (raft/state/level.h). */
 unsigned kw_replica_level(const struct kw_replica *replica);

@@ -5,8 +5,16 @@
 
 _Static_assert((int)KW_REPLICA_GUARD_RULES == (int)KW_GUARD_RULE_COUNT, "each rule is shown");
 
+bool kw_replica_applies_own(const struct kw_replica *replica) {
+    return replica->own;
+}
+
 const struct kw_meta_state *kw_replica_state(const struct kw_replica *replica) {
     return replica->state;
+}
+
+void kw_replica_listen(struct kw_replica *replica, kw_lock_event_fn *fn, void *ctx) {
+    kw_lock_listen(replica->state, fn, ctx);
 }
 
 struct kw_meta_image *kw_replica_backup(struct kw_replica *replica) {

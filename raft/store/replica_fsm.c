@@ -39,6 +39,7 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
     if (replica->failed) return 0;
     uint64_t index = replica->raft.last_applied + 1;
     struct kw_batch *batch = kw_replica_batch_at(replica, index);
+    replica->own = batch != NULL;
     int code = kw_meta_state_apply(replica->state, index, buffer->base, buffer->len, on_result, batch);
     if (code) {
         stop_at(replica, index, code, buffer);

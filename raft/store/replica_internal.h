@@ -164,6 +164,7 @@ struct kw_replica {
     uint64_t stood_term;                       /* the last term in which this node was a candidate */
     bool was_member;
 
+    bool own;        /* the entry that is being applied was submitted here */
     bool applied;    /* on_applied is due */
     bool called_out; /* a callback ran in this phase */
     bool uv_up;      /* raft_uv_init succeeded */

@@ -218,5 +218,7 @@ int kw_replica_submit(struct kw_replica *replica, const struct kw_record *record
         return kw_replica_submit_at(replica, record, level, done, ctx);
     }
     replica->rejected++;
-    return KW_EOLDMEMBER;
+    /* Right after an election the entry that raised the level may not be applied yet. */
+    bool known = replica->settled_term == replica->raft.current_term;
+    return known ? KW_EOLDMEMBER : KW_ENOTLEADER;
 }

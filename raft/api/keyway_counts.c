@@ -1,0 +1,98 @@
+/*
+ * KEYWAY FAMILY COUNTS: what the workers of all proxies count about families, so that any proxy can tell the sum. Only
+ * the leader has it, in its memory: a worker says it again every few seconds, also to a new leader.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "raft/api/api_internal.h"
+
+enum { SILENCE_MAX_MS = 30 * 1000, ROWS_MAX = 10000 };
+
+/* Of one worker. */
+struct kw_api_counts {
+    struct kw_api_counts *next;
+    uint64_t at_ms;
+    uint64_t families; /* version of those that it is about */
+    size_t words;
+    struct kw_str text; /* own; the words in RESP */
+    char *id, *worker;  /* own; `id` is the proxy's */
+};
+
+static void drop(struct kw_api_counts **at) {
+    struct kw_api_counts *one = *at;
+    *at = one->next;
+    kw_str_deinit(&one->text);
+    kw_free(one->id);
+    kw_free(one->worker);
+    kw_free(one);
+}
+
+static bool is_same(const char *text, const struct kw_arg *word) {
+    return strlen(text) == word->len && memcmp(text, word->data, word->len) == 0;
+}
+
+static void store(struct kw_api *api, const struct kw_arg *args, size_t count) {
+    struct kw_api_counts **at = &api->counts;
+    size_t rows = 0;
+    for (; *at; at = &(*at)->next, rows++) {
+        if (!is_same((*at)->id, &args[0]) || !is_same((*at)->worker, &args[1])) continue;
+        drop(at);
+        break;
+    }
+    if (count == 2 || rows >= ROWS_MAX) return;
+    struct kw_api_counts *one = kw_calloc(1, sizeof(*one));
+    one->at_ms = uv_now(api->loop);
+    one->families = kw_api_families_version(api);
+    one->id = kw_strndup(args[0].data, args[0].len);
+    one->worker = kw_strndup(args[1].data, args[1].len);
+    for (size_t i = 2; i < count; i++) kw_str_resp_bulk(&one->text, args[i].data, args[i].len);
+    one->words = count - 2;
+    one->next = api->counts;
+    api->counts = one;
+}
+
+/* Another proxy's, and not from before the families last changed. */
+static bool is_wanted(const struct kw_api *api, const struct kw_api_counts *one, const struct kw_arg *asker) {
+    return one->families == kw_api_families_version(api) && !is_same(one->id, asker);
+}
+
+/* COUNTS id [worker [word ...]]: the words of a worker, in place of those before; without one, those of other proxies.
+ */
+void kw_api_family_counts(struct kw_api_call *call) {
+    const struct kw_api *api = call->api;
+    size_t words = 0;
+    if (kw_replica_role(api->replica) != KW_ROLE_LEADER) {
+        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
+        return;
+    }
+    if (call->arg_count > 1) {
+        store(call->api, call->args, call->arg_count);
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    for (const struct kw_api_counts *one = api->counts; one; one = one->next) {
+        if (is_wanted(api, one, &call->args[0])) words += one->words;
+    }
+    kw_str_resp_array(call->out, words);
+    for (const struct kw_api_counts *one = api->counts; one; one = one->next) {
+        if (is_wanted(api, one, &call->args[0])) kw_str_append(call->out, one->text.data, one->text.len);
+    }
+}
+
+void kw_api_counts_tick(struct kw_api *api) {
+    uint64_t now = uv_now(api->loop);
+    for (struct kw_api_counts **at = &api->counts; *at;) {
+        if (!api->leading || now - (*at)->at_ms > SILENCE_MAX_MS) {
+            drop(at);
+        } else {
+            at = &(*at)->next;
+        }
+    }
+}
+
+void kw_api_counts_deinit(struct kw_api *api) {
+    while (api->counts) drop(&api->counts);
+}

@@ -1,0 +1,203 @@
+/*
+ * KEYWAY RECIPE: one command of a lock library, for a proxy (raft/state/recipe/recipe.h says what becomes of it).
+ *
+ * The happy path is that of LOCK (lock.c): what changes something is submitted as a record; what does not, such as the
+ * poll for a lock that is taken, is answered from the state once a majority has confirmed that it is current.
+ *
+ * A proxy repeats a request under its id until it has an answer. When its client has left, what was taken for it is
+ * given back. Messages that a script has published go to the Redis nodes from here.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "raft/api/api_internal.h"
+#include "raft/state/recipe/recipe.h"
+
+/* A request under way. */
+struct recipe_call {
+    struct kw_str value; /* of its record */
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    bool has_id;
+};
+
+/* Of one call at a time: it is large. */
+static struct kw_recipe_request request;
+
+static void recipe_call_free(void *own) {
+    struct recipe_call *call = own;
+    kw_str_deinit(&call->value);
+    kw_free(call);
+}
+
+/* ---- time ---- */
+
+/* The clock of the state, as it goes on while this node leads. */
+static uint64_t now_ms(struct kw_api *api) {
+    uint64_t stood = kw_recipe_clock(kw_api_state(api)), now = kw_clock_ms();
+    if (stood == 0) return kw_clock_wall_us() / 1000;
+    if (api->recipe_since_ms == 0 || api->recipe_stood_ms + (now - api->recipe_since_ms) < stood) {
+        api->recipe_since_ms = now;
+        api->recipe_stood_ms = stood;
+    }
+    return api->recipe_stood_ms + (now - api->recipe_since_ms);
+}
+
+void kw_api_recipe_role(struct kw_api *api) {
+    api->recipe_since_ms = 0;
+}
+
+static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigned char *id) {
+    struct kw_str value = {0};
+    request = (struct kw_recipe_request){.op = op, .now_ms = now_ms(api)};
+    if (id) memcpy(request.id, id, sizeof(request.id));
+    kw_recipe_request_write(&value, &request);
+    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
+    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_str_deinit(&value);
+}
+
+void kw_api_recipe_tick(struct kw_api *api) {
+    if (kw_replica_role(api->replica) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
+    submit_alone(api, KW_RECIPE_TICK, NULL);
+}
+
+/* ---- answers ---- */
+
+/* The next of the bulk strings at `*at`, own. */
+static char *take_text(const char **at) {
+    size_t len = kw_digits(*at + 1, *at + 24);
+    const char *text = strchr(*at, '\n') + 1;
+    *at = text + len + 2;
+    return kw_strndup(text, len);
+}
+
+static void publish(struct kw_api *api, const struct kw_recipe_answer *answer) {
+    const char *at = answer->messages.data;
+    for (unsigned i = 0; i < answer->message_count; i++) {
+        char *channel = take_text(&at), *text = take_text(&at);
+        kw_failover_publish(api->failover, channel, text);
+        kw_free(channel);
+        kw_free(text);
+    }
+}
+
+/* The reply is RESP2, in which only nil has another form. */
+static void append_reply(struct kw_str *out, const struct kw_arg *reply, int resp) {
+    for (const char *at = reply->data, *end = at + reply->len; at < end;) {
+        const char *next = (const char *)memchr(at, '\n', (size_t)(end - at)) + 1;
+        bool nil = at[0] == '$' && at[1] == '-';
+        if (at[0] == '$' && !nil) next += kw_digits(at + 1, end) + 2;
+        if (nil && resp >= 3)
+            kw_str_append_text(out, "_\r\n");
+        else
+            kw_str_append(out, at, (size_t)(next - at));
+        at = next;
+    }
+}
+
+static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    struct kw_recipe_answer answer;
+    struct kw_api *api = pending->api;
+    if (code) {
+        kw_api_lock_outcome(api, &pending->reply, code);
+    } else if (result->code) {
+        kw_api_refusal(&pending->reply, result);
+    } else if (!api->replica || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
+        kw_str_resp_error(&pending->reply, "INDOUBT it was done, but too long ago: its answer is forgotten");
+    } else {
+        publish(api, &answer);
+        append_reply(&pending->reply, &answer.reply, pending->resp);
+        bool left = !pending->session && pending->client_left && call->has_id;
+        if (left && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* ---- on the way ---- */
+
+static void submit(struct kw_api_pending *pending) {
+    struct recipe_call *call = pending->own;
+    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
+    if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
+    int err = kw_replica_submit(pending->api->replica, &record, on_submitted, pending);
+    if (err) on_submitted(pending, err, NULL);
+}
+
+/* Whether the request, which is the present one, is answered without the log. Who repeats one wants its first answer.
+ */
+static bool is_idle(struct kw_api *api, const struct recipe_call *call, struct kw_str *out) {
+    const struct kw_meta_state *state = kw_api_state(api);
+    if (call->has_id && kw_meta_state_knows(state, call->id)) return false;
+    request.now_ms = now_ms(api);
+    return kw_recipe_look(state, &request, out);
+}
+
+/* The state is current: is there still nothing to do? */
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    struct kw_str reply = {0};
+    (void)result;
+    if (code || !pending->api->replica) {
+        kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+    } else if (pending->session) {
+        bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
+        KW_ASSERT(ok);
+        if (!is_idle(pending->api, call, &reply)) {
+            submit(pending);
+            return;
+        }
+        append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
+        kw_str_deinit(&reply);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* Reads the words to the present request. False after an error was written. */
+static bool read_request(struct kw_api_call *call, struct kw_str *value) {
+    uint64_t db;
+    if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES) {
+        kw_str_resp_error(call->out, "ERR DB index is out of range");
+        return false;
+    }
+    request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
+    size_t count = call->arg_count - 1;
+    if (count <= KW_RECIPE_WORDS_MAX) {
+        memcpy(request.words, call->args + 1, count * sizeof(*request.words));
+        request.count = (unsigned)count;
+        kw_recipe_request_write(value, &request);
+        if (value->len <= KW_RECIPE_BYTES_MAX) return true;
+    }
+    kw_str_resp_error(call->out, "ERR a command on the lock prefix may have %d words, and %d bytes",
+                      KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
+    return false;
+}
+
+/* KEYWAY RECIPE database word [word ...] */
+void kw_api_recipe(struct kw_api_call *call) {
+    struct kw_str value = {0}, reply = {0};
+    if (!read_request(call, &value)) {
+        kw_str_deinit(&value);
+        return;
+    }
+    struct recipe_call *own = kw_calloc(1, sizeof(*own));
+    own->value = value;
+    own->has_id = call->has_id;
+    memcpy(own->id, call->request_id, sizeof(own->id));
+    bool idle = !call->session->head && is_idle(call->api, own, &reply);
+    kw_str_deinit(&reply);
+    struct kw_api_pending *pending = kw_api_later(call);
+    pending->own = own;
+    pending->free_own = recipe_call_free;
+    if (!idle) {
+        submit(pending);
+        return;
+    }
+    int err = kw_replica_read(call->api->replica, on_confirmed, pending);
+    if (err) on_confirmed(pending, err, NULL);
+}

@@ -1,0 +1,77 @@
+/* See failover.h: those who asked for a failover are answered when it has ended. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/error.h"
+#include "raft/leader/failover_internal.h"
+
+struct kw_failover_waiter {
+    struct kw_failover_waiter *next;
+    struct kw_failover *failover;
+    char from[KW_TOPO_ID_LEN + 1];
+    kw_failover_done *done;
+    void *ctx;
+    bool begun; /* its operation is committed: the end of that is the answer */
+};
+
+static void answer(struct kw_failover_waiter *waiter, const char *why) {
+    struct kw_failover_waiter **at = &waiter->failover->waiters;
+    while (*at != waiter) at = &(*at)->next;
+    *at = waiter->next;
+    waiter->done(waiter->ctx, why);
+    kw_free(waiter);
+}
+
+void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why) {
+    struct kw_failover_waiter *next;
+    for (struct kw_failover_waiter *waiter = failover->waiters; waiter; waiter = next) {
+        next = waiter->next;
+        if (waiter->begun && (!from || strcmp(waiter->from, from) == 0)) answer(waiter, why);
+    }
+}
+
+static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_failover_waiter *waiter = ctx;
+    struct kw_failover *failover = waiter->failover;
+    if (!code) code = result->code;
+    failover->open--;
+    if (code) {
+        answer(waiter, code == KW_ECONFLICT ? "another failover is running" : kw_error_text(code));
+    } else {
+        waiter->begun = true;
+    }
+    kw_failover_free_when_done(failover);
+}
+
+void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                         kw_failover_done *done, void *ctx) {
+    if (!failover) {
+        done(ctx, "this metadata node does not watch the Redis nodes");
+        return;
+    }
+    if (!kw_failover_enabled(failover)) {
+        done(ctx, "it is left to the Redis nodes (failover no): send CLUSTER FAILOVER to the replica");
+        return;
+    }
+    struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
+    struct kw_str text = {0};
+    struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));
+    snprintf(op.from, sizeof(op.from), "%s", from);
+    snprintf(op.to, sizeof(op.to), "%s", to ? to : "");
+    *waiter = (struct kw_failover_waiter){.next = failover->waiters, .failover = failover, .done = done, .ctx = ctx};
+    memcpy(waiter->from, op.from, sizeof(waiter->from));
+    failover->waiters = waiter;
+    kw_failover_op_print(&text, &op);
+    struct kw_record record = kw_failover_record(failover, KW_RECORD_PUT);
+    record.expect = KW_EXPECT_ABSENT;
+    record.value = text.data;
+    record.value_len = text.len;
+    int err = kw_replica_submit(failover->options.replica, &record, on_asked, waiter);
+    kw_str_deinit(&text);
+    if (err) {
+        answer(waiter, kw_error_text(err));
+    } else {
+        failover->open++;
+    }
+}

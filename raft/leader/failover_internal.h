@@ -1,0 +1,99 @@
+/* What failover.c (what is next, and the news), failover_steps.c and failover_asked.c (those who want one) share. */
+#ifndef KW_RAFT_LEADER_FAILOVER_INTERNAL_H
+#define KW_RAFT_LEADER_FAILOVER_INTERNAL_H
+
+#include "cluster/failover/plan.h"
+#include "raft/leader/failover.h"
+#include "raft/leader/lost.h"
+#include "raft/leader/reporter.h"
+#include "raft/leader/sight.h"
+#include "raft/leader/votes.h"
+#include "raft/state/map.h"
+#include "raft/store/replica.h"
+
+/* What this leader remembers of a Redis node. */
+struct kw_failover_memory {
+    enum kw_health health; /* by the majority */
+    uint64_t health_ms, relieved_ms;
+    unsigned slots;                 /* that it owns by the map */
+    char tended[KW_RUN_ID_LEN + 1]; /* the run that has the settings of tend.h */
+    uint64_t astray_ms;             /* since when it does not follow its successor; 0: it does, or has none */
+};
+
+struct kw_failover_waiter;
+
+struct kw_failover {
+    uv_loop_t *loop;
+    struct kw_failover_options options;
+    struct kw_prober *prober; /* own; NULL: no cluster is attached */
+    struct kw_reporter *reporter;
+    struct kw_lost *lost; /* own */
+    struct kw_votes votes;
+    struct kw_sight sight;
+    struct kw_str vote; /* own; what this node sees */
+    uv_timer_t tick;
+    uv_timer_t soon;    /* the next look */
+    struct kw_map *map; /* own reference; `memories` belong to its nodes */
+    struct kw_failover_memory *memories;
+    struct kw_failover_op op;
+    uint64_t op_version; /* of its record; 0: none runs */
+    bool foreign;        /* a newer version wrote it: it is left to others */
+    struct kw_failover_progress progress;
+    struct kw_failover_next doing; /* the step that is under way */
+    uint64_t doing_ms;             /* since when */
+    uint64_t doing_version;        /* for which operation */
+    bool busy;
+    uint64_t ended_ms;
+    struct kw_failover_waiter *waiters;
+    const char *cancelled; /* why the last operation was given up; static */
+    struct kw_str alarm;   /* own; "": there is none */
+    uint64_t released_ms;  /* when the nodes were given back to their own elections; 0: they were not */
+    bool leads, closing;
+    unsigned open;
+    void (*closed)(void *ctx);
+    void *ctx;
+};
+
+static inline bool kw_failover_enabled(const struct kw_failover *failover) {
+    return *failover->options.enabled;
+}
+
+void kw_failover_free_when_done(struct kw_failover *failover);
+/* Reads the operation that is committed, if it has changed. */
+void kw_failover_take_op(struct kw_failover *failover);
+
+/* Something that belongs to it is closed. `ctx`: the failover. */
+void kw_failover_part_closed(void *ctx);
+/* The prober has news. `ctx`: the failover. */
+void kw_failover_news(void *ctx, const struct kw_probe *probe);
+
+/* ---- the Redis nodes */
+
+/* Watches those of the committed map, if that has changed. */
+void kw_failover_take_map(struct kw_failover *failover);
+/* Sets what they need to have set, or gives them back to their own elections. */
+void kw_failover_tend(struct kw_failover *failover);
+/* Replaced primaries that are back become replicas. */
+void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
+
+/* ---- steps; a bool says whether the step is under way */
+
+/* The step is over. What did not succeed is not tried again at once. */
+void kw_failover_done_step(struct kw_failover *failover, bool good);
+/* Of the running operation; the caller adds the value. */
+struct kw_record kw_failover_record(const struct kw_failover *failover, enum kw_record_type type);
+bool kw_failover_submit(struct kw_failover *failover, const struct kw_record *record);
+bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
+/* Commits the map in which node `to` is the primary, and the end of the operation. */
+bool kw_failover_finish(struct kw_failover *failover, unsigned to);
+/* Sends the command of that action to node `id`. */
+bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
+/* TAKEOVER, once a majority has confirmed that this node leads. */
+bool kw_failover_take_over(struct kw_failover *failover);
+
+/* ---- those who asked for a failover */
+
+/* Answers those whose operation has begun; with `from` only those of that primary. `why` NULL: it is done. */
+void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why);
+
+#endif

@@ -1,0 +1,101 @@
+/* See failover.h: the Redis nodes that the map has are watched, have the settings that they need, and follow whom they
+ * should. */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "raft/leader/failover_internal.h"
+#include "raft/leader/rejoin.h"
+#include "raft/leader/tend.h"
+
+enum { RELEASED_MS = 5000, ASTRAY_MS = 1000 };
+
+static void keep_memories(struct kw_failover *failover, struct kw_map *map) {
+    struct kw_failover_memory *fresh = kw_calloc(map->node_count + 1, sizeof(*fresh));
+    for (unsigned i = 0; failover->map && i < failover->map->node_count; i++) {
+        int at = kw_map_find(map, failover->map->nodes[i].id);
+        if (at >= 0) fresh[at] = failover->memories[i];
+    }
+    for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] >= 0) fresh[map->owner[slot]].slots++;
+    }
+    kw_free(failover->memories);
+    kw_map_unref(failover->map);
+    failover->memories = fresh;
+    failover->map = kw_map_ref(map);
+}
+
+static void follow_nodes(struct kw_failover *failover) {
+    const struct kw_map *map = failover->map;
+    struct kw_probe_target *targets = kw_calloc(map->node_count + 1, sizeof(*targets));
+    for (unsigned i = 0; i < map->node_count; i++) {
+        targets[i] = (struct kw_probe_target){map->nodes[i].id, map->nodes[i].host, map->nodes[i].port};
+    }
+    kw_prober_follow(failover->prober, targets, map->node_count);
+    kw_free(targets);
+}
+
+void kw_failover_take_map(struct kw_failover *failover) {
+    struct kw_map *map = kw_meta_state_map(kw_replica_state(failover->options.replica));
+    if (map == failover->map) return;
+    keep_memories(failover, map);
+    kw_lost_keep(failover->lost, map);
+    bool wanted = map->node_count > 0 && !map->standalone;
+    if (wanted && !failover->prober) {
+        struct kw_prober_options options = {.auth = failover->options.auth,
+                                            .down_after_ms = failover->options.down_after_ms,
+                                            .on_news = kw_failover_news,
+                                            .ctx = failover};
+        failover->prober = kw_prober_new(failover->loop, &options);
+    } else if (!wanted && failover->prober) {
+        failover->open++;
+        kw_prober_close(failover->prober, kw_failover_part_closed, failover);
+        failover->prober = NULL;
+    }
+    if (failover->prober) follow_nodes(failover);
+}
+
+/* ---- the nodes' settings */
+
+void kw_failover_tend(struct kw_failover *failover) {
+    if (!failover->leads || !failover->prober) return;
+    if (failover->released_ms && kw_clock_ms() - failover->released_ms < RELEASED_MS) return;
+    bool ours = kw_failover_enabled(failover);
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        struct kw_failover_memory *memory = &failover->memories[i];
+        if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
+        if (ours == (strcmp(memory->tended, probe->info.run_id) == 0)) continue;
+        if (!ours && !memory->tended[0]) continue;
+        kw_tend(failover->prober, probe, ours);
+        memcpy(memory->tended, ours ? probe->info.run_id : "", ours ? sizeof(memory->tended) : 1);
+    }
+}
+
+/* Where what was lost is to be kept, people decide what becomes of the node's data. */
+void kw_failover_bring_back(struct kw_failover *failover, uint64_t now) {
+    bool free = failover->leads && failover->prober && kw_failover_enabled(failover) && !failover->op_version;
+    for (unsigned i = 0; free && i < failover->map->node_count; i++) {
+        struct kw_failover_memory *memory = &failover->memories[i];
+        if (!kw_rejoin_is_astray(failover->prober, failover->map, i)) {
+            memory->astray_ms = 0;
+        } else if (!memory->astray_ms) {
+            memory->astray_ms = now;
+        } else if (now - memory->astray_ms >= ASTRAY_MS && !*failover->options.keep_lost) {
+            memory->astray_ms = now;
+            kw_rejoin(failover->prober, failover->map, i);
+        }
+    }
+}
+
+void kw_failover_release(struct kw_failover *failover) {
+    if (!failover) return;
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        if (probe && failover->memories[i].tended[0]) kw_tend(failover->prober, probe, false);
+        failover->memories[i].tended[0] = '\0';
+    }
+    failover->released_ms = kw_clock_ms();
+}

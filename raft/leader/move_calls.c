@@ -1,0 +1,255 @@
+/*
+ * See move_calls.h. The spare has a field for each key, "EXPIRETIME DUMP", and the field "" with the target's run id
+ * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none;
+ * 16384: that is true of all keys.
+ *
+ * No script may call SETSLOT: some servers wait for their replicas there, which a script cannot.
+ */
+#include "raft/leader/move_calls.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/moves/plan.h"
+#include "raft/leader/expiry.h"
+
+#define ON_TIME                                                                                                        \
+    "local now = redis.call('TIME')\n"                                                                                 \
+    "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
+
+/* As the spare has it. */
+#define VALUE_OF                                                                                                       \
+    "local function value_of(key)\n"                                                                                   \
+    "  local dump = redis.pcall('DUMP', key)\n"                                                                        \
+    "  return type(dump) == 'string' and redis.call('PEXPIRETIME', key) .. ' ' .. dump\n"                              \
+    "end\n"
+
+static const char *const scripts[KW_SCRIPTS] = {
+    [KW_SCRIPT_MEASURE] = ON_TIME
+    "local room, limit, out, seen = tonumber(ARGV[2]), tonumber(ARGV[3]), {}, 0\n"
+    "for i = 4, #ARGV do\n"
+    "  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i])\n"
+    "  if #out > 0 and seen + count > room then break end\n"
+    "  local largest, name, named = 0, '', ''\n"
+    "  for _, key in ipairs(count > 0 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], 1000) or {}) do\n"
+    "    local size = redis.call('MEMORY', 'USAGE', key) or 0\n"
+    "    if size > largest then largest, name = size, key end\n"
+    "    if key:find('{db', 1, true) == 1 then named = key end\n"
+    "  end\n"
+    "  seen = seen + count\n"
+    "  for _, value in ipairs({tonumber(ARGV[i]), count, largest, name, named}) do out[#out + 1] = value end\n"
+    "end\n"
+    "return out",
+    [KW_SCRIPT_BEGIN] = ON_TIME "local state = redis.pcall('HGET', ARGV[2], '')\n"
+                                "if not state then redis.pcall('HSET', ARGV[2], '', ARGV[3] .. ' -1') end\n"
+                                "if type(state) ~= 'string' or state == ARGV[3] .. ' -1' then return {} end\n"
+                                "return redis.call('HGETALL', ARGV[2])",
+    [KW_SCRIPT_SEND] = ON_TIME
+    "local spare, run, most, room = ARGV[2], ARGV[3], tonumber(ARGV[7]), tonumber(ARGV[8])\n"
+    "local call = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"
+    "for word in string.gmatch(ARGV[9], '\\n([^\\n]+)') do call[#call + 1] = word end\n"
+    "call[#call + 1] = 'KEYS'\n"
+    "local head, old, moved, bytes = #call, redis.pcall('HKEYS', spare), 0, 0\n"
+    "local safe = not old.err and #old > 0\n"
+    "for _, name in ipairs(safe and old or {}) do if name ~= '' then redis.call('HDEL', spare, name) end end\n"
+    "for i = 10, #ARGV do\n"
+    "  local keys = {}\n"
+    "  for _, key in ipairs(redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], most - moved + 1)) do\n"
+    "    local size = key ~= spare and moved + #keys < most and redis.pcall('MEMORY', 'USAGE', key)\n"
+    "    if type(size) == 'table' then size = 0 end\n" /* it has expired: only MIGRATE can take it away */
+    "    if size and (moved + #keys == 0 or bytes + size <= room) then\n"
+    "      keys[#keys + 1] = key\n"
+    "      bytes = bytes + size\n"
+    "    end\n"
+    "  end\n"
+    "  if #keys > 0 then\n"
+    "    if safe then redis.call('HSET', spare, '', run .. ' ' .. ARGV[i]) end\n"
+    "    while #call > head do call[#call] = nil end\n"
+    "    for _, key in ipairs(keys) do\n"
+    "      local dump = safe and redis.pcall('DUMP', key)\n"
+    "      if type(dump) == 'string' then redis.call('HSET', spare, key, redis.call('PEXPIRETIME', key) .. ' ' .. "
+    "dump) end\n"
+    "      call[#call + 1] = key\n"
+    "    end\n"
+    "    local done = redis.pcall(unpack(call))\n"
+    "    if done.err then return done end\n"
+    "    for _, key in ipairs(keys) do redis.pcall('UNLINK', key) end\n"
+    "    moved = moved + #keys\n"
+    "  end\n"
+    "  if moved >= most or bytes >= room then break end\n"
+    "end\n"
+    "if safe then redis.call('HSET', spare, '', run .. ' -1') end\n"
+    "return {moved, bytes}",
+    [KW_SCRIPT_PICK] = ON_TIME VALUE_OF
+    "local spare, most, room, at = ARGV[2], tonumber(ARGV[4]), tonumber(ARGV[5]), 6\n"
+    "local old, kept, bytes = redis.pcall('HKEYS', spare), {'HSET', spare, '', ARGV[3] .. ' 16384'}, 0\n"
+    "if old.err or #old == 0 then return {-1, {}} end\n" /* without a spare MIGRATE does it all */
+    "for i = #old, 1, -1 do if old[i] == '' then table.remove(old, i) end end\n"
+    "if #old > 0 then redis.call('HDEL', spare, unpack(old)) end\n"
+    "while at <= #ARGV do\n"
+    "  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[at])\n"
+    "  if #kept > 4 and (#kept / 2 + count > most or bytes > room) then break end\n"
+    "  for _, key in ipairs(count < 200 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[at], count) or {}) do\n"
+    "    local size = key ~= spare and redis.pcall('MEMORY', 'USAGE', key)\n"
+    "    local value = type(size) == 'number' and size < 16384 and value_of(key)\n"
+    "    if value then\n"
+    "      kept[#kept + 1], kept[#kept + 2], bytes = key, value, bytes + #value\n"
+    "    end\n"
+    "  end\n"
+    "  at = at + 1\n"
+    "end\n"
+    "redis.call(unpack(kept))\n"
+    "return {tonumber(ARGV[at] or -1), kept}",
+    [KW_SCRIPT_CHECK] = ON_TIME VALUE_OF "local all, changed = redis.call('HGETALL', ARGV[2]), {}\n"
+                                         "for i = 1, #all, 2 do\n"
+                                         "  if all[i] ~= '' and value_of(all[i]) ~= all[i + 1] then\n"
+                                         "    changed[#changed + 1] = all[i]\n"
+                                         "  end\n"
+                                         "end\n"
+                                         "return changed",
+    [KW_SCRIPT_RESTORE] =
+        ON_TIME "local last, skip = #ARGV - 1 - tonumber(ARGV[#ARGV]), {}\n"
+                "for i = last + 1, #ARGV - 1 do skip[ARGV[i]] = true end\n"
+                "for i = 2, last, 2 do\n"
+                "  if not skip[ARGV[i]] then\n"
+                "    local expire, dump = string.match(ARGV[i + 1], '^(%-?%d+) (.*)$')\n"
+                "    redis.call('RESTORE', ARGV[i], expire == '-1' and 0 or expire, dump, 'REPLACE', 'ABSTTL')\n"
+                "  end\n"
+                "end\n"
+                "return 'OK'",
+    [KW_SCRIPT_DROP] = ON_TIME VALUE_OF
+    "local all, skip, moved = redis.call('HGETALL', ARGV[2]), {['']=true}, 0\n"
+    "for i = 4, #ARGV do skip[ARGV[i]] = true end\n"
+    "for i = 1, #all, 2 do\n"
+    "  if not skip[all[i]] and value_of(all[i]) ~= all[i + 1] then return redis.error_reply('ERR changed') end\n"
+    "end\n"
+    "for i = 1, #all, 2 do\n"
+    "  if not skip[all[i]] then\n"
+    "    redis.call('UNLINK', all[i])\n"
+    "    moved = moved + 1\n"
+    "  elseif all[i] ~= '' then redis.call('HDEL', ARGV[2], all[i]) end\n"
+    "end\n"
+    "redis.call('HSET', ARGV[2], '', ARGV[3] .. ' -1')\n"
+    "return moved",
+    [KW_SCRIPT_CLEAR] =
+        ON_TIME "local there = redis.pcall('EXISTS', ARGV[2]) == 1\n"
+                "local left = there and -1 or 0\n"
+                "for i = 3, #ARGV do left = left + redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i]) end\n"
+                "if there and left == 0 then redis.call('DEL', ARGV[2]) end\n"
+                "return left",
+    [KW_SCRIPT_REPAIR] =
+        ON_TIME "for i = 2, #ARGV, 3 do\n"
+                "  local key, expire, dump = ARGV[i + 1], string.match(ARGV[i + 2], '^(%-?%d+) (.*)$')\n"
+                "  if ARGV[i] == 'failed' then\n"
+                "    if redis.call('DUMP', key) == dump then redis.call('DEL', key) end\n"
+                "  elseif redis.call('EXISTS', key) == 0 then\n"
+                "    redis.call('RESTORE', key, expire == '-1' and 0 or expire, dump, 'ABSTTL')\n"
+                "  end\n"
+                "end\n"
+                "return 'OK'",
+};
+
+/* ---- a command */
+
+void kw_move_call_deinit(struct kw_move_call *call) {
+    kw_str_deinit(&call->bytes);
+    kw_free(call->lens);
+    *call = (struct kw_move_call){0};
+}
+
+void kw_move_call_word(struct kw_move_call *call, const void *word, size_t len) {
+    if ((call->count & (call->count + 1)) == 0) { /* room for twice as many, and one */
+        call->lens = kw_realloc(call->lens, (2 * (size_t)call->count + 2) * sizeof(*call->lens));
+    }
+    kw_str_append(&call->bytes, word, len);
+    call->lens[call->count++] = len;
+}
+
+void kw_move_call_text(struct kw_move_call *call, const char *text) {
+    kw_move_call_word(call, text, strlen(text));
+}
+
+void kw_move_call_number(struct kw_move_call *call, long long number) {
+    char text[24];
+    snprintf(text, sizeof(text), "%lld", number);
+    kw_move_call_text(call, text);
+}
+
+void kw_move_call_slots(struct kw_move_call *call, const struct kw_slot_set *slots) {
+    unsigned slot = kw_slot_set_next(slots, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) kw_move_call_number(call, slot);
+}
+
+int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
+                      void *ctx) {
+    const char **argv = (const char **)kw_calloc(call->count, sizeof(char *));
+    const char *at = call->bytes.data;
+    for (unsigned i = 0; i < call->count; i++) {
+        argv[i] = at;
+        at += call->lens[i];
+    }
+    int err = kw_control_link_command(link, fn, ctx, (int)call->count, argv, call->lens);
+    kw_free((void *)argv);
+    kw_move_call_deinit(call);
+    return err;
+}
+
+/* ---- the scripts and their words */
+
+void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, const struct kw_probe *node) {
+    kw_move_call_text(call, script == KW_SCRIPT_CHECK ? "EVAL_RO" : "EVAL"); /* writes have to wait then */
+    kw_move_call_text(call, scripts[script]);
+    kw_move_call_text(call, "0");
+    kw_move_call_number(call, kw_expiry_us(node, KW_MOVE_EXPIRE_MS));
+}
+
+void kw_move_spare(char out[40], unsigned first_slot) {
+    char tag[16];
+    for (unsigned number = 1;; number++) {
+        int len = snprintf(tag, sizeof(tag), "%u", number);
+        if (kw_slot_of_key(tag, (size_t)len) == first_slot) break;
+    }
+    snprintf(out, 40, "keyway:fence:{%s}", tag); /* as the token of a lock that has no name */
+}
+
+void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_auth *auth) {
+    enum { SLOWLOG_SHOWS = 128 };
+    struct kw_str words = {0};
+    kw_str_printf(&words, "%*s", SLOWLOG_SHOWS, "");
+    if (auth && auth->password && auth->password[0]) {
+        bool named = auth->user && auth->user[0];
+        kw_str_printf(&words, named ? "\nAUTH2\n%s\n%s" : "\nAUTH%s\n%s", named ? auth->user : "", auth->password);
+    }
+    kw_move_call_word(call, words.data, words.len);
+    kw_str_deinit(&words);
+}
+
+/* The field "" of the spare. */
+static const redisReply *state_of(const redisReply *spare) {
+    for (size_t i = 0; i + 1 < spare->elements; i += 2) {
+        if (spare->element[i]->len == 0) return spare->element[i + 1];
+    }
+    return NULL;
+}
+
+unsigned kw_move_call_repairs(struct kw_move_call *call, const redisReply *spare, const char *run) {
+    const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? state_of(spare) : NULL;
+    const char *blank = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
+    if (!blank) return 0;
+    bool same = strlen(run) == (size_t)(blank - state->str) && memcmp(state->str, run, strlen(run)) == 0;
+    long failed = strtol(blank + 1, NULL, 10);
+    unsigned count = 0;
+    for (size_t i = 0; i + 1 < spare->elements; i += 2) {
+        const redisReply *key = spare->element[i], *value = spare->element[i + 1];
+        bool in_part = failed == KW_SLOT_COUNT || (long)kw_slot_of_key(key->str, key->len) == failed;
+        if (key->len == 0 || (same && !in_part)) continue;
+        kw_move_call_text(call, in_part ? "failed" : "lost");
+        kw_move_call_word(call, key->str, key->len);
+        kw_move_call_word(call, value->str, value->len);
+        count++;
+    }
+    return count;
+}

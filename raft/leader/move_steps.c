@@ -1,0 +1,422 @@
+/*
+ * See moves.h. A step is one or several commands to one or several nodes. When all have answered well, the progress is
+ * noted.
+ */
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "lua/across/texts.h"
+#include "raft/leader/handover.h"
+#include "raft/leader/moves_internal.h"
+
+enum {
+    KEYS_LEAST = 20, /* of a batch; large ones are fewer */
+    KEYS_MOST = 500,
+    MIGRATE_MS = 100, /* for so long the source waits for a frozen target */
+    BATCH_SHARE = 10, /* of what a node may be busy for */
+    WAIT_MS = 500,
+    AGAIN_MS = 20,
+    SOON_MS = 5,
+    BARRED_MS = 10 * 1000, /* locks, until the slots are marked */
+    HEARD_MS = 5000        /* replicas that have not heard by then who owns a slot do not keep the others waiting */
+};
+
+/* ---- the end of a step */
+
+/* Aims at a fraction of what a node may be busy for: clients notice less, and the next keys may be larger. */
+static void adapt(struct kw_moves *moves, unsigned moved) {
+    uint64_t took = kw_clock_us() - moves->doing_us, goal = (uint64_t)*moves->options.max_block_ms * 1000 / BATCH_SHARE;
+    if (took > goal) {
+        unsigned fewer = (unsigned)(moves->most * goal / took);
+        moves->most = fewer > KEYS_LEAST ? fewer : KEYS_LEAST;
+    } else if (moved >= moves->most && took * 2 < goal) {
+        moves->most = moves->most * 2 < KEYS_MOST ? moves->most * 2 : KEYS_MOST;
+    }
+}
+
+/* As long as the keys have kept the clients waiting. */
+static unsigned respite_ms(const struct kw_moves *moves) {
+    return (unsigned)((kw_clock_us() - moves->doing_us + 999) / 1000);
+}
+
+/* All nodes have answered well. */
+static void note_progress(struct kw_moves *moves) {
+    struct kw_move_progress *progress = &moves->progress;
+    unsigned pause_ms = 0;
+    switch (moves->doing.action) {
+    case KW_MOVE_MEASURE:
+        if (!progress->ready) pause_ms = AGAIN_MS;
+        break;
+    case KW_MOVE_BEGIN:
+        progress->begun = moves->heard;
+        if (!moves->heard) pause_ms = SOON_MS;
+        break;
+    case KW_MOVE_ACCEPT:
+        progress->opened = true;
+        progress->unconfirmed = true; /* what was sent before a doubt may be */
+        break;
+    case KW_MOVE_MARK: progress->marked = true; break;
+    case KW_MOVE_SEND: pause_ms = respite_ms(moves); break;
+    case KW_MOVE_CONFIRM: progress->unconfirmed = !moves->heard; break;
+    case KW_MOVE_TAKE: progress->claimed = true; break;
+    case KW_MOVE_TELL: progress->told = true; break;
+    case KW_MOVE_SETTLE:
+        progress->settled = moves->heard;
+        if (!moves->heard) pause_ms = SOON_MS;
+        break;
+    default: break; /* the others note it themselves */
+    }
+    kw_moves_done_step(moves, pause_ms);
+}
+
+void kw_moves_answered(struct kw_moves *moves, bool good) {
+    moves->good = moves->good && good;
+    moves->open--;
+    moves->waiting--;
+    if (moves->closing) {
+        kw_moves_free_when_done(moves);
+    } else if (moves->waiting == 0 && moves->good) {
+        note_progress(moves);
+    } else if (moves->waiting == 0) {
+        kw_moves_doubt(moves);
+        kw_moves_done_step(moves, AGAIN_MS);
+    }
+}
+
+/* Somebody else has done it already. */
+static bool is_harmless(const redisReply *reply) {
+    return strstr(reply->str, "already the owner") != NULL;
+}
+
+bool kw_moves_is_good(const redisReply *reply) {
+    static struct kw_log_limit limit;
+    if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
+    kw_log_limited(&limit, KW_LOG_NOTICE, "moves: a node refuses a step: %.150s", reply->str);
+    return false;
+}
+
+static void on_answer(void *ctx, const redisReply *reply) {
+    kw_moves_answered(ctx, kw_moves_is_good(reply));
+}
+
+/* Counts the answer as one to come. */
+static void expect(struct kw_moves *moves, int err) {
+    if (err) {
+        moves->good = false;
+    } else {
+        moves->open++;
+        moves->waiting++;
+    }
+}
+
+void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                  kw_control_link_reply_fn *fn) {
+    expect(moves, kw_move_call_send(call, end->link, fn, moves));
+}
+
+/* ---- steps at the nodes */
+
+/* `id` NULL: none. */
+static void set_slot(struct kw_moves *moves, struct kw_move_end *end, unsigned slot, const char *state,
+                     const char *id) {
+    struct kw_move_call call = {0};
+    kw_move_call_text(&call, "CLUSTER");
+    kw_move_call_text(&call, "SETSLOT");
+    kw_move_call_number(&call, slot);
+    kw_move_call_text(&call, state);
+    if (id) kw_move_call_text(&call, id);
+    kw_moves_say(moves, end, &call, on_answer);
+}
+
+static void set_slots(struct kw_moves *moves, struct kw_move_end *end, const struct kw_slot_set *slots,
+                      const char *state, const char *id) {
+    unsigned slot = kw_slot_set_next(slots, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) set_slot(moves, end, slot, state, id);
+}
+
+static struct kw_topo_view *view_of(const redisReply *reply) {
+    struct kw_topo_view *view = NULL;
+    bool text = reply && reply->type == REDIS_REPLY_STRING;
+    return text && kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1") == 0 ? view : NULL;
+}
+
+void kw_moves_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                     enum kw_move_script script) {
+    kw_move_call_script(call, script, kw_moves_probe(moves, end));
+}
+
+void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call) {
+    if (!moves->spare[0]) kw_move_spare(moves->spare, kw_slot_set_next(&moves->op.window, 0));
+    kw_move_call_text(call, moves->spare);
+}
+
+static void on_begun(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
+    bool good = kw_moves_is_good(reply) && target;
+    kw_move_call_deinit(&moves->repairs);
+    moves->repair_count = 0;
+    if (good) {
+        kw_moves_script(moves, &moves->to, &moves->repairs, KW_SCRIPT_REPAIR);
+        moves->repair_count = kw_move_call_repairs(&moves->repairs, reply, target->info.run_id);
+    }
+    kw_moves_answered(moves, good);
+}
+
+/*
+ * A node that has joined just now may not know yet who owns a slot. It would serve no client there, and never hear of
+ * the owner once it imports the slot. So it is told.
+ */
+static void on_owners(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    struct kw_topo_view *view = view_of(reply);
+    const struct kw_slot_set *window = &moves->op.window;
+    struct kw_slot_set unknown = {0};
+    unsigned slot = view ? kw_slot_set_next(window, 0) : KW_SLOT_COUNT;
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        if (!kw_topo_view_owner(view, slot)) kw_slot_set_add(&unknown, slot);
+    }
+    set_slots(moves, &moves->to, &unknown, "NODE", moves->from.id);
+    kw_moves_answered(moves, view != NULL);
+    kw_topo_view_free(view);
+}
+
+static void on_barred(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 1;
+    if (good && strcmp(reply->element[0]->str, "OK") != 0) moves->heard = false;
+    kw_moves_answered(moves, good);
+}
+
+/*
+ * Work over several slots locks nothing in the window for so long. What it has locked there is released soon, and the
+ * step is done again until then. 0: the slots are marked as migrating, and nothing more is needed.
+ */
+static void bar_locks(struct kw_moves *moves, long long ms) {
+    struct kw_move_call call = {0};
+    const struct kw_across_text *bar = kw_across_text(KW_ACROSS_BAR);
+    const struct kw_slot_set *window = &moves->op.window;
+    kw_move_call_text(&call, "EVAL");
+    kw_move_call_word(&call, bar->text, bar->len);
+    kw_move_call_text(&call, "0");
+    kw_move_call_text(&call, "");
+    kw_move_call_number(&call, ms);
+    unsigned slot = kw_slot_set_next(window, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        kw_move_call_word(&call, kw_across_tag(slot), KW_ACROSS_TAG);
+    }
+    kw_moves_say(moves, &moves->from, &call, on_barred);
+}
+
+static bool may_be_locked(const struct kw_moves *moves) {
+    return kw_handover_locks(kw_replica_state(moves->options.replica));
+}
+
+static void begin(struct kw_moves *moves) {
+    struct kw_move_call owners = {0}, call = {0};
+    moves->heard = true;
+    moves->barred = may_be_locked(moves);
+    if (moves->barred) bar_locks(moves, BARRED_MS);
+    kw_move_call_text(&owners, "CLUSTER");
+    kw_move_call_text(&owners, "NODES");
+    kw_moves_say(moves, &moves->to, &owners, on_owners);
+    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_BEGIN);
+    kw_moves_put_spare(moves, &call);
+    kw_move_call_text(&call, kw_moves_probe(moves, &moves->to)->info.run_id);
+    kw_moves_say(moves, &moves->from, &call, on_begun);
+    moves->batch.next = 0;
+    moves->batch.passed = false;
+}
+
+/* In one write, so that no client comes between: what was lost is back when the slots are open. */
+static void accept_window(struct kw_moves *moves) {
+    set_slots(moves, &moves->to, &moves->op.window, "IMPORTING", moves->from.id);
+    if (moves->repair_count == 0) return;
+    struct kw_move_call asking = {0};
+    kw_log(KW_LOG_NOTICE,
+           "moves: %u keys are put right at their new shard, which may have lost them or got them in part",
+           moves->repair_count);
+    kw_move_call_text(&asking, "ASKING");
+    kw_moves_say(moves, &moves->to, &asking, on_answer);
+    kw_moves_say(moves, &moves->to, &moves->repairs, on_answer);
+}
+
+static void mark(struct kw_moves *moves) {
+    if (!moves->barred && may_be_locked(moves)) { /* since a moment ago: the window begins anew */
+        moves->good = false;
+        return;
+    }
+    set_slots(moves, &moves->from, &moves->op.window, "MIGRATING", moves->to.id);
+    if (moves->barred) bar_locks(moves, 0);
+}
+
+static void on_sent(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2;
+    long long moved = good ? reply->element[0]->integer : 0;
+    moves->keys += (unsigned long long)moved;
+    moves->progress.empty = good && moved == 0;
+    moves->progress.unconfirmed = moved > 0;
+    if (good) adapt(moves, (unsigned)moved);
+    kw_moves_answered(moves, good);
+}
+
+static void send_keys(struct kw_moves *moves) {
+    struct kw_move_call call = {0};
+    const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
+    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_SEND);
+    kw_moves_put_spare(moves, &call);
+    kw_move_call_text(&call, target->info.run_id);
+    kw_move_call_text(&call, target->host);
+    kw_move_call_number(&call, target->port);
+    kw_move_call_number(&call, MIGRATE_MS);
+    kw_move_call_number(&call, moves->most);
+    kw_move_call_number(&call, kw_moves_bytes_most(moves) / 2);
+    kw_move_call_login(&call, moves->options.auth);
+    kw_move_call_slots(&call, &moves->op.window);
+    kw_moves_say(moves, &moves->from, &call, on_sent);
+}
+
+static void on_confirmed(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_INTEGER;
+    if (good && reply->integer == 0) moves->heard = false;
+    kw_moves_answered(moves, good);
+}
+
+/*
+ * A node that has replicas waits until one has it all, also while they still copy: then these keys are the last to
+ * arrive, and would be the first to be missing.
+ */
+static void on_replicas(void *ctx, const redisReply *reply) {
+    struct kw_move_end *end = ctx;
+    struct kw_node_info info;
+    bool good =
+        reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) && end->link;
+    if (good && info.replicas > 0) {
+        struct kw_move_call wait = {0};
+        kw_move_call_text(&wait, "WAIT");
+        kw_move_call_number(&wait, 1);
+        kw_move_call_number(&wait, WAIT_MS);
+        kw_moves_say(end->moves, end, &wait, on_confirmed);
+    }
+    kw_moves_answered(end->moves, good);
+}
+
+/* Asked anew each time: a replica may have come a moment ago. */
+static void confirm(struct kw_moves *moves, struct kw_move_end *end) {
+    struct kw_move_call info = {0};
+    kw_move_call_text(&info, "INFO");
+    kw_move_call_text(&info, "replication");
+    expect(moves, kw_move_call_send(&info, end->link, on_replicas, end));
+}
+
+static void on_cleared(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_INTEGER;
+    moves->progress.cleared = good && reply->integer == 0;
+    if (!moves->progress.cleared) moves->progress.empty = false;
+    kw_moves_answered(moves, good);
+}
+
+static void clear(struct kw_moves *moves) {
+    struct kw_move_call call = {0};
+    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_CLEAR);
+    kw_moves_put_spare(moves, &call);
+    kw_move_call_slots(&call, &moves->op.window);
+    kw_moves_say(moves, &moves->from, &call, on_cleared);
+}
+
+/* ---- who owns it */
+
+/* For a slot that it imports a node writes to all others at once, which keeps each of them busy. Once is enough. */
+static void take(struct kw_moves *moves) {
+    const struct kw_slot_set *window = &moves->op.window;
+    unsigned last = kw_moves_is_valkey(moves, &moves->to) ? 0 : kw_slot_set_last(window);
+    unsigned slot = kw_slot_set_next(window, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        if (slot < last) set_slot(moves, &moves->to, slot, "STABLE", NULL);
+        set_slot(moves, &moves->to, slot, "NODE", moves->to.id);
+    }
+}
+
+/* A node with a higher epoch would win where both claim a slot. */
+static void on_epoch(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    struct kw_topo_view *view = view_of(reply);
+    unsigned slots;
+    if (view) {
+        kw_topo_view_self_claims(view, &slots, &moves->epoch);
+        if (moves->epoch < kw_topo_view_highest_epoch(view)) {
+            struct kw_move_call bump = {0};
+            kw_move_call_text(&bump, "CLUSTER");
+            kw_move_call_text(&bump, "BUMPEPOCH");
+            kw_moves_say(moves, &moves->to, &bump, on_answer);
+            moves->heard = false;
+        }
+        kw_topo_view_free(view);
+    }
+    kw_moves_answered(moves, view != NULL);
+}
+
+/* A replica that is promoted takes the slots of which it has not heard that they are another's. */
+static void on_heard(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    struct kw_topo_view *view = view_of(reply);
+    const char *owner = view ? kw_topo_view_owner(view, kw_slot_set_last(&moves->op.window)) : NULL;
+    bool late = kw_clock_ms() - moves->step_ms >= HEARD_MS;
+    if (view && !late && (!owner || strcmp(owner, moves->to.id) != 0)) moves->heard = false;
+    kw_topo_view_free(view);
+    kw_moves_answered(moves, true);
+}
+
+static void settle(struct kw_moves *moves) {
+    const struct kw_map *map = kw_moves_map(moves);
+    int source = kw_map_find(map, moves->from.id), target = kw_map_find(map, moves->to.id);
+    const char *argv[] = {"CLUSTER", "NODES"};
+    struct kw_move_call call = {0};
+    moves->heard = true;
+    kw_move_call_text(&call, argv[0]);
+    kw_move_call_text(&call, argv[1]);
+    kw_moves_say(moves, &moves->to, &call, on_epoch);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        int primary = map->nodes[i].primary_index;
+        if (map->nodes[i].primary || (primary != source && primary != target)) continue;
+        int err = kw_failover_command(moves->options.failover, map->nodes[i].id, on_heard, moves, 2, argv);
+        if (!err) expect(moves, 0);
+    }
+}
+
+/* ---- all together */
+
+void kw_moves_act(struct kw_moves *moves) {
+    moves->good = true;
+    moves->waiting = 1; /* until all is sent */
+    moves->open++;
+    kw_control_link_gather(moves->from.link, true);
+    kw_control_link_gather(moves->to.link, true);
+    switch (moves->doing.action) {
+    case KW_MOVE_MEASURE: kw_moves_measure(moves); break;
+    case KW_MOVE_BEGIN: begin(moves); break;
+    case KW_MOVE_ACCEPT: accept_window(moves); break;
+    case KW_MOVE_MARK: mark(moves); break;
+    case KW_MOVE_SEND: moves->batch.passed ? send_keys(moves) : kw_moves_send_batch(moves); break;
+    case KW_MOVE_CONFIRM:
+        moves->heard = true;
+        confirm(moves, &moves->to);
+        confirm(moves, &moves->from);
+        break;
+    case KW_MOVE_CLEAR: clear(moves); break;
+    case KW_MOVE_TAKE: take(moves); break;
+    case KW_MOVE_TELL: set_slots(moves, &moves->from, &moves->op.window, "NODE", moves->to.id); break;
+    case KW_MOVE_SETTLE: settle(moves); break;
+    default: break;
+    }
+    kw_control_link_gather(moves->from.link, false);
+    kw_control_link_gather(moves->to.link, false);
+    kw_moves_answered(moves, true);
+}

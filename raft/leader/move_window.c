@@ -1,0 +1,115 @@
+/*
+ * MEASURE: which slots move together next. They are looked at in pieces, since a node does nothing else meanwhile. The
+ * larger the window, the fewer records; but clients take a detour to the keys that have moved until it is done.
+ */
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "cluster/names/space.h"
+#include "raft/leader/moves_internal.h"
+
+enum {
+    SLOTS_MOST = 256,
+    SLOTS_VALKEY = 64, /* it waits for its replicas at each SETSLOT */
+    KEYS_MOST = 5000,
+    PIECE_SLOTS = 128,
+    PIECE_KEYS = 500,
+};
+
+/* Whether the window is large enough, or has all slots that are left. */
+static bool is_whole(const struct kw_moves *moves) {
+    unsigned most = kw_moves_is_valkey(moves, &moves->to) ? SLOTS_VALKEY : SLOTS_MOST;
+    return kw_slot_set_count(&moves->fit) >= most || moves->fit_keys >= KEYS_MOST ||
+           kw_slot_set_next(&moves->op.legs[0].slots, moves->looked) == KW_SLOT_COUNT;
+}
+
+/*
+ * Slots with a key that would block the nodes for too long stay where they are. So do numbered databases: a script
+ * there may touch any key, and fails where it misses one that has moved already. `named`: a key that may be of one.
+ */
+static void judge_slot(struct kw_moves *moves, unsigned slot, long long bytes, const char *key,
+                       const redisReply *named) {
+    unsigned database = kw_space_owner(named->str, named->len);
+    if (moves->op.large || (bytes <= kw_moves_bytes_most(moves) && database == 0)) {
+        kw_slot_set_add(&moves->fit, slot);
+        return;
+    }
+    kw_slot_set_add(&moves->refused, slot);
+    if (database)
+        snprintf(moves->why, sizeof(moves->why),
+                 "slot %u stays, since it is database %u, whose scripts could fail halfway. Move it when it is quiet",
+                 slot, database);
+    else
+        snprintf(moves->why, sizeof(moves->why),
+                 "slot %u stays, since its key '%.100s' has %lld KB and would block a node for too long", slot, key,
+                 bytes / 1024);
+}
+
+static void on_measured(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY;
+    for (size_t i = 0; good && i + 4 < reply->elements; i += 5) {
+        redisReply *const *row = reply->element + i;
+        moves->looked = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
+        moves->fit_keys += (unsigned)row[1]->integer;
+        judge_slot(moves, moves->looked - 1, row[2]->integer, row[3]->str, row[4]);
+    }
+    moves->progress.measured = good && is_whole(moves);
+    kw_moves_answered(moves, good);
+}
+
+/* A node that has just joined serves nobody for some seconds: keys that come too early would be refused. */
+static void on_state(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_STRING;
+    moves->progress.ready = good && strstr(reply->str, "cluster_state:ok");
+    kw_moves_answered(moves, good);
+}
+
+static void begin(struct kw_moves *moves) {
+    struct kw_move_call state = {0};
+    moves->fit = moves->refused = (struct kw_slot_set){0};
+    moves->looked = moves->fit_keys = 0;
+    kw_move_call_text(&state, "CLUSTER");
+    kw_move_call_text(&state, "INFO");
+    kw_moves_say(moves, &moves->to, &state, on_state);
+}
+
+/* Adds slots to the window. Those that somebody else has moved meanwhile are none of ours. */
+static void add_slots(struct kw_moves *moves) {
+    struct kw_move_call call = {0};
+    const struct kw_map *map = kw_moves_map(moves);
+    const struct kw_slot_set *slots = &moves->op.legs[0].slots;
+    int from = kw_map_find(map, moves->from.id);
+    unsigned asked = 0;
+    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_MEASURE);
+    kw_move_call_number(&call, PIECE_KEYS);
+    kw_move_call_number(&call, kw_moves_bytes_most(moves));
+    for (unsigned slot = moves->looked; asked < PIECE_SLOTS && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT;
+         slot++) {
+        if (map->owner[slot] == from) {
+            kw_move_call_number(&call, slot);
+            asked++;
+        } else {
+            kw_slot_set_add(&moves->refused, slot);
+            snprintf(moves->why, sizeof(moves->why), "slot %u has another owner now", slot);
+        }
+    }
+    if (asked) {
+        kw_moves_say(moves, &moves->from, &call, on_measured);
+    } else {
+        kw_move_call_deinit(&call);
+        moves->looked = KW_SLOT_COUNT;
+        moves->progress.measured = true;
+    }
+}
+
+void kw_moves_measure(struct kw_moves *moves) {
+    if (moves->progress.ready) {
+        add_slots(moves);
+    } else {
+        begin(moves);
+    }
+}

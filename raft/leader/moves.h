@@ -1,0 +1,39 @@
+/*
+ * Slots on their way to other shards. The leader does what cluster/moves/plan.h says is next, and records the steps, so
+ * that the next leader goes on where it stopped. A failover comes first; the move goes on after it. An operation begins
+ * when its record is written (raft/api/keyway_moves.c).
+ *
+ * Thread of the loop.
+ */
+#ifndef KW_RAFT_LEADER_MOVES_H
+#define KW_RAFT_LEADER_MOVES_H
+
+#include <uv.h>
+
+#include "cluster/topology/control_link.h"
+
+struct kw_failover;
+struct kw_moves;
+struct kw_replica;
+
+struct kw_moves_options {
+    struct kw_replica *replica;              /* borrowed, as all others */
+    struct kw_failover *failover;            /* it watches the nodes; closed after the moves, or in the same turn */
+    const struct kw_control_link_auth *auth; /* towards the Redis nodes */
+    const long long *max_block_ms;           /* for so long a node may be busy with keys that move; read each time */
+};
+
+struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options);
+/* To be called after entries were applied or the role changed. `moves` may be NULL. */
+void kw_moves_update(struct kw_moves *moves);
+
+/* What the operation waits for, for people; NULL: it goes on, or this node does not lead. Borrowed until the next turn.
+ */
+const char *kw_moves_alarm(const struct kw_moves *moves);
+/* Keys of the window under way that have moved; the record has those before it. */
+unsigned long long kw_moves_keys(const struct kw_moves *moves);
+
+/* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. */
+void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx);
+
+#endif

@@ -1,0 +1,105 @@
+/* What moves.c (what is next, and its records) and move_steps.c (the steps at the Redis nodes) share. */
+#ifndef KW_RAFT_LEADER_MOVES_INTERNAL_H
+#define KW_RAFT_LEADER_MOVES_INTERNAL_H
+
+#include "cluster/moves/plan.h"
+#include "raft/leader/failover.h"
+#include "raft/leader/move_calls.h"
+#include "raft/leader/moves.h"
+#include "raft/store/replica.h"
+
+/* One of the two primaries. */
+struct kw_move_end {
+    struct kw_moves *moves;
+    char id[KW_TOPO_ID_LEN + 1];
+    struct kw_control_link *link; /* own; NULL: none */
+};
+
+/* Keys that the leader carries: move_batch.c. */
+struct kw_move_batch {
+    unsigned next;                     /* the first slot that may have some */
+    bool passed;                       /* none has: what is left is for MIGRATE */
+    struct kw_move_call restore, drop; /* own */
+};
+
+struct kw_moves {
+    uv_loop_t *loop;
+    struct kw_moves_options options;
+    uv_timer_t soon;
+    struct kw_move_op op;        /* own */
+    uint64_t op_version;         /* of its record; 0: none */
+    uint64_t failover;           /* version of a failover's record; 0: none runs */
+    struct kw_move_end from, to; /* of the first leg */
+    struct kw_move_progress progress;
+    struct kw_move_next doing; /* the step that is under way */
+    bool busy, good;           /* ... and whether all answers so far were good */
+    unsigned waiting;          /* answers to come */
+    uint64_t doing_us, step_ms;
+    unsigned long long keys; /* of the window, moved so far */
+    unsigned most;           /* keys of the next call of MIGRATE */
+    struct kw_move_batch batch;
+    char spare[40];              /* its name, of this window */
+    struct kw_move_call repairs; /* own; the words of REPAIR */
+    unsigned repair_count;
+    struct kw_slot_set fit, refused; /* by MEASURE: the next window; slots that stay, and the reason for the last one */
+    unsigned looked, fit_keys;       /* ... slots below this one were looked at; keys of the window */
+    char why[KW_MOVE_WHY_SIZE];
+    bool barred;    /* by BEGIN: nothing in the window is locked until it is marked */
+    bool heard;     /* by CONFIRM and SETTLE: the replicas have what they need to know; by BEGIN: nothing is locked */
+    uint64_t epoch; /* by SETTLE: of the target */
+    const char *alarm; /* static; NULL: none */
+    bool leads, closing;
+    unsigned open;
+    void (*closed)(void *ctx);
+    void *ctx;
+};
+
+static inline struct kw_map *kw_moves_map(const struct kw_moves *moves) {
+    return kw_meta_state_map(kw_replica_state(moves->options.replica));
+}
+
+/* Of keys, that a node may be busy with at once: compressed and written twice it copies 25 KB in a millisecond. */
+static inline long long kw_moves_bytes_most(const struct kw_moves *moves) {
+    return *moves->options.max_block_ms * 25 * 1024;
+}
+
+static inline const struct kw_probe *kw_moves_probe(const struct kw_moves *moves, const struct kw_move_end *end) {
+    return kw_failover_probe(moves->options.failover, end->id);
+}
+
+static inline bool kw_moves_is_valkey(const struct kw_moves *moves, const struct kw_move_end *end) {
+    const struct kw_probe *probe = kw_moves_probe(moves, end);
+    return probe && probe->info.valkey[0];
+}
+
+/* Begins the step `moves->doing` at the nodes. When all have answered, the progress is noted, and the next look
+ * follows. */
+void kw_moves_act(struct kw_moves *moves);
+/* The step is over. The next look comes after `pause_ms`. */
+void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms);
+/* What was sent may still take effect: the window begins anew when that is over. */
+void kw_moves_doubt(struct kw_moves *moves);
+void kw_moves_free_when_done(struct kw_moves *moves);
+/* Whether a failover runs that replaces this primary. */
+bool kw_moves_fails_over(const struct kw_moves *moves, const struct kw_move_end *end);
+
+/* ---- move_steps.c, for the steps of move_batch.c */
+
+/* Begins a script, which does nothing when it comes too late. */
+void kw_moves_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                     enum kw_move_script script);
+void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call);
+/* Sends a command as a part of the step; `fn` ends with kw_moves_answered. */
+void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                  kw_control_link_reply_fn *fn);
+bool kw_moves_is_good(const redisReply *reply);
+void kw_moves_answered(struct kw_moves *moves, bool good);
+
+/* ---- steps in files of their own */
+
+/* MEASURE, move_window.c. */
+void kw_moves_measure(struct kw_moves *moves);
+/* SEND, move_batch.c: keys of small slots, many at a time. */
+void kw_moves_send_batch(struct kw_moves *moves);
+
+#endif

@@ -1,0 +1,52 @@
+/* See rejoin.h. */
+#include "raft/leader/rejoin.h"
+
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+
+#include "base/base.h"
+#include "base/log.h"
+#include "raft/leader/expiry.h"
+
+enum { EXPIRE_MS = 500 };
+
+static bool is_primary(const struct kw_probe *probe) {
+    return probe && probe->health == KW_HEALTH_UP && probe->info_ms && !kw_node_info_is_replica(&probe->info);
+}
+
+bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *map, unsigned index) {
+    const struct kw_map_node *node = &map->nodes[index];
+    if (node->primary || node->primary_index < 0) return false;
+    return is_primary(kw_prober_find(prober, node->id)) &&
+           is_primary(kw_prober_find(prober, map->nodes[node->primary_index].id));
+}
+
+static void on_answer(void *ctx KW_UNUSED, const redisReply *reply) {
+    static struct kw_log_limit limit;
+    if (!reply || reply->type != REDIS_REPLY_ERROR) return;
+    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: a replaced primary that is back does not follow: %.150s",
+                   reply->str);
+}
+
+void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index) {
+    /* Only a primary without keys may become a replica. These keys are of slots that have been others' for a while. */
+    static const char script[] =
+        "local now = redis.call('TIME')\n"
+        "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
+        "local own = redis.call('CLUSTER', 'NODES'):match('[^\\n]*myself[^\\n]*')\n"
+        "if not own:find('master') or own:match('connected.*'):find(' %d') then\n"
+        "  return redis.error_reply('ERR it is no primary without slots')\n"
+        "end\n"
+        "redis.call('FLUSHALL')\n"
+        "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
+    const struct kw_map_node *node = &map->nodes[index], *primary = &map->nodes[node->primary_index];
+    const struct kw_probe *probe = kw_prober_find(prober, node->id);
+    char expiry[24];
+    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
+    const char *argv[] = {"EVAL", script, "0", expiry, primary->id};
+    static struct kw_log_limit limit; /* it may refuse for a while */
+    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back, and is made a replica of %s:%u", node->host,
+                   node->port, primary->host, primary->port);
+    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv);
+    kw_prober_ask(prober, node->id);
+}

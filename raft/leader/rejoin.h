@@ -1,0 +1,19 @@
+/*
+ * A replaced primary that is back follows its successor by itself, as Redis has it, but not where its slots have gone
+ * to several others meanwhile: then it stays a primary without slots, and its shard lacks a replica that the map names.
+ * So the leader makes it one.
+ */
+#ifndef KW_RAFT_LEADER_REJOIN_H
+#define KW_RAFT_LEADER_REJOIN_H
+
+#include <stdbool.h>
+
+#include "cluster/topology/prober.h"
+#include "raft/state/map.h"
+
+/* Whether node `index` is a replica by the map, and says itself that it is a primary; its own primary answers. */
+bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *map, unsigned index);
+/* Empties the node, if it owns no slot, and makes it the replica that the map says. A copy of the data follows. */
+void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index);
+
+#endif

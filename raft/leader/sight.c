@@ -1,0 +1,33 @@
+/* See sight.h. What can fail: the other node does not take over. Then this one leads on, and tries again later. */
+#include "raft/leader/sight.h"
+
+#include "base/base.h"
+#include "base/log.h"
+#include "raft/store/replica.h"
+
+enum {
+    SURE_MS = 2000,  /* a vote may be older than what the leader sees */
+    PAUSE_MS = 10000 /* between two attempts */
+};
+
+static void on_moved(void *ctx KW_UNUSED, int code KW_UNUSED, const struct kw_meta_result *result KW_UNUSED) {
+}
+
+void kw_sight_compare(struct kw_sight *sight, struct kw_replica *replica, const struct kw_votes *votes, unsigned down,
+                      uint64_t now_ms) {
+    unsigned fewer;
+    uint64_t other = kw_votes_best(votes, now_ms, &fewer);
+    if (!other || fewer >= down) {
+        sight->since_ms = 0;
+        return;
+    }
+    if (!sight->since_ms) sight->since_ms = now_ms;
+    if (now_ms - sight->since_ms < SURE_MS || (sight->moved_ms && now_ms - sight->moved_ms < PAUSE_MS)) return;
+    sight->moved_ms = now_ms;
+    kw_log(
+        KW_LOG_WARNING,
+        "failover: %u Redis nodes do not answer here, %u at metadata node %llu: that one is to lead. Check the network "
+        "between this host and the Redis nodes",
+        down, fewer, (unsigned long long)other);
+    (void)kw_replica_transfer(replica, other, on_moved, NULL);
+}

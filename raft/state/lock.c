@@ -1,0 +1,377 @@
+/* What each request does. Requests were checked before (kw_lock_request_read); none fails halfway. See lock.h. */
+#include "raft/state/lock.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "raft/state/bytes.h"
+#include "raft/state/lock_internal.h"
+
+/* ---- taking ---- */
+
+/* What the owner has at the locks that it asks for. */
+struct standing {
+    unsigned claims;
+    bool together;         /* all of them came from one request */
+    struct kw_claim first; /* when there are claims */
+};
+
+static int look(const struct kw_meta_state *state, const struct kw_lock_request *request, struct standing *standing) {
+    uint64_t ids[KW_LOCK_NAMES_MAX];
+    standing->claims = 0;
+    standing->together = true;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        ids[i] = kw_claim_id(&request->names[i], &request->owner);
+        for (unsigned j = 0; j < i; j++) {
+            if (ids[i] == ids[j]) return KW_EINVALID;
+        }
+        if (!kw_claim_read(state, ids[i], &claim)) continue;
+        if (!kw_claim_is(&claim, &request->names[i], &request->owner)) return KW_EINVALID;
+        if (standing->claims++ == 0) standing->first = claim;
+        bool same_wait = claim.token != 0 || claim.version == standing->first.version;
+        if (claim.token != standing->first.token || !same_wait) standing->together = false;
+    }
+    return 0;
+}
+
+static unsigned count_siblings(const struct kw_meta_state *state, const struct kw_claim *of) {
+    unsigned count = 1;
+    struct kw_claim claim = *of;
+    while (claim.sibling && claim.sibling != of->id && kw_claim_read(state, claim.sibling, &claim)) count++;
+    return count;
+}
+
+static void set_request_id(struct kw_claim *claim, const struct kw_record *record) {
+    claim->request_id[0] = kw_get64(record->request_id);
+    claim->request_id[1] = kw_get64(record->request_id + 8);
+}
+
+static bool is_repeated(const struct kw_claim *claim, const struct kw_record *record) {
+    struct kw_claim of;
+    set_request_id(&of, record);
+    return kw_record_has_id(record) && memcmp(of.request_id, claim->request_id, sizeof(of.request_id)) == 0;
+}
+
+/* A lease never becomes shorter by taking a lock once more. */
+static void take_again(struct kw_claim *claim, const struct kw_lock_request *request, bool repeated) {
+    if (claim->token == 0) {
+        claim->wait_ms = request->wait_ms;
+        claim->ttl_ms = request->ttl_ms;
+        return;
+    }
+    if (!repeated) claim->count++;
+    if (claim->ttl_ms && claim->ttl_ms < request->ttl_ms) claim->ttl_ms = request->ttl_ms;
+}
+
+/* The owner has claims at these locks: it takes them once more, or its wait over. */
+static void acquire_again(struct kw_meta_state *state, const struct kw_record *record,
+                          const struct kw_lock_request *request, const struct standing *standing,
+                          struct kw_meta_result *result) {
+    const struct kw_claim *first = &standing->first;
+    bool waits = first->token == 0, repeated = is_repeated(first, record);
+    if (standing->claims != request->name_count || !standing->together || first->kind != request->kind ||
+        (waits && count_siblings(state, first) != request->name_count)) {
+        result->code = KW_ECONFLICT;
+        return;
+    }
+    if (waits && request->wait_ms == 0) return; /* it only asks whether it has it */
+    uint64_t version = kw_meta_next_version(state);
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        kw_claim_find(state, &request->names[i], &request->owner, &claim);
+        take_again(&claim, request, repeated);
+        set_request_id(&claim, record);
+        claim.version = version;
+        kw_claim_write(state, &claim);
+        kw_claim_tell(state, waits ? KW_CLAIM_WAITS : KW_CLAIM_HOLDS, &claim, 0);
+    }
+    result->version = waits ? KW_LOCK_WAITS | version : first->token;
+}
+
+static bool has_room(const struct kw_meta_state *state, enum kw_meta_table table, unsigned more) {
+    return kw_ptable_count(state->tables[table]) + more <= kw_meta_tables[table].count_max;
+}
+
+/* Whether the service and the session have room for the claims. */
+static int find_room(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    struct kw_lock_session session;
+    unsigned more = request->name_count;
+    if (!has_room(state, KW_META_CLAIMS, more) || !has_room(state, KW_META_LOCKS, more)) return KW_ELIMIT;
+    if (request->session == 0) return 0;
+    if (!kw_lock_session_read(state, request->session, &session)) return KW_EUNKNOWN;
+    return session.claims + more <= KW_SESSION_CLAIMS_MAX ? 0 : KW_ELIMIT;
+}
+
+/* Whether all locks are free; `queue` is the longest of their queues. */
+static bool all_free(const struct kw_meta_state *state, const struct kw_lock_request *request, uint64_t *queue) {
+    bool free = true;
+    *queue = 0;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_lock lock;
+        kw_lock_read(state, &request->names[i], &lock);
+        free = free && kw_lock_is_free(&lock, request->kind, request->limit);
+        if (*queue < lock.waiters) *queue = lock.waiters;
+    }
+    return free;
+}
+
+static void copy_text(char *to, size_t *len, const struct kw_arg *from) {
+    memcpy(to, from->data, from->len);
+    *len = from->len;
+}
+
+/* The claim at the nth lock, which the owner gets at once when it is free. */
+static void make_claim(struct kw_claim *claim, const struct kw_record *record, const struct kw_lock_request *request,
+                       unsigned nth, uint64_t version, bool free) {
+    const struct kw_arg *name = &request->names[nth], *other = &request->names[(nth + 1) % request->name_count];
+    memset(claim, 0, offsetof(struct kw_claim, name));
+    copy_text(claim->name, &claim->name_len, name);
+    copy_text(claim->owner, &claim->owner_len, &request->owner);
+    set_request_id(claim, record);
+    claim->id = kw_claim_id(name, &request->owner);
+    claim->version = version;
+    claim->token = free ? version : 0;
+    claim->kind = request->kind;
+    claim->limit = request->limit;
+    claim->ttl_ms = request->ttl_ms;
+    claim->wait_ms = free ? 0 : request->wait_ms;
+    claim->count = 1;
+    claim->session = request->session;
+    if (free || request->name_count == 1) return;
+    claim->sibling = kw_claim_id(other, &request->owner);
+    claim->lead = kw_claim_id(&request->names[0], &request->owner);
+}
+
+static void acquire(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                    struct kw_meta_result *result) {
+    struct standing standing;
+    struct kw_claim claim;
+    uint64_t queue;
+    result->code = look(state, request, &standing);
+    if (result->code) return;
+    if (standing.claims) {
+        acquire_again(state, record, request, &standing, result);
+        return;
+    }
+    bool free = all_free(state, request, &queue);
+    if (!free && request->wait_ms == 0) return;
+    result->code = find_room(state, request);
+    if (result->code == 0 && !free && queue >= request->queue_max) {
+        *result = (struct kw_meta_result){.code = KW_ELIMIT, .version = queue};
+    }
+    if (result->code) return;
+    uint64_t version = kw_meta_next_version(state);
+    result->version = free ? version : KW_LOCK_WAITS | version;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        make_claim(&claim, record, request, i, version, free);
+        kw_claim_add(state, &claim);
+        kw_claim_tell(state, free ? KW_CLAIM_HOLDS : KW_CLAIM_WAITS, &claim, 0);
+    }
+}
+
+/* ---- keeping and giving back ---- */
+
+static void renew(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                  struct kw_meta_result *result) {
+    struct kw_claim claim;
+    (void)record;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token == 0) return;
+    }
+    uint64_t version = kw_meta_next_version(state);
+    for (unsigned i = 0; i < request->name_count; i++) {
+        kw_claim_find(state, &request->names[i], &request->owner, &claim);
+        claim.version = version;
+        if (claim.ttl_ms && request->ttl_ms) claim.ttl_ms = request->ttl_ms;
+        kw_claim_write(state, &claim);
+        kw_claim_tell(state, KW_CLAIM_HOLDS, &claim, 0);
+    }
+    result->version = request->name_count;
+}
+
+static void release(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                    struct kw_meta_result *result) {
+    (void)record;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        if (!kw_claim_find(state, &request->names[i], &request->owner, &claim)) continue;
+        kw_meta_next_version(state);
+        result->version += claim.token != 0;
+        if (claim.token && claim.count > 1 && !request->all)
+            kw_claim_set(state, claim.id, offsetof(struct kw_claim, count), claim.count - 1);
+        else
+            kw_claim_end(state, &claim);
+    }
+}
+
+static void cancel(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                   struct kw_meta_result *result) {
+    (void)record;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token) continue;
+        kw_meta_next_version(state);
+        kw_claim_end(state, &claim);
+        result->version++;
+    }
+}
+
+static void force(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                  struct kw_meta_result *result) {
+    (void)record;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_lock lock;
+        struct kw_claim claim;
+        while (kw_lock_read(state, &request->names[i], &lock) && kw_claim_read(state, lock.first_holder, &claim)) {
+            kw_meta_next_version(state);
+            kw_claim_end(state, &claim);
+            result->version++;
+        }
+    }
+}
+
+/* ---- sessions, and what is over ---- */
+
+static void session_tell(const struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session) {
+    const struct kw_lock_event event = {KW_SESSION_LIVES, id, session->version, session->ttl_ms, 0, NULL,
+                                        state->lock_op};
+    if (state->listener) state->listener(state->listener_ctx, &event);
+}
+
+static void session_open(struct kw_meta_state *state, const struct kw_record *record,
+                         const struct kw_lock_request *request, struct kw_meta_result *result) {
+    (void)record;
+    if (!has_room(state, KW_META_SESSIONS, 1)) {
+        result->code = KW_ELIMIT;
+        return;
+    }
+    result->version = kw_meta_next_version(state);
+    struct kw_lock_session session = {.version = result->version, .ttl_ms = request->ttl_ms};
+    kw_lock_session_write(state, result->version, &session);
+    session_tell(state, result->version, &session);
+}
+
+static void session_keep(struct kw_meta_state *state, const struct kw_record *record,
+                         const struct kw_lock_request *request, struct kw_meta_result *result) {
+    struct kw_lock_session session;
+    (void)record;
+    if (!kw_lock_session_read(state, request->session, &session)) return;
+    session.version = kw_meta_next_version(state);
+    if (request->ttl_ms) session.ttl_ms = request->ttl_ms;
+    kw_lock_session_write(state, request->session, &session);
+    session_tell(state, request->session, &session);
+    result->version = 1;
+}
+
+static bool session_end(struct kw_meta_state *state, uint64_t id) {
+    struct kw_lock_session session;
+    struct kw_claim claim;
+    if (!kw_lock_session_read(state, id, &session)) return false;
+    kw_meta_next_version(state);
+    while (kw_claim_read(state, session.newest, &claim)) {
+        kw_claim_end(state, &claim);
+        kw_lock_session_read(state, id, &session);
+    }
+    kw_lock_session_delete(state, id);
+    return true;
+}
+
+static void session_close(struct kw_meta_state *state, const struct kw_record *record,
+                          const struct kw_lock_request *request, struct kw_meta_result *result) {
+    (void)record;
+    result->version = session_end(state, request->session);
+}
+
+static bool end_one(struct kw_meta_state *state, const struct kw_lock_end *end) {
+    struct kw_lock_session session;
+    struct kw_claim claim;
+    if (end->session) {
+        bool over = kw_lock_session_read(state, end->id, &session) && session.version == end->version;
+        return over && session_end(state, end->id);
+    }
+    if (!kw_claim_read(state, end->id, &claim) || claim.version != end->version) return false;
+    kw_meta_next_version(state);
+    kw_claim_end(state, &claim);
+    return true;
+}
+
+static void end(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                struct kw_meta_result *result) {
+    (void)record;
+    for (unsigned i = 0; i < request->end_count; i++) result->version += end_one(state, &request->ends[i]);
+}
+
+/* ---- what the state machine calls ---- */
+
+typedef void op_fn(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                   struct kw_meta_result *result);
+
+static op_fn *const ops[] = {
+    [KW_LOCK_ACQUIRE] = acquire,      [KW_LOCK_RENEW] = renew,          [KW_LOCK_RELEASE] = release,
+    [KW_LOCK_CANCEL] = cancel,        [KW_LOCK_FORCE] = force,          [KW_LOCK_END] = end,
+    [KW_SESSION_OPEN] = session_open, [KW_SESSION_KEEP] = session_keep, [KW_SESSION_CLOSE] = session_close,
+};
+
+void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    struct kw_lock_request request;
+    bool ok = kw_lock_request_read(&request, record->value, record->value_len);
+    KW_ASSERT(ok);
+    state->lock_op = request.op;
+    ops[request.op](state, record, &request, result);
+    kw_lock_settle(state);
+}
+
+void kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record) {
+    struct kw_lock_request request;
+    struct kw_meta_result ignored = {0};
+    struct standing standing;
+    if (!kw_lock_request_read(&request, record->value, record->value_len) || request.op != KW_LOCK_ACQUIRE) return;
+    if (look(state, &request, &standing) != 0 || standing.claims == 0) return;
+    if (is_repeated(&standing.first, record)) acquire_again(state, record, &request, &standing, &ignored);
+}
+
+void kw_lock_begin(struct kw_meta_state *state) {
+    static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_SESSIONS};
+    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
+        kw_ptable_free(state->tables[tables[i]]);
+        state->tables[tables[i]] = kw_ptable_new();
+    }
+}
+
+void kw_lock_replaced(const struct kw_meta_state *state) {
+    const struct kw_lock_event event = {.kind = KW_LOCKS_REPLACED};
+    if (state->listener) state->listener(state->listener_ctx, &event);
+}
+
+void kw_lock_listen(struct kw_meta_state *state, kw_lock_event_fn *fn, void *ctx) {
+    state->listener = fn;
+    state->listener_ctx = ctx;
+}
+
+/* ---- what needs no log ---- */
+
+static bool has_claim(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        if (kw_claim_read(state, kw_claim_id(&request->names[i], &request->owner), &claim)) return true;
+    }
+    return false;
+}
+
+bool kw_lock_is_idle(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    struct kw_lock_session session;
+    uint64_t queue;
+    if (state->level < KW_LOCK_LEVEL) return false;
+    switch (request->op) {
+    case KW_LOCK_ACQUIRE:
+        return request->wait_ms == 0 && !all_free(state, request, &queue) && !has_claim(state, request);
+    case KW_LOCK_RENEW:
+    case KW_LOCK_RELEASE:
+    case KW_LOCK_CANCEL: return !has_claim(state, request);
+    case KW_SESSION_KEEP:
+    case KW_SESSION_CLOSE: return !kw_lock_session_read(state, request->session, &session);
+    default: return false;
+    }
+}

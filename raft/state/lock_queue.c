@@ -1,0 +1,218 @@
+/*
+ * The two lists of a lock, and who is next. The queue is first come, first served: a claim is granted when it stands at
+ * the head of the queue and the holders admit it, one for several locks when that is so at all of them. So nobody is
+ * overtaken for ever, and two such claims cannot wait for each other: they stand in the same order everywhere.
+ *
+ * Each step touches a claim, its neighbours and its lock, however long the lists are.
+ */
+#include <string.h>
+
+#include "base/base.h"
+#include "raft/state/bytes.h"
+#include "raft/state/lock_internal.h"
+
+/* By which claim its client knows a wait. */
+static uint64_t waiter_of(const struct kw_claim *claim) {
+    return claim->lead ? claim->lead : claim->id;
+}
+
+void kw_claim_tell(const struct kw_meta_state *state, enum kw_lock_event_kind kind, const struct kw_claim *claim,
+                   uint64_t waiter) {
+    if (!state->listener) return;
+    const struct kw_lock_event event = {
+        .kind = kind,
+        .id = claim->id,
+        .version = claim->version,
+        .ms = kind == KW_CLAIM_WAITS ? claim->wait_ms : claim->ttl_ms,
+        .waiter = kind == KW_CLAIM_WAITS ? waiter_of(claim) : waiter,
+        .claim = claim,
+        .op = state->lock_op,
+    };
+    state->listener(state->listener_ctx, &event);
+}
+
+/* ---- lists ---- */
+
+static void set_next(struct kw_meta_state *state, uint64_t id, uint64_t next) {
+    kw_claim_set(state, id, offsetof(struct kw_claim, next), next);
+}
+
+static void set_prev(struct kw_meta_state *state, uint64_t id, uint64_t prev) {
+    kw_claim_set(state, id, offsetof(struct kw_claim, prev), prev);
+}
+
+static void join_holders(struct kw_meta_state *state, struct kw_lock *lock, struct kw_claim *claim) {
+    claim->prev = 0;
+    claim->next = lock->first_holder;
+    if (claim->next) set_prev(state, claim->next, claim->id);
+    lock->first_holder = claim->id;
+    lock->kind = claim->kind;
+    lock->holders++;
+}
+
+static void join_queue(struct kw_meta_state *state, struct kw_lock *lock, struct kw_claim *claim) {
+    claim->prev = lock->last_waiter;
+    claim->next = 0;
+    if (claim->prev)
+        set_next(state, claim->prev, claim->id);
+    else
+        lock->first_waiter = claim->id;
+    lock->last_waiter = claim->id;
+    lock->waiters++;
+}
+
+static void leave_list(struct kw_meta_state *state, struct kw_lock *lock, const struct kw_claim *claim) {
+    bool waits = claim->token == 0;
+    if (claim->prev)
+        set_next(state, claim->prev, claim->next);
+    else if (waits)
+        lock->first_waiter = claim->next;
+    else
+        lock->first_holder = claim->next;
+    if (claim->next)
+        set_prev(state, claim->next, claim->prev);
+    else if (waits)
+        lock->last_waiter = claim->prev;
+    if (waits)
+        lock->waiters--;
+    else
+        lock->holders--;
+    if (lock->holders == 0) lock->kind = 0;
+}
+
+static void join_session(struct kw_meta_state *state, struct kw_claim *claim) {
+    struct kw_lock_session session;
+    bool there = kw_lock_session_read(state, claim->session, &session);
+    KW_ASSERT(there);
+    claim->older = session.newest;
+    if (claim->older) kw_claim_set(state, claim->older, offsetof(struct kw_claim, newer), claim->id);
+    session.newest = claim->id;
+    session.claims++;
+    kw_lock_session_write(state, claim->session, &session);
+}
+
+static void leave_session(struct kw_meta_state *state, const struct kw_claim *claim) {
+    struct kw_lock_session session;
+    bool there = kw_lock_session_read(state, claim->session, &session);
+    KW_ASSERT(there);
+    if (claim->older) kw_claim_set(state, claim->older, offsetof(struct kw_claim, newer), claim->newer);
+    if (claim->newer)
+        kw_claim_set(state, claim->newer, offsetof(struct kw_claim, older), claim->older);
+    else
+        session.newest = claim->older;
+    session.claims--;
+    kw_lock_session_write(state, claim->session, &session);
+}
+
+void kw_claim_add(struct kw_meta_state *state, struct kw_claim *claim) {
+    struct kw_arg name = kw_claim_name(claim);
+    struct kw_lock lock;
+    kw_lock_read(state, &name, &lock);
+    if (claim->token)
+        join_holders(state, &lock, claim);
+    else
+        join_queue(state, &lock, claim);
+    if (claim->session) join_session(state, claim);
+    kw_claim_write(state, claim);
+    kw_lock_write(state, &name, &lock);
+}
+
+/* ---- leaving ---- */
+
+/* Has kw_lock_settle look at that lock. */
+static void stir(struct kw_meta_state *state, const struct kw_arg *name) {
+    kw_str_append_number(&state->stirred, 2, name->len);
+    kw_str_append(&state->stirred, name->data, name->len);
+}
+
+static void read_there(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim) {
+    bool there = kw_claim_read(state, id, claim);
+    KW_ASSERT(there);
+}
+
+void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *of) {
+    uint64_t first = of->id, id = first;
+    do {
+        struct kw_claim claim;
+        struct kw_lock lock;
+        read_there(state, id, &claim);
+        struct kw_arg name = kw_claim_name(&claim);
+        kw_lock_read(state, &name, &lock);
+        leave_list(state, &lock, &claim);
+        if (claim.session) leave_session(state, &claim);
+        kw_claim_delete(state, id);
+        kw_lock_write(state, &name, &lock);
+        kw_claim_tell(state, KW_CLAIM_ENDED, &claim, claim.token ? 0 : waiter_of(&claim));
+        stir(state, &name);
+        id = claim.sibling;
+    } while (id && id != first);
+}
+
+/* ---- who is next ---- */
+
+static bool admits(const struct kw_lock *lock, uint64_t kind, uint64_t limit) {
+    if (lock->holders == 0) return true;
+    if (lock->kind != kind || kind == KW_LOCK_EXCLUSIVE) return false;
+    return kind == KW_LOCK_SHARED || lock->holders < limit;
+}
+
+bool kw_lock_is_free(const struct kw_lock *lock, uint64_t kind, uint64_t limit) {
+    return lock->waiters == 0 && admits(lock, kind, limit);
+}
+
+/* Whether the others of its wait could go, too. */
+static bool siblings_may_go(const struct kw_meta_state *state, const struct kw_claim *of) {
+    for (uint64_t id = of->sibling; id && id != of->id;) {
+        struct kw_claim claim;
+        struct kw_lock lock;
+        read_there(state, id, &claim);
+        struct kw_arg name = kw_claim_name(&claim);
+        kw_lock_read(state, &name, &lock);
+        if (lock.first_waiter != id || !admits(&lock, claim.kind, claim.limit)) return false;
+        id = claim.sibling;
+    }
+    return true;
+}
+
+/* From the queue to the holders, at all locks of the wait. */
+static void grant(struct kw_meta_state *state, uint64_t first) {
+    uint64_t version = kw_meta_next_version(state), id = first;
+    do {
+        struct kw_claim claim;
+        struct kw_lock lock;
+        read_there(state, id, &claim);
+        struct kw_arg name = kw_claim_name(&claim);
+        kw_lock_read(state, &name, &lock);
+        leave_list(state, &lock, &claim);
+        uint64_t waiter = waiter_of(&claim);
+        id = claim.sibling;
+        claim.token = claim.version = version;
+        claim.wait_ms = claim.sibling = claim.lead = 0;
+        join_holders(state, &lock, &claim);
+        kw_claim_write(state, &claim);
+        kw_lock_write(state, &name, &lock);
+        kw_claim_tell(state, KW_CLAIM_HOLDS, &claim, waiter);
+        if (id) stir(state, &name); /* the next one there may be of the same kind */
+    } while (id && id != first);
+}
+
+static void serve(struct kw_meta_state *state, const struct kw_arg *name) {
+    struct kw_lock lock;
+    while (kw_lock_read(state, name, &lock) && lock.waiters > 0) {
+        struct kw_claim claim;
+        read_there(state, lock.first_waiter, &claim);
+        if (!admits(&lock, claim.kind, claim.limit) || !siblings_may_go(state, &claim)) return;
+        grant(state, claim.id);
+    }
+}
+
+void kw_lock_settle(struct kw_meta_state *state) {
+    char text[KW_LOCK_NAME_MAX];
+    for (size_t at = 0; at < state->stirred.len;) {
+        struct kw_arg name = {text, kw_get16(state->stirred.data + at)};
+        memcpy(text, state->stirred.data + at + 2, name.len); /* serving may add more */
+        at += 2 + name.len;
+        serve(state, &name);
+    }
+    kw_str_clear(&state->stirred);
+}

@@ -1,0 +1,220 @@
+/*
+ * Records of the three tables that locks have:
+ *
+ *   locks     name -> the numbers of struct kw_lock
+ *   claims    u64 id -> the numbers of struct kw_claim, u8 bytes of the owner, the owner, the name
+ *   sessions  u64 id -> the numbers of struct kw_lock_session
+ *
+ * The version of a record in its table is that of the last sign of life: whoever changes a neighbour in a list keeps
+ * it.
+ */
+#include <string.h>
+
+#include "base/base.h"
+#include "raft/state/bytes.h"
+#include "raft/state/hash.h"
+#include "raft/state/lock_internal.h"
+#include "raft/state/numbers.h"
+
+enum { ID_SIZE = 8, SEED = 0x6c6f636b /* "lock" */ };
+
+#define AT(member) offsetof(struct kw_claim, member)
+static const struct kw_numbers claim_form = {
+    15,
+    {AT(token), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(count), AT(prev), AT(next), AT(sibling), AT(session),
+     AT(older), AT(newer), AT(request_id[0]), AT(request_id[1]), AT(lead)},
+};
+#undef AT
+#define AT(member) offsetof(struct kw_lock, member)
+static const struct kw_numbers lock_form = {
+    6, {AT(kind), AT(holders), AT(first_holder), AT(waiters), AT(first_waiter), AT(last_waiter)}};
+#undef AT
+#define AT(member) offsetof(struct kw_lock_session, member)
+static const struct kw_numbers session_form = {3, {AT(ttl_ms), AT(claims), AT(newest)}};
+#undef AT
+
+/* ---- reading ---- */
+
+uint64_t kw_claim_id(const struct kw_arg *name, const struct kw_arg *owner) {
+    uint64_t id = kw_hash64(owner->data, owner->len, kw_hash64(name->data, name->len, SEED));
+    return id ? id : 1;
+}
+
+struct kw_arg kw_claim_name(const struct kw_claim *claim) {
+    return (struct kw_arg){claim->name, claim->name_len};
+}
+
+struct kw_arg kw_claim_owner(const struct kw_claim *claim) {
+    return (struct kw_arg){claim->owner, claim->owner_len};
+}
+
+static bool same(const char *text, size_t len, const struct kw_arg *other) {
+    return len == other->len && memcmp(text, other->data, len) == 0;
+}
+
+bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const struct kw_arg *owner) {
+    return same(claim->name, claim->name_len, name) && same(claim->owner, claim->owner_len, owner);
+}
+
+static struct kw_reader reader_of(const struct kw_ptable_item *item) {
+    const unsigned char *value = item->value;
+    return (struct kw_reader){value, value + item->value_len, false};
+}
+
+bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) {
+    struct kw_reader reader = reader_of(item);
+    kw_numbers_read(&reader, &claim_form, claim);
+    claim->owner_len = (size_t)kw_reader_number(&reader, 1);
+    const unsigned char *owner = kw_reader_take(&reader, claim->owner_len);
+    claim->name_len = kw_reader_left(&reader);
+    bool fits = !reader.bad && item->key_len == ID_SIZE && claim->owner_len > 0 && claim->name_len > 0 &&
+                claim->owner_len <= KW_LOCK_OWNER_MAX && claim->name_len <= KW_LOCK_NAME_MAX;
+    if (!fits) return false;
+    memcpy(claim->owner, owner, claim->owner_len);
+    memcpy(claim->name, reader.at, claim->name_len);
+    claim->id = kw_get64(item->key);
+    claim->version = item->version;
+    return true;
+}
+
+bool kw_lock_decode(struct kw_lock *lock, const struct kw_ptable_item *item) {
+    struct kw_reader reader = reader_of(item);
+    kw_numbers_read(&reader, &lock_form, lock);
+    return !reader.bad && kw_reader_left(&reader) == 0;
+}
+
+bool kw_lock_session_decode(struct kw_lock_session *session, uint64_t *id, const struct kw_ptable_item *item) {
+    struct kw_reader reader = reader_of(item);
+    kw_numbers_read(&reader, &session_form, session);
+    session->version = item->version;
+    if (item->key_len != ID_SIZE) return false;
+    *id = kw_get64(item->key);
+    return !reader.bad && kw_reader_left(&reader) == 0;
+}
+
+/* Before their level the tables hold what people wrote by hand. */
+static bool find(const struct kw_meta_state *state, enum kw_meta_table table, const void *key, size_t len,
+                 struct kw_ptable_item *item) {
+    return state->level >= KW_LOCK_LEVEL && kw_ptable_get(state->tables[table], key, len, item);
+}
+
+static bool find_id(const struct kw_meta_state *state, enum kw_meta_table table, uint64_t id,
+                    struct kw_ptable_item *item) {
+    unsigned char key[ID_SIZE];
+    kw_put64(key, id);
+    return find(state, table, key, sizeof(key), item);
+}
+
+bool kw_claim_read(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim) {
+    struct kw_ptable_item item;
+    if (!find_id(state, KW_META_CLAIMS, id, &item)) return false;
+    bool ok = kw_claim_decode(claim, &item);
+    KW_ASSERT(ok);
+    return true;
+}
+
+bool kw_claim_find(const struct kw_meta_state *state, const struct kw_arg *name, const struct kw_arg *owner,
+                   struct kw_claim *claim) {
+    return kw_claim_read(state, kw_claim_id(name, owner), claim) && kw_claim_is(claim, name, owner);
+}
+
+bool kw_lock_read(const struct kw_meta_state *state, const struct kw_arg *name, struct kw_lock *lock) {
+    struct kw_ptable_item item;
+    *lock = (struct kw_lock){0};
+    if (!find(state, KW_META_LOCKS, name->data, name->len, &item)) return false;
+    bool ok = kw_lock_decode(lock, &item);
+    KW_ASSERT(ok);
+    return true;
+}
+
+bool kw_lock_session_read(const struct kw_meta_state *state, uint64_t id, struct kw_lock_session *session) {
+    struct kw_ptable_item item;
+    if (!find_id(state, KW_META_SESSIONS, id, &item)) return false;
+    bool ok = kw_lock_session_decode(session, &id, &item);
+    KW_ASSERT(ok);
+    return true;
+}
+
+static bool next(const struct kw_meta_state *state, enum kw_meta_table table, uint64_t *cursor,
+                 struct kw_ptable_item *item) {
+    return state->level >= KW_LOCK_LEVEL && kw_ptable_next(state->tables[table], cursor, item);
+}
+
+bool kw_claim_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_claim *claim) {
+    struct kw_ptable_item item;
+    return next(state, KW_META_CLAIMS, cursor, &item) && kw_claim_decode(claim, &item);
+}
+
+bool kw_lock_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_arg *name, struct kw_lock *lock) {
+    struct kw_ptable_item item;
+    if (!next(state, KW_META_LOCKS, cursor, &item)) return false;
+    *name = (struct kw_arg){item.key, item.key_len};
+    return kw_lock_decode(lock, &item);
+}
+
+bool kw_lock_session_next(const struct kw_meta_state *state, uint64_t *cursor, uint64_t *id,
+                          struct kw_lock_session *session) {
+    struct kw_ptable_item item;
+    return next(state, KW_META_SESSIONS, cursor, &item) && kw_lock_session_decode(session, id, &item);
+}
+
+bool kw_lock_has_table(unsigned table) {
+    return table == KW_META_LOCKS || table == KW_META_CLAIMS || table == KW_META_SESSIONS;
+}
+
+/* ---- writing ---- */
+
+static void put_id(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id, uint64_t version) {
+    unsigned char key[ID_SIZE];
+    kw_put64(key, id);
+    kw_ptable_put(state->tables[table], key, sizeof(key), state->scratch.data, state->scratch.len, version);
+}
+
+static void delete_id(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id) {
+    unsigned char key[ID_SIZE];
+    kw_put64(key, id);
+    bool there = kw_ptable_delete(state->tables[table], key, sizeof(key));
+    KW_ASSERT(there);
+}
+
+void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim) {
+    kw_str_clear(&state->scratch);
+    kw_numbers_write(&state->scratch, &claim_form, claim);
+    kw_str_append_number(&state->scratch, 1, claim->owner_len);
+    kw_str_append(&state->scratch, claim->owner, claim->owner_len);
+    kw_str_append(&state->scratch, claim->name, claim->name_len);
+    put_id(state, KW_META_CLAIMS, claim->id, claim->version);
+}
+
+void kw_claim_delete(struct kw_meta_state *state, uint64_t id) {
+    delete_id(state, KW_META_CLAIMS, id);
+}
+
+void kw_claim_set(struct kw_meta_state *state, uint64_t id, size_t member, uint64_t value) {
+    struct kw_claim claim;
+    bool there = kw_claim_read(state, id, &claim);
+    KW_ASSERT(there);
+    memcpy((char *)&claim + member, &value, sizeof(value));
+    kw_claim_write(state, &claim);
+}
+
+void kw_lock_write(struct kw_meta_state *state, const struct kw_arg *name, const struct kw_lock *lock) {
+    struct kw_ptable *table = state->tables[KW_META_LOCKS];
+    if (lock->holders + lock->waiters == 0) {
+        kw_ptable_delete(table, name->data, name->len);
+        return;
+    }
+    kw_str_clear(&state->scratch);
+    kw_numbers_write(&state->scratch, &lock_form, lock);
+    kw_ptable_put(table, name->data, name->len, state->scratch.data, state->scratch.len, state->clock);
+}
+
+void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session) {
+    kw_str_clear(&state->scratch);
+    kw_numbers_write(&state->scratch, &session_form, session);
+    put_id(state, KW_META_SESSIONS, id, session->version);
+}
+
+void kw_lock_session_delete(struct kw_meta_state *state, uint64_t id) {
+    delete_id(state, KW_META_SESSIONS, id);
+}

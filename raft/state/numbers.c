@@ -1,0 +1,52 @@
+/* u16 mask, then each number in groups of seven bits, the lowest first; the top bit says that more follow. */
+#include "raft/state/numbers.h"
+
+#include "base/base.h"
+
+enum { GROUP_BITS = 7, GROUP_MASK = 127, MORE = 128, GROUPS_MAX = 10, MASK_SIZE = 2 };
+
+static size_t write_number(unsigned char *at, uint64_t value) {
+    size_t len = 0;
+    for (; value > GROUP_MASK; value >>= GROUP_BITS) at[len++] = (unsigned char)(value | MORE);
+    at[len++] = (unsigned char)value;
+    return len;
+}
+
+void kw_numbers_write(struct kw_str *out, const struct kw_numbers *form, const void *from) {
+    unsigned char bytes[MASK_SIZE + KW_NUMBERS_MAX * GROUPS_MAX];
+    size_t len = MASK_SIZE;
+    unsigned mask = 0;
+    for (unsigned i = 0; i < form->count; i++) {
+        uint64_t value;
+        memcpy(&value, (const char *)from + form->at[i], sizeof(value));
+        if (value == 0) continue;
+        mask |= 1U << i;
+        len += write_number(bytes + len, value);
+    }
+    kw_put16(bytes, (uint16_t)mask);
+    kw_str_append(out, bytes, len);
+}
+
+/* A number that is zero, or has more groups than it needs, is none: it would have a second form. */
+static uint64_t read_number(struct kw_reader *reader) {
+    uint64_t value = 0;
+    for (unsigned i = 0; i < GROUPS_MAX; i++) {
+        const unsigned char *at = kw_reader_take(reader, 1);
+        if (!at) return 0;
+        value |= (uint64_t)(*at & GROUP_MASK) << (GROUP_BITS * i);
+        if (*at & MORE) continue;
+        reader->bad = *at == 0 || (i == GROUPS_MAX - 1 && *at > 1);
+        return value;
+    }
+    reader->bad = true;
+    return 0;
+}
+
+void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *form, void *to) {
+    unsigned mask = (unsigned)kw_reader_number(reader, MASK_SIZE);
+    if (mask >> form->count) reader->bad = true;
+    for (unsigned i = 0; i < form->count; i++) {
+        uint64_t value = !reader->bad && (mask >> i & 1) ? read_number(reader) : 0;
+        memcpy((char *)to + form->at[i], &value, sizeof(value));
+    }
+}

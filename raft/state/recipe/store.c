@@ -1,0 +1,246 @@
+/*
+ * Keys as records of their table: u8 database, name -> u8 type, u64 deadline, content. The version of a record is that
+ * of the command that wrote it.
+ *
+ * A key that is over is not seen any more. Who meets it removes it, which is a change: so after a change of leaders it
+ * cannot be there again. Those that nobody meets are removed little by little (kw_recipe_clean).
+ *
+ * What a command changes is noted in `before`: u32 bytes of the value (NONE: there was no such key), u64 version, u16
+ * bytes of the key, the key, the value, u32 bytes of all these. So it can be read from its end.
+ */
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "raft/state/bytes.h"
+#include "raft/state/recipe/recipe_internal.h"
+
+enum {
+    KEY_MAX = 1 + KW_RECIPE_NAME_MAX,
+    HEADER = 9,
+    NOTE_HEADER = 14,
+    NOTE_SIZE = 4,
+    NOTES_MAX = 1024 * 1024, /* bytes of keys that one command changes */
+};
+
+#define NONE          UINT32_MAX
+#define KEY_BYTES_MAX (UINT64_C(512) << 20) /* of all keys and values */
+
+struct key {
+    char data[KEY_MAX];
+    size_t len;
+};
+
+void kw_recipe_refuse(struct kw_recipe_run *run, const char *fmt, ...) {
+    char text[256];
+    va_list args;
+    if (run->refusal.len > 0) return;
+    va_start(args, fmt);
+    vsnprintf(text, sizeof(text), fmt, args);
+    va_end(args);
+    kw_str_append_text(&run->refusal, text);
+}
+
+/* ---- names ---- */
+
+static int shown(const struct kw_arg *name) {
+    return name->len < 64 ? (int)name->len : 64;
+}
+
+struct kw_arg kw_recipe_prefixes(const struct kw_recipe_run *run) {
+    static const char setting[] = KW_RECIPE_PREFIX_SETTING;
+    struct kw_ptable_item item;
+    bool set = kw_ptable_get(run->state->tables[KW_META_CONFIG], setting, sizeof(setting) - 1, &item);
+    return (struct kw_arg){set ? item.value : "", set ? item.value_len : 0};
+}
+
+static bool is_served(struct kw_recipe_run *run, const struct kw_arg *name) {
+    struct kw_arg prefixes = kw_recipe_prefixes(run);
+    if (name->len <= KW_RECIPE_NAME_MAX && kw_recipe_name_matches(&prefixes, name)) return true;
+    kw_recipe_refuse(run,
+                     "ERR '%.*s' is not on the lock prefix '%.*s': the names of one command must be all on it, or none",
+                     shown(name), name->data, shown(&prefixes), prefixes.data);
+    return false;
+}
+
+static void make_key(const struct kw_recipe_run *run, const struct kw_arg *name, struct key *key) {
+    key->data[0] = (char)run->db;
+    if (name->len > 0) memcpy(key->data + 1, name->data, name->len);
+    key->len = 1 + name->len;
+}
+
+/* ---- records ---- */
+
+static bool decode(struct kw_recipe_value *value, const struct kw_ptable_item *item) {
+    const char *bytes = item->value;
+    if (item->value_len < HEADER) return false;
+    *value = (struct kw_recipe_value){
+        (unsigned char)bytes[0], kw_get64(bytes + 1), {bytes + HEADER, item->value_len - HEADER}};
+    return true;
+}
+
+static bool find(const struct kw_recipe_run *run, const struct key *key, struct kw_ptable_item *item) {
+    return kw_ptable_get(run->state->tables[KW_META_RECIPE_KEYS], key->data, key->len, item);
+}
+
+/* Counts a record in the head, or out of it. */
+static void account(struct kw_recipe_head *head, const struct kw_ptable_item *item, bool in) {
+    struct kw_recipe_value value;
+    bool ok = decode(&value, item);
+    KW_ASSERT(ok);
+    uint64_t bytes = item->key_len + item->value_len, mortal = value.deadline_ms != 0;
+    head->key_bytes = in ? head->key_bytes + bytes : head->key_bytes - bytes;
+    head->mortal = in ? head->mortal + mortal : head->mortal - mortal;
+}
+
+static bool erase(struct kw_recipe_run *run, const struct key *key) {
+    struct kw_ptable_item item;
+    if (!find(run, key, &item)) return false;
+    account(&run->head, &item, false);
+    return kw_ptable_delete(run->to->tables[KW_META_RECIPE_KEYS], key->data, key->len);
+}
+
+static void write(struct kw_recipe_run *run, const struct key *key, const void *bytes, size_t len, uint64_t version) {
+    struct kw_ptable_item item = {key->data, key->len, bytes, len, version};
+    struct kw_ptable_item old;
+    if (find(run, key, &old)) account(&run->head, &old, false);
+    account(&run->head, &item, true);
+    kw_ptable_put(run->to->tables[KW_META_RECIPE_KEYS], key->data, key->len, bytes, len, version);
+}
+
+/* ---- what was there before ---- */
+
+static void note(struct kw_recipe_run *run, const struct key *key) {
+    struct kw_str *out = &run->before;
+    struct kw_ptable_item item = {0};
+    bool there = find(run, key, &item);
+    if (run->version == 0) run->version = kw_meta_next_version(run->to);
+    if (there && item.version == run->version) return; /* noted already */
+    size_t start = out->len;
+    kw_str_append_number(out, 4, there ? item.value_len : NONE);
+    kw_str_append_number(out, 8, item.version);
+    kw_str_append_number(out, 2, key->len);
+    kw_str_append(out, key->data, key->len);
+    if (there) kw_str_append(out, item.value, item.value_len);
+    kw_str_append_number(out, NOTE_SIZE, out->len - start);
+    if (out->len > NOTES_MAX) kw_recipe_refuse(run, "ERR one command changes too much on the lock prefix");
+}
+
+static bool put_one_back(struct kw_recipe_run *run, const char *entry, uint64_t since) {
+    uint32_t value_len = kw_get32(entry);
+    struct kw_ptable_item item;
+    struct key key = {.len = kw_get16(entry + 12)};
+    memcpy(key.data, entry + NOTE_HEADER, key.len);
+    if (since && (!find(run, &key, &item) || item.version != since)) return false;
+    if (value_len == NONE)
+        erase(run, &key);
+    else
+        write(run, &key, entry + NOTE_HEADER + key.len, value_len, kw_get64(entry + 4));
+    return true;
+}
+
+unsigned kw_recipe_put_back(struct kw_recipe_run *run, const struct kw_arg *before, uint64_t since) {
+    unsigned count = 0;
+    for (size_t end = before->len; end > 0;) {
+        size_t size = kw_get32(before->data + end - NOTE_SIZE);
+        end -= size + NOTE_SIZE;
+        count += put_one_back(run, before->data + end, since);
+    }
+    return count;
+}
+
+/* ---- what commands call ---- */
+
+bool kw_recipe_get(struct kw_recipe_run *run, const struct kw_arg *name, struct kw_recipe_value *value) {
+    struct kw_ptable_item item;
+    struct key key;
+    *value = (struct kw_recipe_value){.type = KW_RECIPE_NONE};
+    if (!is_served(run, name)) return false;
+    make_key(run, name, &key);
+    if (!find(run, &key, &item)) return false;
+    bool ok = decode(value, &item);
+    KW_ASSERT(ok);
+    if (value->deadline_ms == 0 || run->now_ms <= value->deadline_ms) return true;
+    run->changes = true;
+    if (run->to) {
+        note(run, &key);
+        erase(run, &key);
+    }
+    *value = (struct kw_recipe_value){.type = KW_RECIPE_NONE};
+    return false;
+}
+
+void kw_recipe_put(struct kw_recipe_run *run, const struct kw_arg *name, const struct kw_recipe_value *value) {
+    struct key key;
+    if (!is_served(run, name)) return;
+    if (value->content.len > KW_RECIPE_VALUE_MAX)
+        kw_recipe_refuse(run, "ERR a value on the lock prefix may have %d bytes", KW_RECIPE_VALUE_MAX);
+    run->changes = true;
+    if (!run->to || run->refusal.len > 0) return;
+    make_key(run, name, &key);
+    note(run, &key);
+    struct kw_str *bytes = &run->to->scratch;
+    kw_str_clear(bytes);
+    kw_str_append_number(bytes, 1, value->type);
+    kw_str_append_number(bytes, 8, value->deadline_ms);
+    kw_str_append(bytes, value->content.data, value->content.len);
+    size_t count = kw_ptable_count(run->to->tables[KW_META_RECIPE_KEYS]);
+    if (count >= kw_meta_tables[KW_META_RECIPE_KEYS].count_max || run->head.key_bytes + bytes->len > KEY_BYTES_MAX)
+        kw_recipe_refuse(run, "OOM too much is stored on the lock prefix");
+    else
+        write(run, &key, bytes->data, bytes->len, run->version);
+}
+
+bool kw_recipe_delete(struct kw_recipe_run *run, const struct kw_arg *name) {
+    struct kw_recipe_value value;
+    struct key key;
+    if (!kw_recipe_get(run, name, &value)) return false;
+    run->changes = true;
+    if (!run->to) return true;
+    make_key(run, name, &key);
+    note(run, &key);
+    return erase(run, &key);
+}
+
+void kw_recipe_clean(struct kw_recipe_run *run, unsigned count) {
+    for (unsigned i = 0; i < count; i++) {
+        uint64_t here = run->head.cursor;
+        struct kw_ptable_item item;
+        struct kw_recipe_value value;
+        struct key key;
+        if (!kw_ptable_next(run->state->tables[KW_META_RECIPE_KEYS], &run->head.cursor, &item)) {
+            run->head.cursor = 0;
+            return;
+        }
+        if (!decode(&value, &item) || value.deadline_ms == 0 || run->now_ms <= value.deadline_ms) continue;
+        key.len = item.key_len;
+        memcpy(key.data, item.key, item.key_len);
+        erase(run, &key);
+        run->head.cursor = here; /* another one stands there now */
+    }
+}
+
+/* ---- after loading ---- */
+
+static bool is_possible(const struct kw_ptable_item *item, const struct kw_recipe_value *value) {
+    const unsigned char *key = item->key;
+    if (item->key_len == 0 || item->key_len > KEY_MAX || key[0] >= KW_RECIPE_DATABASES) return false;
+    if (value->content.len > KW_RECIPE_VALUE_MAX || item->version == 0) return false;
+    if (value->type == KW_RECIPE_STRING) return true;
+    return (value->type == KW_RECIPE_HASH || value->type == KW_RECIPE_ZSET) &&
+           kw_recipe_elements_valid(value->type, &value->content);
+}
+
+bool kw_recipe_keys_valid(const struct kw_meta_state *state, uint64_t *bytes, uint64_t *mortal) {
+    struct kw_recipe_head sum = {0};
+    struct kw_recipe_value value;
+    struct kw_ptable_item item;
+    for (uint64_t cursor = 0; kw_ptable_next(state->tables[KW_META_RECIPE_KEYS], &cursor, &item);) {
+        if (!decode(&value, &item) || !is_possible(&item, &value)) return false;
+        account(&sum, &item, true);
+    }
+    *bytes = sum.key_bytes;
+    *mortal = sum.mortal;
+    return true;
+}
