@@ -4,8 +4,10 @@
  * has to find its way back to the client. So a lower folder declares a table of
  * the functions that it needs, and this file fills the table.
  */
+#include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/run.h"
+#include "proxy/commands/script_texts.h"
 #include "proxy/commands/transaction.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
@@ -29,6 +31,10 @@ const struct kw_link_user kw_link_user = {
 
 static void close_client(struct kw_pipeline *pipeline) {
     kw_session_close(kw_session_of(pipeline));
+}
+
+static bool client_has_left(const struct kw_pipeline *pipeline) {
+    return pipeline->ended || kw_session_has_left(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
 static void resume_client(struct kw_pipeline *pipeline) {
@@ -55,6 +61,7 @@ static int client_address(const struct kw_pipeline *pipeline, struct sockaddr *a
 
 const struct kw_pipeline_client kw_pipeline_client = {
     .close = close_client,
+    .has_left = client_has_left,
     .resume = resume_client,
     .is_behind = client_is_behind,
     .own_link = own_link,
@@ -65,6 +72,8 @@ const struct kw_pipeline_client kw_pipeline_client = {
 };
 
 static void client_closes(struct kw_session *session) {
+    kw_lock_leave(session);
+    kw_script_texts_leave(session);
     kw_monitor_end(session);
     kw_pubsub_leave(session);
     kw_tracking_stop(session);

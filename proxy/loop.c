@@ -13,9 +13,15 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "lua/mapper.h"
+#include "proxy/across/engine.h"
+#include "proxy/commands/family_stats.h"
+#include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/pause.h"
+#include "proxy/commands/script_texts.h"
 #include "proxy/drain.h"
+#include "proxy/meta/leader.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/put_back.h"
@@ -68,18 +74,21 @@ static void end_of_turn(struct kw_worker *worker) {
     for (int round = 0; round < TURN_ROUNDS; round++) {
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
         if (KW_UNLIKELY(worker->monitor_lines.len > 0)) kw_monitor_flush(worker);
+        if (KW_UNLIKELY(worker->across != NULL)) kw_across_turn(worker);
         kw_link_flush_all(worker);
         kw_session_flush_all(worker);
         if (worker->recheck_paused) kw_upstream_recheck_paused(worker);
-        if (!worker->dirty_links && !worker->dirty_pipelines) break;
+        if (!worker->dirty_links && !worker->dirty_pipelines && !kw_across_is_due(worker)) break;
     }
     if (worker->retry_wanted && !worker->retry_armed) {
         worker->retry_armed = true;
-        uv_timer_start(&worker->retry, on_retry, RETRY_MS, RETRY_MS);
+        /* Locks of work over several slots last for less. */
+        uint64_t retry_ms = kw_server_limits(worker->server)->cross_slot ? 1 : RETRY_MS;
+        uv_timer_start(&worker->retry, on_retry, retry_ms, retry_ms);
     }
     worker->retry_wanted = false;
     /* Work that is left over must not wait for the next event. */
-    if (worker->dirty_links || worker->dirty_pipelines) uv_async_send(&worker->wakeup);
+    if (worker->dirty_links || worker->dirty_pipelines || kw_across_is_due(worker)) uv_async_send(&worker->wakeup);
 }
 
 static void after_poll(uv_check_t *handle) {
@@ -98,6 +107,8 @@ static void begin_stop(struct kw_worker *worker) {
     kw_upstream_close_all(worker);
     end_of_turn(worker);
     kw_linger_stop(worker);
+    kw_worker_leader_close(worker);
+    kw_across_stop(worker);
     uv_close((uv_handle_t *)&worker->before_poll, NULL);
     uv_close((uv_handle_t *)&worker->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->tick, NULL);
@@ -112,6 +123,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_evict_begin(worker);
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
+        if (KW_UNLIKELY(session->rare && session->rare->leases)) kw_lock_tick(session);
         kw_session_tick(session);
     }
     kw_evict_end(worker);
@@ -128,10 +140,14 @@ static void on_tick(uv_timer_t *handle) {
         if (worker->index == 0) kw_alloc_give_back();
     }
     kw_put_back_tick(worker);
+    if (worker->across || kw_server_limits(worker->server)->cross_slot) kw_across_tick_all(worker);
+    kw_script_texts_tick(worker);
+    kw_family_stats_tick(worker);
     if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
 }
 
 static void on_loop_ended(struct kw_worker *worker) {
+    kw_across_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_outq_clear(&worker->park, worker->pool);
     kw_node_sweep(worker);
@@ -145,6 +161,11 @@ static void on_loop_ended(struct kw_worker *worker) {
     kw_free(worker->targets);
     kw_stats_deinit(&worker->stats);
     kw_free(worker->argv);
+    kw_script_mapper_free(worker->script_mapper);
+    kw_script_texts_free(worker);
+    kw_script_mapper_free(worker->family_mapper);
+    kw_script_mapper_free(worker->spread_mapper);
+    kw_free(worker->family_uses);
     kw_str_deinit(&worker->scratch);
     kw_str_deinit(&worker->monitor_lines);
     while (worker->free_requests) {
@@ -168,6 +189,7 @@ static void run(void *arg) {
 int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned index) {
     worker->index = index;
     worker->server = server;
+    worker->serves_locks = server->lock_prefix[0] != '\0';
     worker->alert = &server->alert;
     worker->pool = kw_pool_new();
     worker->planner = kw_planner_new();

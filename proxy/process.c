@@ -23,13 +23,16 @@
 #include "base/config.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/notify.h"
 #include "base/pidfile.h"
 #include "base/trouble.h"
+#include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
 #include "lua/scripts.h"
 #include "proxy/commands/pause.h"
+#include "proxy/families.h"
 #include "proxy/listener.h"
 #include "proxy/loop.h"
 #include "proxy/meta/follow.h"
@@ -39,7 +42,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
-enum { OPEN_LATE_MS = 500, TICK_MS = 1000 };
+enum { OPEN_LATE_MS = 500, FAMILIES_LATE_MS = 3000, TICK_MS = 1000 };
 
 struct kw_process {
     struct kw_server server; /* what workers share */
@@ -52,8 +55,11 @@ struct kw_process {
     struct kw_proxy_watch *proxies; /* own */
     struct kw_settings *settings;   /* borrowed */
     uv_thread_t joiner;
-    struct kw_topology *topology; /* own reference */
-    uv_timer_t open_late;         /* clients wait for the first topology, but not for ever */
+    struct kw_topology *topology;        /* own reference */
+    uv_timer_t open_late;                /* clients wait for the first topology and the families, but not for ever */
+    bool topology_known, families_known; /* or not waited for any more */
+    bool late;                           /* the topology has not come in time */
+    struct kw_families_work *families;   /* own */
     char address[80];
     char run_id[41];
     char executable[512];
@@ -118,6 +124,13 @@ int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSE
     return 0;
 }
 
+int kw_apply_cross_slot(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+    struct kw_process *of = process;
+    settings_changed(of);
+    if (of->server.follow && of->settings->cross_slot) kw_follow_settings(of->server.follow);
+    return 0;
+}
+
 int kw_apply_maxclients(void *process, char *why, size_t why_size) {
     struct kw_process *of = process;
     return kw_client_limit_set(&of->server.client_limit, of->settings, why, why_size);
@@ -128,9 +141,13 @@ int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) 
     return 0;
 }
 
-static void start_listeners(struct kw_process *process) {
+/* Clients may come when it is known which shard has a key, and under which name. */
+static void open_if_known(struct kw_process *process) {
+    if (!process->topology_known || !process->families_known || process->stopping) return;
+    uv_timer_stop(&process->open_late);
     kw_listener_start(process->listener);
     if (process->cluster_listener) kw_listener_start(process->cluster_listener);
+    kw_notify("STATUS=serves clients");
 }
 
 static void on_topology(void *ctx, struct kw_topology *topology) {
@@ -145,8 +162,8 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_client_limit_nodes(&process->server.client_limit, process->settings, topology->node_count);
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_post_topology(&process->server.workers[i], topology);
-    uv_timer_stop(&process->open_late);
-    start_listeners(process);
+    process->topology_known = true;
+    open_if_known(process);
 }
 
 static void on_stranded(void *ctx) {
@@ -198,7 +215,17 @@ static bool may_accept(void *ctx, int fd) {
 }
 
 static void on_open_late(uv_timer_t *timer) {
-    start_listeners(timer->data);
+    struct kw_process *process = timer->data;
+    process->families_known |= process->late;
+    process->topology_known = process->late = true;
+    if (!process->families_known) uv_timer_start(timer, on_open_late, FAMILIES_LATE_MS, 0);
+    open_if_known(process);
+}
+
+static void on_families_known(void *ctx) {
+    struct kw_process *process = ctx;
+    process->families_known = true;
+    open_if_known(process);
 }
 
 static void join_workers(void *arg) {
@@ -229,6 +256,7 @@ static void on_all_joined(uv_async_t *handle) {
     }
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
+    kw_families_work_close(process->families);
     uv_close((uv_handle_t *)&process->server.wakeup, NULL);
     uv_close((uv_handle_t *)&process->on_term, NULL);
     uv_close((uv_handle_t *)&process->on_int, NULL);
@@ -244,6 +272,7 @@ static void on_signal(uv_signal_t *handle, int signum) {
         _exit(1);
     }
     process->stopping = true;
+    kw_notify("STOPPING=1\nSTATUS=finishes what is on its way");
     kw_log(KW_LOG_NOTICE, "signal %d: finishing what is on its way, %lld s at most", signum,
            process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
@@ -255,9 +284,10 @@ static void on_signal(uv_signal_t *handle, int signum) {
 }
 
 static void on_hangup(uv_signal_t *handle, int signum) {
-    (void)handle;
+    struct kw_process *process = handle->data;
     (void)signum;
     kw_log_reopen();
+    kw_config_reload(process->server.cfg);
 }
 
 static void on_tick(uv_timer_t *timer) {
@@ -371,6 +401,7 @@ static int start_follow(struct kw_process *process) {
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,
+        .families = {kw_families_work_enter, on_families_known, process->families, process},
     };
     int err = kw_follow_start(&process->server.follow, &process->loop, &options);
     if (err) fprintf(stderr, "keyway-proxy: meta-nodes '%s': %s\n", settings->meta_nodes, kw_error_text(err));
@@ -381,7 +412,7 @@ static void start_signals(struct kw_process *process) {
     uv_signal_init(&process->loop, &process->on_term);
     uv_signal_init(&process->loop, &process->on_int);
     uv_signal_init(&process->loop, &process->on_hup);
-    process->on_term.data = process->on_int.data = process;
+    process->on_term.data = process->on_int.data = process->on_hup.data = process;
     uv_signal_start(&process->on_term, on_signal, SIGTERM);
     uv_signal_start(&process->on_int, on_signal, SIGINT);
     uv_signal_start(&process->on_hup, on_hangup, SIGHUP);
@@ -405,9 +436,17 @@ static int open_listeners(struct kw_process *process) {
                             &cluster_hooks);
 }
 
+static void spread_databases(const struct kw_settings *settings) {
+    unsigned databases;
+    if (kw_space_parse_spread(settings->databases_spread, &databases)) kw_space_spread(databases);
+}
+
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     struct kw_process *process = kw_calloc(1, sizeof(*process));
     process->server.cfg = cfg;
+    process->server.meta_nodes = settings->meta_nodes;
+    process->server.meta_secret = settings->meta_secret;
+    process->server.lock_prefix = settings->lock_prefix;
     process->settings = settings;
     process->server.scripts = kw_scripts_new();
     kw_pause_init(&process->server.alert);
@@ -418,6 +457,9 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     uv_async_init(&process->loop, &process->server.wakeup, on_all_joined);
     process->server.wakeup.data = process;
     fill_identity(process);
+    spread_databases(settings);
+    process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
+    process->families_known = !settings->meta_nodes[0];
     settings_changed(process);
     kw_config_bind(cfg, process);
     if (open_listeners(process) || check_seeds(process)) return 1;
@@ -434,6 +476,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     uv_timer_init(&process->loop, &process->open_late);
     process->open_late.data = process;
     uv_timer_start(&process->open_late, on_open_late, OPEN_LATE_MS, 0);
+    kw_notify("READY=1\nSTATUS=waits for a node that says who serves what");
     const char *nodes = seeds(process);
     kw_log(KW_LOG_NOTICE, "keyway-proxy %s serves on %s with %u workers%s%s%s%s", KW_VERSION, process->address,
            process->server.worker_count, nodes ? "; cluster-nodes " : "", nodes ? nodes : "",
@@ -452,6 +495,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_receivers_free(process->server.receivers);
     kw_limits_free(atomic_load(&process->server.limits));
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);
+    kw_families_work_free(process->families);
     kw_free(process->server.workers);
     uv_mutex_destroy(&process->server.mailbox_lock);
     uv_loop_close(&process->loop);

@@ -11,8 +11,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "cluster/names/family.h"
+#include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
 
+static const char *const no_yes[] = {"no", "yes", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
@@ -22,10 +25,30 @@ static int valid_nodes(const char *value, char *why, size_t why_size) {
     return kw_discovery_seeds_check(value, why, why_size);
 }
 
+static int valid_prefix(const char *value, char *why, size_t why_size) {
+    if (strlen(value) <= 256 && !value[strcspn(value, "\t\r\n")]) return 0;
+    snprintf(why, why_size, "words with blanks between them, up to 256 bytes");
+    return KW_EINVALID;
+}
+
 /* The user name goes to the node as one word of ACL SETUSER. */
 static int valid_username(const char *value, char *why, size_t why_size) {
     if (!value[strcspn(value, " \t\r\n")]) return 0;
     snprintf(why, why_size, "a user name has no blanks");
+    return KW_EINVALID;
+}
+
+static int valid_family(const char *value, char *why, size_t why_size) {
+    struct kw_families *families = kw_families_new(value, why, why_size);
+    int err = families ? 0 : KW_EINVALID;
+    kw_families_free(families);
+    return err;
+}
+
+static int valid_spread(const char *value, char *why, size_t why_size) {
+    unsigned databases;
+    if (kw_space_parse_spread(value, &databases)) return 0;
+    snprintf(why, why_size, "argument must be a list of databases from 1 to 15");
     return KW_EINVALID;
 }
 
@@ -79,6 +102,7 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("tcp-backlog", tcp_backlog, 0, "511", 1, 65535, "connections", "Connections that the kernel holds until they are accepted", NULL),
     TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Nodes of the metadata service to follow, host:port; one that answers is enough; empty is none", valid_nodes, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret of the metadata service; empty is none", NULL, NULL),
+    TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Names on which lock libraries are served by the metadata service in place of a shard: words with blanks between them, such as lock:; the same at every proxy, see docs/locks.md; empty is none", valid_prefix, NULL),
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Nodes to learn the cluster from, host:port; one that answers is enough; with meta-nodes the default is not used, and what is said here serves beside it", valid_nodes, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "User towards the nodes; empty is the default user", NULL, kw_apply_limits),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password towards the nodes; empty is none", NULL, kw_apply_limits),
@@ -91,6 +115,10 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("node-links", node_links, KW_CONFIG_MUTABLE, "1", 1, 8, "connections", "Shared links to each node, of each worker", kw_apply_limits),
     ENUM("read-from", read_from, "primary", read_from_names, "Where reads go: primary, prefer-replica, replica, or nearest by measured latency", kw_apply_limits),
     INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "How many replicas must have a write before its client gets the reply, so that no failover loses it; where fewer have it within request-timeout the reply is -INDOUBT, and where fewer are there the write is refused with -NOREPLICAS; a write then takes one more way to the replicas and back; 0 is none, as with one Redis", kw_apply_limits),
+    ENUM("cross-slot", cross_slot, "no", no_yes, "Whether scripts, transactions and set operations whose keys lie in several slots are done in one atomic step, at the price of two round trips and more; needs meta-nodes and Redis nodes, see docs/cross-slot.md; the first proxy with yes makes it a setting of the whole", kw_apply_cross_slot),
+    INT("databases", databases, 0, "16", 1, 16, "databases", "Databases that clients may SELECT; 0 is spread over all shards, each other one lies whole on one shard, where every command may combine its keys", NULL),
+    TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 that are spread over all shards like database 0: those that are only a cache; the same at all proxies, and set before the first key there", valid_spread, NULL),
+    TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
     TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give; empty is none", NULL, kw_apply_limits),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Class, hard limit, soft limit, soft seconds: a client with more unread is closed; 0 is no limit, as in Redis", NULL, kw_apply_limits},
     TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "What all clients together may make the proxy hold, a size or a share of the memory that the process may use; beyond it the client that holds most is closed; 0 is no limit", valid_share, kw_apply_limits),
@@ -99,6 +127,8 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("client-max-inflight", max_inflight, KW_CONFIG_MUTABLE, "1024", 1, 1000000, "requests", "Requests of one client on their way at once; further ones wait for their turn", kw_apply_limits),
     INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Requests that took longer go to the slow log; -1 is off", kw_apply_limits),
     INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Length of the slow log, of each worker", kw_apply_limits),
+    INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Scripts and functions that take longer are counted as slow (KEYWAY SCRIPTS) and named in the log now and then; 0 is off", kw_apply_limits),
+    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "A script or function that runs for longer is ended, as by SCRIPT KILL, unless it has written; its node obeys once busy-reply-threshold has passed there; 0 is never", kw_apply_limits),
     INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "How long requests on their way, and elements that go back to their lists, may take after SIGTERM; what is not settled by then is said in the log", kw_apply_limits),
     ENUM("loglevel", loglevel, "notice", loglevel_names, "Least important kind of line that is logged", kw_apply_log),
     TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "File to log to; empty is standard output; opened anew at SIGHUP", NULL, NULL),
@@ -138,7 +168,14 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .request_timeout_us = (uint64_t)settings->request_timeout_ms * 1000,
         .connect_timeout_us = (uint64_t)settings->connect_timeout_ms * 1000,
         .max_inflight = (size_t)settings->max_inflight,
-        .max_bulk_len = (size_t)settings->max_bulk_len,
+        .request = {{.max_bulk_len = settings->max_bulk_len,
+                     .max_multibulk = 10, /* as Redis */
+                     .max_bulk_unauth = 16384,
+                     .big_min = KW_BIG_MIN},
+                    {.max_bulk_len = settings->max_bulk_len,
+                     .max_multibulk = INT_MAX,
+                     .max_bulk_unauth = settings->max_bulk_len,
+                     .big_min = KW_BIG_MIN}},
         .query_buffer_max = (size_t)settings->query_buffer_limit,
         .clients_memory_max = (size_t)share_bytes(settings->clients_memory),
         .idle_timeout_s = (uint32_t)settings->timeout_s,
@@ -146,10 +183,14 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .node_links = (unsigned)settings->node_links,
         .read_from = settings->read_from,
         .durable = (unsigned)settings->durable,
+        .databases = (unsigned)settings->databases,
+        .cross_slot = settings->cross_slot,
         .cluster_emulation = settings->cluster_emulation == KW_EMULATION_YES,
         .needs_password = settings->requirepass[0] != '\0',
         .slowlog_slower_us = settings->slowlog_slower_us,
         .slowlog_max_len = (size_t)settings->slowlog_max_len,
+        .script_slow_us = settings->script_slow_ms ? (uint64_t)settings->script_slow_ms * 1000 : UINT64_MAX,
+        .script_kill_us = (uint64_t)settings->script_kill_ms * 1000,
         .password = kw_strdup(settings->requirepass),
         .cluster_username = kw_strdup(settings->cluster_username),
         .cluster_password = kw_strdup(settings->cluster_password),

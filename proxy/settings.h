@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "base/config.h"
+#include "base/resp_request.h"
 #include "cluster/topology/proxies.h"
 
 /* Whether the ordinary port speaks cluster. KW_EMULATION_AUTO is a word of older configurations, taken as no. */
@@ -29,6 +30,7 @@ struct kw_settings {
     long long tcp_backlog;
     char *meta_nodes;
     char *meta_secret;
+    char *lock_prefix;
     char *cluster_nodes;
     char *cluster_username;
     char *cluster_password;
@@ -41,6 +43,10 @@ struct kw_settings {
     long long node_links;
     int read_from;
     long long durable;
+    int cross_slot;
+    long long databases;
+    char *databases_spread;
+    char *families;
     char *requirepass;
     char *output_limits;
     char *clients_memory;
@@ -49,6 +55,8 @@ struct kw_settings {
     long long max_inflight;
     long long slowlog_slower_us;
     long long slowlog_max_len;
+    long long script_slow_ms;
+    long long script_kill_ms;
     long long shutdown_timeout_s;
     int loglevel;
     char *logfile;
@@ -63,12 +71,14 @@ struct kw_output_limit {
     uint32_t soft_s;
 };
 
+enum { KW_BIG_MIN = 64 * 1024 }; /* bytes; larger arguments of a request stay where they were read */
+
 /* What workers read, immutable once published. */
 struct kw_limits {
     uint64_t request_timeout_us;
     uint64_t connect_timeout_us;
     size_t max_inflight;
-    size_t max_bulk_len;
+    struct kw_request_limits request[2]; /* the first before authentication, the second after it */
     size_t query_buffer_max;
     struct kw_output_limit output[KW_OUTPUT_CLASSES];
     size_t clients_memory_max; /* of all clients together, bytes; 0: none */
@@ -77,6 +87,8 @@ struct kw_limits {
     unsigned node_links;
     int read_from;
     unsigned durable; /* replicas that must have a write before its client hears of it; 0: none */
+    unsigned databases;
+    bool cross_slot; /* commands over several slots are served in one step */
     bool needs_password;
     bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */
     struct kw_proxies proxies; /* own; empty: this proxy alone */
@@ -84,6 +96,8 @@ struct kw_limits {
     _Atomic uint64_t absent_proxies[KW_PROXIES_WORDS];
     int64_t slowlog_slower_us; /* negative: off */
     size_t slowlog_max_len;
+    uint64_t script_slow_us; /* UINT64_MAX: off */
+    uint64_t script_kill_us; /* 0: off */
     char *password;          /* own */
     char *cluster_username;  /* own */
     char *cluster_password;  /* own */
@@ -97,6 +111,7 @@ extern const size_t kw_settings_row_count;
 
 /* What a changed setting brings about, in process.c; `process` is its struct kw_process. 0, or a code and why not. */
 int kw_apply_limits(void *process, char *why, size_t why_size);
+int kw_apply_cross_slot(void *process, char *why, size_t why_size);
 int kw_apply_maxclients(void *process, char *why, size_t why_size);
 int kw_apply_log(void *process, char *why, size_t why_size);
 

@@ -146,6 +146,10 @@ static void put_user(struct kw_str *out, const struct kw_client_facts *facts) {
     put_text(out, "default");
 }
 
+static void put_db(struct kw_str *out, const struct kw_client_facts *facts) {
+    put_number(out, facts->session->pipeline.database);
+}
+
 static void put_redir(struct kw_str *out, const struct kw_client_facts *facts) {
     const struct kw_tracking_options *now = kw_tracking_options(facts->session);
     kw_str_printf(out, "%lld", now ? (long long)now->redirect : -1);
@@ -183,33 +187,13 @@ static const struct {
     const char *name;
     void (*print)(struct kw_str *out, const struct kw_client_facts *facts);
 } known[] = {
-    {"id", put_id},
-    {"addr", put_addr},
-    {"laddr", put_laddr},
-    {"fd", put_fd},
-    {"name", put_name},
-    {"age", put_age},
-    {"idle", put_idle},
-    {"flags", put_flags},
-    {"sub", put_sub},
-    {"psub", put_psub},
-    {"ssub", put_ssub},
-    {"multi", put_multi},
-    {"watch", put_watch},
-    {"qbuf", put_qbuf},
-    {"omem", put_omem},
-    {"tot-mem", put_tot_mem},
-    {"events", put_events},
-    {"cmd", put_cmd},
-    {"user", put_user},
-    {"redir", put_redir},
-    {"resp", put_resp},
-    {"lib-name", put_lib_name},
-    {"lib-ver", put_lib_ver},
-    {"worker", put_worker},
-    {"inflight", put_inflight},
-    {"waiting", put_parked},
-    {"held-mem", put_held},
+    {"id", put_id},           {"addr", put_addr},         {"laddr", put_laddr},       {"fd", put_fd},
+    {"name", put_name},       {"age", put_age},           {"idle", put_idle},         {"flags", put_flags},
+    {"db", put_db},           {"sub", put_sub},           {"psub", put_psub},         {"ssub", put_ssub},
+    {"multi", put_multi},     {"watch", put_watch},       {"qbuf", put_qbuf},         {"omem", put_omem},
+    {"tot-mem", put_tot_mem}, {"events", put_events},     {"cmd", put_cmd},           {"user", put_user},
+    {"redir", put_redir},     {"resp", put_resp},         {"lib-name", put_lib_name}, {"lib-ver", put_lib_ver},
+    {"worker", put_worker},   {"inflight", put_inflight}, {"waiting", put_parked},    {"held-mem", put_held},
 };
 
 /* ---- A line. */

@@ -2,7 +2,8 @@
  * CLIENT UNBLOCK. The blocked client is looked for on every worker. If its command is blocked at a node, that node must
  * unblock it, so that the reply has the form of the command. CLIENT UNBLOCK is sent to the node, with the client id
  * that the private link has there, and the node's reply goes to the client that asked. A command that waits in the
- * proxy for its node gets its reply here. A new link has no client id yet; the search then waits on that worker.
+ * proxy for its node, or for a lock, gets its reply here. A new link has no client id yet; the search then waits on
+ * that worker.
  */
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/lock.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/visit.h"
@@ -68,6 +70,10 @@ static void answer_here(struct kw_worker *worker, struct kw_request *req, bool e
 /* False when the link has no client id yet, or the command has not been sent completely. */
 static bool look_at(struct search *search, struct kw_request *req) {
     struct kw_link *link = req->link;
+    if (kw_lock_unblock(kw_session_of(req->pipeline), search->error)) {
+        search->done = true;
+        return true;
+    }
     if (req->state == KW_REQ_PARKED) {
         answer_here(req->pipeline->worker, req, search->error);
         search->done = true;

@@ -13,6 +13,7 @@
 #include "base/config.h"
 #include "base/glob.h"
 #include "base/secret.h"
+#include "lua/uses.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
@@ -25,10 +26,10 @@
 enum { RESET_WAIT_US = 1000 * 1000 };
 
 /* Values that are fixed for this client, whatever a node replies. */
-static const char databases[] = "databases", cluster_enabled[] = "cluster-enabled";
+static const char cluster_enabled[] = "cluster-enabled";
 
 static bool is_fixed(const struct kw_arg *name) {
-    return kw_arg_is(name, databases) || kw_arg_is(name, cluster_enabled);
+    return kw_arg_is(name, cluster_enabled);
 }
 
 static bool is_ours(const struct kw_arg *name) {
@@ -126,7 +127,6 @@ static void get(struct kw_server *server, const struct kw_arg *argv, size_t argc
         kw_str_deinit(&pairs.text);
         return;
     }
-    if (matches_any(argv, patterns, databases)) add_pair(&pairs, databases, "1");
     if (matches_any(argv, patterns, cluster_enabled)) add_pair(&pairs, cluster_enabled, in_cluster);
     for (size_t i = patterns + 1; i + 1 < argc; i += 2) {
         if (is_ours(&argv[i]) || is_fixed(&argv[i])) continue;
@@ -350,6 +350,7 @@ static void reset_free(void *context) {
 static void reset_visit(struct kw_worker *worker, void *context) {
     (void)context;
     kw_stats_reset(&worker->stats);
+    if (worker->script_uses) kw_script_uses_reset(worker->script_uses);
 }
 
 static void reset_finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {

@@ -42,18 +42,28 @@ void kw_cmd_time(struct kw_command_call *call) {
     kw_str_resp_text(call->out, text);
 }
 
-bool kw_database_ok(const struct kw_arg *database, struct kw_str *error) {
-    long long db;
-    if (!kw_arg_int(database, &db)) {
+bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
+                        struct kw_str *error) {
+    /* Cluster clients have one database, as in every cluster. */
+    unsigned databases = kw_cluster_is_shown(session) ? 1 : kw_server_limits(session->worker->server)->databases;
+    long long number;
+    if (!kw_arg_int(arg, &number)) {
         kw_str_resp_error(error, "ERR value is not an integer or out of range");
-        return false;
+    } else if (number < 0 || number >= databases) {
+        kw_str_resp_error(error, "ERR DB index is out of range");
+    } else {
+        *database = (unsigned)number;
+        return true;
     }
-    if (db != 0) kw_str_resp_error(error, "ERR DB index is out of range");
-    return db == 0;
+    return false;
 }
 
+/* Outside of a transaction. */
 void kw_cmd_select(struct kw_command_call *call) {
-    if (kw_database_ok(&call->argv[1], call->out)) kw_str_resp_simple(call->out, "OK");
+    unsigned database;
+    if (!kw_database_number(call->session, &call->argv[1], &database, call->out)) return;
+    kw_session_select(call->session, database);
+    kw_str_resp_simple(call->out, "OK");
 }
 
 /* Compares in a time that does not depend on where the two differ. */
@@ -233,6 +243,7 @@ void kw_cmd_reset(struct kw_command_call *call) {
         session->rare->name = NULL;
     }
     session->pipeline.resp3 = false;
+    kw_session_select(session, 0);
     kw_str_resp_simple(call->out, "RESET");
     kw_pubsub_reset(session, call->out);
 }

@@ -48,14 +48,20 @@ bool kw_cluster_refuses(const struct kw_session *session, const struct kw_comman
 /* acl_log.c: records a login with a wrong user or password. `object` is the command, "AUTH" or "HELLO"; static. */
 void kw_login_denied(struct kw_session *session, const struct kw_arg *user, const char *object);
 
-/* connection.c: whether SELECT accepts this database. If not, `error` is the reply. */
-bool kw_database_ok(const struct kw_arg *database, struct kw_str *error);
+/* connection.c: whether the argument is the number of a database. If not, `error` is the reply. */
+bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
+                        struct kw_str *error);
 
 /* The functions of all rows ANSWERED: kw_cmd_ping, kw_cmd_config_get... */
 #define ANSWERED(name, function, when, traits) kw_command_handler kw_cmd_##function;
 #include "cluster/catalog/serve_table.inc"
 
+/* fenced.c: how the keys begin in which the highest tokens are. A slot's hash tag follows. */
+#define KW_FENCE_PREFIX "keyway:fence:{"
+
 /* Parts of other commands. The first two write the error for too many arguments. */
-kw_command_handler kw_client_too_many, kw_acl_too_many, kw_cmd_keyway_clients, kw_cmd_keyway_slowlog_get;
+kw_command_handler kw_client_too_many, kw_acl_too_many, kw_cmd_keyway_clients, kw_cmd_keyway_slowlog_get,
+    kw_cmd_keyway_databases, kw_cmd_keyway_scripts, kw_cmd_keyway_family_set, kw_cmd_keyway_family_del,
+    kw_cmd_keyway_family_stats, kw_cmd_keyway_family_list;
 
 #endif

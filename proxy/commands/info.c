@@ -18,14 +18,18 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "cluster/names/space.h"
+#include "lua/served.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/info_merge.h"
 #include "proxy/meta/follow.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"
+#include "proxy/settings.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
@@ -44,6 +48,8 @@ struct info {
     struct kw_arg *words;         /* own, with their bytes: names of the servers' sections */
     size_t word_count;
     bool shows_cluster;
+    bool counts;                       /* the shards tell the sizes of their databases */
+    long long sizes[KW_DATABASES_MAX]; /* of the numbered databases, keys */
 };
 
 static void info_free(void *context) {
@@ -181,6 +187,20 @@ static void set_cluster(struct info *info) {
     kw_str_deinit(&line);
 }
 
+/* The nodes count the keys of all databases as those of database 0. Which of the others' keys expire is not known. */
+static void set_keyspace(struct info *info) {
+    const char *all = kw_info_merge_get(&info->text, "db0");
+    struct kw_str lines = {0};
+    long long keys = all ? strtoll(all + strcspn(all, "0123456789"), NULL, 10) : 0;
+    for (unsigned i = 1; i < KW_DATABASES_MAX; i++) keys -= info->sizes[i];
+    if (keys > 0) kw_str_printf(&lines, "db0:keys=%lld%s\r\n", keys, all + strcspn(all, ","));
+    for (unsigned i = 1; i < KW_DATABASES_MAX; i++) {
+        if (info->sizes[i]) kw_str_printf(&lines, "db%u:keys=%lld,expires=0,avg_ttl=0\r\n", i, info->sizes[i]);
+    }
+    kw_info_merge_set_section(&info->text, "Keyspace", &lines);
+    kw_str_deinit(&lines);
+}
+
 /* ---- Keyway's own sections. */
 
 static void print_keyway(struct info *info, struct kw_str *out) {
@@ -200,6 +220,9 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         (unsigned long long)info->stats.redirects, (unsigned long long)info->stats.output_limit_closed,
         (unsigned long long)info->stats.logins_denied, (unsigned long long)(topology ? topology->version : 0),
         topology ? topology->primary_count : 0, info->answered, topology ? topology->owned_slots : 0);
+    kw_str_append_text(out, "latency_histogram_usec:");
+    kw_stats_print_times(&info->stats, out);
+    kw_str_append_text(out, "\r\n");
     unsigned nth = 0;
     for (unsigned i = 0; topology && i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
@@ -280,11 +303,19 @@ static void take_skeleton(struct info *info, const struct kw_arg *words, size_t 
     kw_str_deinit(&text);
 }
 
-/* Adds the text of one shard. The reply is "$length", the text and CRLF. */
-static void take_part(struct info *info, const struct kw_request *part) {
-    const struct kw_outq *reply = &part->reply;
-    char *text = kw_malloc(reply->bytes + 1);
-    size_t len = kw_outq_peek(reply, text, reply->bytes);
+/* Adds the text of one shard. The reply is "$length", the text and CRLF; with info->counts there are sizes behind it.
+ */
+static void take_part(struct kw_worker *worker, struct info *info, struct kw_request *part) {
+    struct kw_outq *reply = &part->reply;
+    if (info->counts) kw_take_header(worker, reply, '*');
+    size_t bytes = kw_element_bytes(reply);
+    char *text = kw_malloc(bytes + 1);
+    size_t len = kw_outq_peek(reply, text, bytes);
+    kw_outq_consume(reply, worker->pool, bytes);
+    for (unsigned i = 1; info->counts && i < KW_DATABASES_MAX; i++) {
+        long long size = kw_take_header(worker, reply, ':');
+        if (size > 0) info->sizes[i] += size;
+    }
     const char *end = memchr(text, '\n', len);
     size_t header = end ? (size_t)(end - text) + 1 : len;
     if (len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
@@ -300,9 +331,10 @@ static bool shards_answered(struct kw_worker *worker, struct kw_request *parent)
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]->reply_type == '-') continue;
         info->answered++;
-        if (info->servers) take_part(info, group->parts[i]);
+        if (info->servers) take_part(worker, info, group->parts[i]);
     }
     kw_info_merge_derive(&info->text);
+    if (info->counts) set_keyspace(info);
     if (info->servers && info->answered == 0) take_skeleton(info, info->words, info->word_count);
     parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
     start_visit(worker, parent, info);
@@ -322,6 +354,16 @@ static void take_words(struct info *info, const struct kw_arg *words, size_t cou
     info->servers = count == 0 || info->word_count > 0;
 }
 
+/* Whether the keyspace section is wanted, and has to be divided among several databases. */
+static bool needs_sizes(const struct info *info) {
+    static const char *const with_keyspace[] = {"keyspace", "all", "default", "everything"};
+    if (!info->servers || kw_server_limits(info->server)->databases <= 1) return false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(with_keyspace); i++) {
+        if (kw_info_names(info->words, info->word_count, with_keyspace[i])) return true;
+    }
+    return info->word_count == 0;
+}
+
 /* Whether the shards must be asked. The proxy has its own command and error statistics. */
 static bool needs_shards(const struct info *info) {
     if (info->keyway || (info->servers && info->word_count == 0)) return true;
@@ -330,6 +372,17 @@ static bool needs_shards(const struct info *info) {
         if (!kw_info_names(word, 1, "commandstats") && !kw_info_names(word, 1, "errorstats")) return true;
     }
     return false;
+}
+
+static void put_question(const struct info *info, struct kw_str *ask) {
+    if (info->counts) {
+        kw_served_put_0(ask, kw_served_info_0, NULL, info->words, info->word_count);
+        return;
+    }
+    kw_str_resp_array(ask, 1 + (info->servers ? info->word_count : 1));
+    kw_str_resp_text(ask, "INFO");
+    if (!info->servers) kw_str_resp_text(ask, "server"); /* only to see which shards reply */
+    for (size_t i = 0; i < info->word_count; i++) kw_str_resp_bulk(ask, info->words[i].data, info->words[i].len);
 }
 
 void kw_cmd_info(struct kw_command_call *call) {
@@ -346,10 +399,8 @@ void kw_cmd_info(struct kw_command_call *call) {
         return;
     }
     struct kw_str ask = {0};
-    kw_str_resp_array(&ask, 1 + (info->servers ? info->word_count : 1));
-    kw_str_resp_text(&ask, "INFO");
-    if (!info->servers) kw_str_resp_text(&ask, "server"); /* only to see which shards reply */
-    for (size_t i = 0; i < info->word_count; i++) kw_str_resp_bulk(&ask, info->words[i].data, info->words[i].len);
+    info->counts = needs_sizes(info);
+    put_question(info, &ask);
     struct kw_broadcast_options options = {
         .merge = shards_answered,
         .tolerant = true,

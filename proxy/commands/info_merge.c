@@ -346,6 +346,11 @@ static struct kw_info_line *find_field(const struct kw_info_merge *all, const ch
     return NULL;
 }
 
+const char *kw_info_merge_get(const struct kw_info_merge *all, const char *field) {
+    const struct kw_info_line *line = find_field(all, field, strlen(field));
+    return line ? line->value.data : NULL;
+}
+
 void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char *fmt, ...) {
     struct kw_info_line *line = find_field(all, field, strlen(field));
     if (!line) return;

@@ -27,6 +27,8 @@ void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len);
 void kw_info_merge_derive(struct kw_info_merge *all);
 void kw_info_merge_deinit(struct kw_info_merge *all);
 
+/* The value of a field; NULL when there is none. Valid until the text changes. */
+const char *kw_info_merge_get(const struct kw_info_merge *all, const char *field);
 /* Sets the value of a field. Does nothing when the servers do not have that field. */
 void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char *fmt, ...) KW_PRINTF(3, 4);
 /*

@@ -1,7 +1,8 @@
 /*
  * SCAN and RANDOMKEY over all shards. SCAN visits one shard after the other, RANDOMKEY chooses one by its size. Shards
  * are numbered by the lowest slot that they own, so that a failover does not change their order. When another process
- * answers for a shard than the one that gave the cursor, the shard is begun anew: keys may come twice, none is missed.
+ * answers for a shard than the one that gave the cursor, the shard is begun anew. When slots have moved to other shards
+ * during a scan, all shards are visited again (scan_cursor.h). So keys may come twice, and none is missed.
  */
 #include <ctype.h>
 #include <errno.h>
@@ -11,11 +12,19 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/names/family.h"
+#include "cluster/names/space.h"
+#include "lua/served.h"
+#include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/scan_cursor.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
+#include "proxy/request/names.h"
+#include "proxy/request/steps.h"
 #include "proxy/session/session.h"
+#include "proxy/settings.h"
+#include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
 
@@ -30,21 +39,18 @@ enum {
  * keys and some are missing, the next shard is asked.
  */
 struct scan {
-    struct kw_message message; /* to our own worker; starts the next step */
-    struct kw_request *parent; /* borrowed */
-    struct kw_str options;     /* own; MATCH and other options in RESP, without COUNT */
+    struct kw_steps steps;
+    struct kw_str options; /* own; MATCH and other options in RESP, without COUNT */
     size_t option_words;
-    long long wanted;         /* the number of keys that COUNT asks for */
-    struct kw_scan_cursor at; /* for the present step */
-    size_t found;             /* number of keys in the parent's reply */
-    unsigned steps;
+    struct kw_names_wanted wanted_names; /* own; the pattern behind MATCH */
+    long long wanted;                    /* the number of keys that COUNT asks for */
+    struct kw_scan_cursor at;            /* for the present step */
+    size_t found;                        /* number of keys in the parent's reply */
+    unsigned step_count;
 };
 
-/*
- * The shard with this number; NULL when there are fewer. *more is set when others follow. The topology numbers them: in
- * the worker's own table, one MOVED during a failover would make two shards of one.
- */
-static struct kw_node *nth_shard(struct kw_worker *worker, unsigned wanted, bool *more) {
+/* The topology numbers the shards: in the worker's own table, one MOVED during a failover would make two of one. */
+struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned wanted, bool *more) {
     const struct kw_topology *topology = worker->topology;
     int seen[KW_SCAN_SHARDS_MAX];
     unsigned count = 0;
@@ -57,6 +63,12 @@ static struct kw_node *nth_shard(struct kw_worker *worker, unsigned wanted, bool
         if (i < count || count == KW_SCAN_SHARDS_MAX) continue;
         seen[count++] = node;
         if (count > wanted + 1) break;
+    }
+    /* Slots that are half moved may have keys at a shard that owns none yet. */
+    bool moving = atomic_load_explicit(&worker->server->move, memory_order_relaxed) != 0;
+    for (unsigned i = 0; moving && topology && i < topology->node_count && count < KW_SCAN_SHARDS_MAX; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (node->primary && node->slot_count == 0 && node->reachable && !node->failed) seen[count++] = (int)i;
     }
     *more = count > wanted + 1;
     if (wanted >= count) return NULL;
@@ -82,6 +94,7 @@ static bool parse_cursor(const struct kw_arg *arg, unsigned long long *out) {
 static void scan_free(void *context) {
     struct scan *scan = context;
     kw_str_deinit(&scan->options);
+    kw_free((char *)(uintptr_t)scan->wanted_names.pattern.data);
     kw_free(scan);
 }
 
@@ -95,6 +108,14 @@ static bool take_head(struct kw_worker *worker, struct kw_outq *reply, unsigned 
     if (*cursor >> KW_SCAN_NODE_BITS) return false;
     kw_outq_consume(reply, worker->pool, (size_t)header);
     return true;
+}
+
+static struct kw_scan_slots slots_now(const struct kw_worker *worker) {
+    const struct kw_topology *topology = worker->topology;
+    uint32_t move = atomic_load_explicit(&worker->server->move, memory_order_relaxed);
+    struct kw_scan_slots slots = {.moving = move != 0};
+    if (topology) slots.name = move ? move ^ topology->order : topology->sharing;
+    return slots;
 }
 
 /* Replies with the keys that were found and a cursor; NULL: the end of the scan. */
@@ -114,18 +135,19 @@ static bool answer_scan(struct kw_worker *worker, struct kw_request *parent, con
     return true;
 }
 
-static void scan_on(struct kw_worker *worker, struct kw_message *message);
+/* To the next shard, if it has room for more keys. */
+static bool go_on(struct kw_worker *worker, struct kw_request *parent) {
+    const struct scan *scan = parent->group->context;
+    if ((long long)scan->found >= scan->wanted || scan->step_count == STEPS_MAX)
+        return answer_scan(worker, parent, &scan->at);
+    return kw_steps_go_on(worker, parent);
+}
 
-/* Asks the shard that scan->at names now. The step must not start here: the caller may be iterating over requests. */
-static bool take_step(struct kw_worker *worker, struct kw_request *parent) {
+/* All shards were visited. */
+static bool end_round(struct kw_worker *worker, struct kw_request *parent) {
     struct scan *scan = parent->group->context;
-    scan->parent = parent;
-    scan->message.run = scan_on;
-    parent->flags |= KW_REQF_ASYNC;
-    worker->async_requests++;
-    bool posted = kw_worker_post(worker, &scan->message);
-    KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
-    return false;
+    struct kw_scan_slots slots = slots_now(worker);
+    return kw_scan_cursor_ends(&scan->at, &slots) ? answer_scan(worker, parent, NULL) : go_on(worker, parent);
 }
 
 static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
@@ -135,7 +157,7 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
     size_t count;
     bool more;
     if (part->reply_type == '-') {
-        if (scan->steps > 1) return answer_scan(worker, parent, &scan->at); /* the next call will get the error */
+        if (scan->step_count > 1) return answer_scan(worker, parent, &scan->at); /* the next call will get the error */
         kw_outq_splice(&parent->reply, &part->reply);
         parent->reply_type = '-';
         return true;
@@ -145,33 +167,34 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         return true;
     }
     /*
-     * The cursor is from a time when there were more shards. The scan is over; a node was asked only to validate the
-     * options.
+     * The cursor is from a time when there were more shards. This was the last of them; a node was asked only to
+     * validate the options.
      */
-    if (!nth_shard(worker, scan->at.shard, &more)) return answer_scan(worker, parent, NULL);
+    if (!kw_nth_shard(worker, scan->at.shard, &more)) {
+        kw_outq_clear(&part->reply, worker->pool);
+        return end_round(worker, parent);
+    }
     uint32_t run = part->link->run;
     if (!kw_scan_cursor_fits(&scan->at, run)) {
         kw_outq_clear(&part->reply, worker->pool);
         scan->at.node = 0;
-        return take_step(worker, parent);
+        return kw_steps_go_on(worker, parent);
     }
+    scan->found += kw_names_show(worker, &part->reply, count, &scan->wanted_names);
     kw_outq_splice(&parent->reply, &part->reply);
-    scan->found += count;
     scan->at.node = cursor;
     scan->at.run = run;
     if (cursor) return answer_scan(worker, parent, &scan->at);
-    if (!more) return answer_scan(worker, parent, NULL);
+    if (!more) return end_round(worker, parent);
     scan->at.shard++;
-    if ((long long)scan->found >= scan->wanted || scan->steps == STEPS_MAX)
-        return answer_scan(worker, parent, &scan->at);
-    return take_step(worker, parent);
+    return go_on(worker, parent);
 }
 
 /* The shard that scan->at names, or the first one when there is no such shard any more. */
 static struct kw_node *next_node(struct kw_worker *worker, const struct scan *scan) {
     bool more;
-    struct kw_node *node = nth_shard(worker, scan->at.shard, &more);
-    return node ? node : nth_shard(worker, 0, &more);
+    struct kw_node *node = kw_nth_shard(worker, scan->at.shard, &more);
+    return node ? node : kw_nth_shard(worker, 0, &more);
 }
 
 static void put_cursor(struct kw_str *frame, size_t words, const struct scan *scan) {
@@ -182,15 +205,9 @@ static void put_cursor(struct kw_str *frame, size_t words, const struct scan *sc
     kw_str_resp_text(frame, text);
 }
 
-static void scan_on(struct kw_worker *worker, struct kw_message *message) {
-    struct scan *scan = KW_CONTAINER_OF(message, struct scan, message);
-    struct kw_request *parent = scan->parent;
-    parent->flags &= ~(uint32_t)KW_REQF_ASYNC;
-    worker->async_requests--;
-    if (!parent->pipeline) {
-        kw_request_free(worker, parent);
-        return;
-    }
+/* Asks the shard that scan->at names now. */
+static void scan_on(struct kw_worker *worker, struct kw_request *parent) {
+    struct scan *scan = parent->group->context;
     struct kw_broadcast_options options = {
         .only = next_node(worker, scan), .tolerant = true, .asks_run = true, .wait_us = STEP_WAIT_US};
     if (!options.only) {
@@ -206,9 +223,30 @@ static void scan_on(struct kw_worker *worker, struct kw_message *message) {
     kw_str_append(&frame, scan->options.data ? scan->options.data : "", scan->options.len);
     kw_str_resp_text(&frame, "COUNT");
     kw_str_resp_text(&frame, left);
-    scan->steps++;
+    scan->step_count++;
     kw_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
+}
+
+/* A pattern for the nodes, where keys may have other names. The reply is matched again. */
+static void put_pattern(struct kw_str *out, unsigned number, const struct kw_arg *pattern) {
+    const struct kw_space *space = kw_space_of(number);
+    struct kw_str wide = {0};
+    if (space && space->spread)
+        kw_space_put_stored(space, pattern, out);
+    else if (space && kw_families_widen(space->families, pattern, &wide))
+        kw_str_resp_bulk(out, wide.data, wide.len);
+    else
+        kw_str_resp_bulk(out, pattern->data, pattern->len);
+    kw_str_deinit(&wide);
+}
+
+static void put_option(struct kw_str *out, unsigned space, const struct kw_arg *name, const struct kw_arg *value) {
+    kw_str_resp_bulk(out, name->data, name->len);
+    if (kw_arg_is(name, "match"))
+        put_pattern(out, space, value);
+    else
+        kw_str_resp_bulk(out, value->data, value->len);
 }
 
 /* Options are pairs of name and value. The first node reports what is invalid. */
@@ -220,9 +258,11 @@ static void take_options(struct scan *scan, const struct kw_command_call *call) 
             (void)kw_arg_int(value, &scan->wanted);
             continue;
         }
-        kw_str_resp_bulk(&scan->options, name->data, name->len);
-        kw_str_resp_bulk(&scan->options, value->data, value->len);
+        put_option(&scan->options, scan->wanted_names.space, name, value);
         scan->option_words += 2;
+        if (!kw_arg_is(name, "match")) continue;
+        kw_free((char *)(uintptr_t)scan->wanted_names.pattern.data);
+        scan->wanted_names.pattern = (struct kw_arg){kw_strndup(value->data, value->len), value->len};
     }
 }
 
@@ -233,12 +273,19 @@ void kw_cmd_scan(struct kw_command_call *call) {
         return;
     }
     struct scan *scan = kw_calloc(1, sizeof(*scan));
-    scan->at = kw_scan_cursor_read(cursor);
+    struct kw_scan_slots slots = slots_now(call->session->worker);
+    scan->at =
+        cursor ? kw_scan_cursor_read(cursor) : (struct kw_scan_cursor){.sharing = slots.name, .known = UINT32_MAX};
+    kw_scan_cursor_complete(&scan->at, &slots);
+    scan->wanted_names.space = call->session->pipeline.space;
     take_options(scan, call);
-    scan->steps = 1;
+    scan->step_count = 1;
+    scan->steps.next = scan_on;
     struct kw_str frame = {0};
     put_cursor(&frame, call->argc, scan);
-    for (size_t i = 2; i < call->argc; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
+    for (size_t i = 2; i + 1 < call->argc; i += 2)
+        put_option(&frame, scan->wanted_names.space, &call->argv[i], &call->argv[i + 1]);
+    if (call->argc % 2) kw_str_resp_bulk(&frame, call->argv[call->argc - 1].data, call->argv[call->argc - 1].len);
     struct kw_broadcast_options options = {
         .merge = merge_scan,
         .only = next_node(call->session->worker, scan),
@@ -249,6 +296,24 @@ void kw_cmd_scan(struct kw_command_call *call) {
     };
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
+}
+
+bool kw_keys_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    unsigned space = session->pipeline.space;
+    if (!space || argc != 2 || strcmp(cmd->name, "keys") != 0) return false;
+    struct kw_names_wanted *wanted = kw_malloc(sizeof(*wanted) + argv[1].len);
+    char *copy = (char *)(wanted + 1);
+    if (argv[1].len) memcpy(copy, argv[1].data, argv[1].len);
+    *wanted = (struct kw_names_wanted){space, {copy, argv[1].len}};
+    struct kw_str frame = {0};
+    kw_str_resp_array(&frame, 2);
+    kw_str_resp_text(&frame, "KEYS");
+    put_pattern(&frame, space, &wanted->pattern);
+    struct kw_broadcast_options options = {
+        .merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .context = wanted, .free_context = kw_free};
+    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
+    return true;
 }
 
 /* Each shard has replied "*2 :size $key". Chooses one key; a shard's chance is proportional to its size. */
@@ -275,19 +340,34 @@ static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
         unsigned long long dice = ((unsigned long long)random() << 31 | (unsigned long long)random());
         if (size > 0 && dice % total < size) chosen = i;
     }
+    if (total > 0 && kw_names_show(worker, &group->parts[chosen]->reply, 1, group->context) == 0) {
+        /* It cannot be named. Another one is as good, but to ask again is not worth it. */
+        kw_request_reply_text(worker, parent, "$-1\r\n", 5);
+        return true;
+    }
     kw_outq_splice(&parent->reply, &group->parts[chosen]->reply);
     parent->reply_type = '$';
     return true;
 }
 
 void kw_cmd_randomkey(struct kw_command_call *call) {
-    static const char script[] = "return {redis.call('dbsize'), redis.call('randomkey')}";
+    /* Keyway's own keys are not for clients: kw_space_is_own(). */
+    static const char script[] = "local key for i=1,100 do key=redis.call('randomkey') "
+                                 "if not key or string.sub(key,1,8)~='keyway:{' and "
+                                 "string.sub(key,1,14)~='" KW_FENCE_PREFIX "' then break end end "
+                                 "return {redis.call('dbsize'), key}";
+    struct kw_names_wanted *wanted = kw_calloc(1, sizeof(*wanted));
     struct kw_str frame = {0};
-    kw_str_resp_array(&frame, 3);
-    kw_str_resp_text(&frame, "EVAL");
-    kw_str_resp_text(&frame, script);
-    kw_str_resp_text(&frame, "0");
-    struct kw_broadcast_options options = {.merge = merge_random};
+    wanted->space = call->session->pipeline.space;
+    if (kw_server_limits(call->session->worker->server)->databases > 1) {
+        kw_served_put_0(&frame, kw_served_randomkey_0, kw_space_of(wanted->space), NULL, 0);
+    } else {
+        kw_str_resp_array(&frame, 3);
+        kw_str_resp_text(&frame, "EVAL");
+        kw_str_resp_text(&frame, script);
+        kw_str_resp_text(&frame, "0");
+    }
+    struct kw_broadcast_options options = {.merge = merge_random, .context = wanted, .free_context = kw_free};
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }

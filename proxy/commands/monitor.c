@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "base/resp_request.h"
 #include "base/secret.h"
+#include "lua/own_words.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/intake.h"
@@ -119,8 +120,8 @@ static void print_head(struct kw_str *line, const struct kw_session *session) {
     char peer[80];
     uint64_t now_us = kw_clock_wall_us();
     kw_session_peer(session, peer, sizeof(peer));
-    kw_str_printf(line, "+%llu.%06llu [0 %s]", (unsigned long long)(now_us / 1000000),
-                  (unsigned long long)(now_us % 1000000), peer);
+    kw_str_printf(line, "+%llu.%06llu [%u %s]", (unsigned long long)(now_us / 1000000),
+                  (unsigned long long)(now_us % 1000000), session->pipeline.database, peer);
 }
 
 void kw_monitor_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -138,20 +139,29 @@ void kw_monitor_show(struct kw_session *session, const struct kw_str *line) {
     if (session->monitor || worker->monitor_lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
+static void show_words(struct kw_session *session, const struct kw_request_parse *parse, const struct kw_arg *argv) {
+    const struct kw_command *cmd = kw_command_resolve(argv, parse->argc);
+    struct kw_str line = {0};
+    if (cmd) kw_monitor_line(session, cmd, argv, parse, NULL, &line);
+    kw_monitor_show(session, &line);
+    kw_str_deinit(&line);
+}
+
 static void show_frame(struct kw_session *session, const struct kw_request_parse *parse, const char *base) {
     struct kw_arg *argv = kw_calloc(parse->argc, sizeof(*argv));
     for (uint32_t i = 0; i < parse->argc; i++) {
         argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
     }
-    const struct kw_command *cmd = kw_command_lookup(argv[0].data, argv[0].len);
-    if (cmd && cmd->container && parse->argc > 1) {
-        const struct kw_command *sub = kw_command_lookup_sub(cmd, argv[1].data, argv[1].len);
-        if (sub) cmd = sub;
+    if (session->pipeline.space) {
+        struct kw_own_words own;
+        struct kw_request_parse shown = *parse; /* borrows `args`, of which only `big` is read: none is */
+        kw_own_words_init(&own, session->pipeline.space, argv, parse->argc);
+        shown.argc = shown.argc_seen = (uint32_t)own.argc;
+        show_words(session, &shown, own.argv);
+        kw_own_words_deinit(&own);
+    } else {
+        show_words(session, parse, argv);
     }
-    struct kw_str line = {0};
-    if (cmd) kw_monitor_line(session, cmd, argv, parse, NULL, &line);
-    kw_monitor_show(session, &line);
-    kw_str_deinit(&line);
     kw_free(argv);
 }
 

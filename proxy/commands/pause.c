@@ -111,6 +111,10 @@ void kw_pause_end(struct kw_server *server) {
     uv_mutex_lock(&alert->lock);
     forget(alert);
     uv_mutex_unlock(&alert->lock);
+    kw_pause_recheck(server);
+}
+
+void kw_pause_recheck(struct kw_server *server) {
     for (unsigned i = 0; i < server->worker_count; i++) {
         struct kw_message *message = kw_calloc(1, sizeof(*message));
         message->run = take_end;

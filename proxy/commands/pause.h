@@ -28,6 +28,8 @@ void kw_pause_deinit(struct kw_alert *alert);
 void kw_pause_begin(struct kw_alert *alert, uint64_t timeout_ms, bool all);
 /* Ends the pause. The workers continue with waiting commands. Any thread. */
 void kw_pause_end(struct kw_server *server);
+/* Has commands that wait for the end of a pause judged again. Any thread. */
+void kw_pause_recheck(struct kw_server *server);
 
 /* Whether CLIENT PAUSE WRITE delays the command. A script that declares that it only reads is not delayed. */
 bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/table.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/lock.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
@@ -18,6 +19,7 @@
 
 static void subscribe(struct kw_command_call *call, enum kw_topic_kind kind) {
     kw_stats_command(&call->session->worker->stats, call->cmd, 0, false);
+    if (kind != KW_TOPIC_SHARD) kw_lock_subscribed(call->session->worker, call->argv + 1, call->argc - 1);
     kw_pubsub_subscribe(call->session, kind, call->argv + 1, call->argc - 1);
 }
 

@@ -11,16 +11,25 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/names/rules.h"
 #include "lua/calls.h"
 #include "lua/scripts.h"
+#include "proxy/commands/across.h"
+#include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/pause.h"
+#include "proxy/commands/recipe.h"
+#include "proxy/commands/script_texts.h"
 #include "proxy/commands/transaction.h"
+#include "proxy/names/change.h"
+#include "proxy/names/command.h"
+#include "proxy/names/reserved.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/group.h"
+#include "proxy/request/names.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
@@ -158,7 +167,9 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
     return cmd;
 }
 
-static struct kw_request *request_for(struct kw_session *session, const struct kw_command *cmd, int slot) {
+/* Inline: every command that is forwarded needs it, and only large values come here from elsewhere. */
+__attribute__((always_inline)) static inline struct kw_request *request_for(struct kw_session *session,
+                                                                            const struct kw_command *cmd, int slot) {
     struct kw_request *req = kw_request_new(session->worker);
     req->cmd = cmd;
     req->slot = (int16_t)slot;
@@ -200,17 +211,12 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
     kw_request_complete(session->worker, req);
 }
 
-/* Stores a script that is sent to a node. An EVALSHA records which scripts are known now. See lua/scripts.h. */
-static void note_call(struct kw_worker *worker, struct kw_request *req, size_t argc) {
-    struct kw_scripts *scripts = worker->server->scripts;
-    const struct kw_arg *argv = worker->argv;
-    if (req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST) {
-        req->flags |= KW_REQF_EVALSHA;
-        req->moment = kw_scripts_moment(scripts);
-    } else if (req->cmd->traits & KW_TRAIT_SCRIPT_TEXT && argc > 2 && argv[1].data &&
-               kw_script_takes_text(&argv[2], argc)) {
-        kw_scripts_remember(scripts, argv[1].data, argv[1].len);
-    }
+/* An EVALSHA records which scripts are known now. See lua/scripts.h. */
+static void note_call(struct kw_worker *worker, struct kw_request *req) {
+    req->script_use = worker->script_use;
+    if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
+    req->flags |= KW_REQF_EVALSHA;
+    req->moment = kw_scripts_moment(worker->server->scripts);
 }
 
 static void forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
@@ -221,7 +227,11 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     size_t len = frame->len;
     if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
     if (plan->slot < 0 && !kw_client_user_may(cmd)) req->flags |= KW_REQF_ADMIN;
-    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) note_call(worker, req, argc);
+    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) note_call(worker, req);
+    if (KW_UNLIKELY(session->pipeline.space)) {
+        kw_names_mark(req, session->pipeline.space);
+        if (frame->as) req->cmd = frame->as;
+    }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
         /* All channels are published at one node, so that messages have the same order as in a single Redis. */
@@ -290,11 +300,16 @@ static bool must_see(const struct kw_command *cmd, uint32_t arg, size_t argc) {
            ((int)arg - cmd->first_key) % cmd->key_step == 0;
 }
 
-static bool see_large(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_frame_source *frame,
+static bool see_large(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                       struct kw_outq *keep) {
     const struct kw_request_parse *parse = frame->parse;
+    /* A script may get a line in front. */
+    bool all = session->pipeline.space && cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    /* It may have keys in several slots. */
+    all |= kw_server_limits(session->worker->server)->cross_slot && !(cmd->keys_simple && cmd->last_key == 1);
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
-        if (parse->args[i].big && must_see(cmd, i, parse->argc_seen) && !flatten(worker, frame, i, keep)) return false;
+        if (!parse->args[i].big || (!all && !must_see(cmd, i, parse->argc_seen))) continue;
+        if (!flatten(session->worker, frame, i, keep)) return false;
     }
     return true;
 }
@@ -319,6 +334,8 @@ static void split(struct kw_session *session, const struct kw_command *cmd, cons
 
 static void shards(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
+    if (kw_database_serves(session, cmd, worker->argv, argc) || kw_keys_serves(session, cmd, worker->argv, argc))
+        return;
     encode(&worker->scratch, worker->argv, argc);
     struct kw_str frame = worker->scratch;
     worker->scratch = (struct kw_str){0};
@@ -328,7 +345,7 @@ static void shards(struct kw_session *session, const struct kw_command *cmd, siz
     kw_str_deinit(&frame);
 }
 
-/* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. note_call handles EVAL. */
+/* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. script_texts.c handles EVAL. */
 static void note_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_scripts *scripts = worker->server->scripts;
@@ -336,8 +353,7 @@ static void note_script(struct kw_session *session, const struct kw_command *cmd
     if (session->transaction) return;
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) {
         kw_scripts_remember(scripts, argv[2].data, argv[2].len);
-    } else if (cmd->traits & KW_TRAIT_SCRIPT_FLUSH &&
-               (argc == 2 || (argc == 3 && (kw_arg_is(&argv[2], "async") || kw_arg_is(&argv[2], "sync"))))) {
+    } else if (kw_script_is_flush(cmd, argv, argc)) {
         kw_scripts_clear(scripts);
     }
 }
@@ -349,7 +365,9 @@ static void note_script(struct kw_session *session, const struct kw_command *cmd
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
     if (!session->pipeline.queue_head) return false;
-    if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE) return false;
+    bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_spread(session);
+    if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE && !spread)
+        return false;
     session->pipeline.wait_idle = true;
     return true;
 }
@@ -378,12 +396,58 @@ static bool refuses_forward(struct kw_session *session, const struct kw_command 
     return true;
 }
 
+__attribute__((noinline)) static bool refuses_names(struct kw_session *session, const struct kw_command *cmd,
+                                                    const struct kw_plan *plan) {
+    struct kw_str error = {0};
+    if (!kw_names_reserved(session, session->worker->argv, plan, &error)) return false;
+    reject(session, cmd, &error);
+    kw_str_deinit(&error);
+    return true;
+}
+
+typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+/* Begins work over several slots when all before it is answered. False when it must wait. */
+__attribute__((noinline)) static bool run_across(struct kw_session *session, const struct kw_command *cmd, size_t argc,
+                                                 begin_fn *begin) {
+    struct kw_worker *worker = session->worker;
+    kw_str_clear(&worker->scratch);
+    if (kw_names_reserved_anywhere(session, cmd, worker->argv, argc, &worker->scratch)) {
+        reject(session, cmd, &worker->scratch);
+        return true;
+    }
+    if (session->pipeline.queue_head) {
+        session->pipeline.wait_idle = true;
+        return false;
+    }
+    begin(session, cmd, worker->argv, argc);
+    return true;
+}
+
+/* The planner has refused the command: for keys in several slots, or another reason. False when it must wait. */
+__attribute__((noinline)) static bool run_refused(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_plan *plan, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (cmd->traits & KW_TRAIT_DATABASE && kw_copy_leaves_database(session, cmd, worker->argv, argc)) return true;
+    kw_str_clear(&worker->scratch);
+    if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
+        /* for this client */
+    } else if (plan->crosses && kw_server_limits(worker->server)->cross_slot) {
+        if (kw_across_serves(session, cmd, worker->argv, argc, &worker->scratch))
+            return run_across(session, cmd, argc, kw_across_command);
+    } else {
+        kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
+    }
+    reject(session, cmd, &worker->scratch);
+    return true;
+}
+
 /*
  * Runs the command or queues it in a transaction. False when it must wait. `queued` is set when it was queued or
  * refused there.
  */
-static bool run_plan(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                     size_t argc, bool *queued) {
+static bool run_named(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                      size_t argc, bool *queued) {
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) note_script(session, cmd, argc);
@@ -393,14 +457,20 @@ static bool run_plan(struct kw_session *session, const struct kw_command *cmd, c
         return true;
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_across_watches(session, &plan)) {
+        return run_across(session, cmd, argc, kw_across_watch);
+    }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
+        if (KW_UNLIKELY(kw_names_may_be_reserved(session, &plan)) && refuses_names(session, cmd, &plan)) break;
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && refuses_forward(session, cmd, &plan)) break;
         forward(session, cmd, frame, &plan, argc);
         break;
-    case KW_PLAN_SPLIT: split(session, cmd, frame, &plan, argc); break;
+    case KW_PLAN_SPLIT:
+        if (!refuses_names(session, cmd, &plan)) split(session, cmd, frame, &plan, argc);
+        break;
     case KW_PLAN_ANSWERED:
         if (must_wait(session, cmd, plan.kind)) return false;
         kw_command_run(session, cmd, worker->argv, argc);
@@ -410,12 +480,44 @@ static bool run_plan(struct kw_session *session, const struct kw_command *cmd, c
         shards(session, cmd, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
         break;
-    case KW_PLAN_ERROR:
-        kw_str_clear(&worker->scratch);
-        reject(session, cmd, kw_cluster_refuses(session, cmd, &worker->scratch) ? &worker->scratch : plan.error);
-        break;
+    case KW_PLAN_ERROR: return run_refused(session, cmd, &plan, argc);
     }
     return true;
+}
+
+/*
+ * Does the same where keys may have other names at the nodes: in a numbered database, or with families. Apart, so that
+ * the others do not pay for its variables.
+ */
+__attribute__((noinline)) static bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    struct kw_named_command named;
+    struct kw_str error = {0};
+    if (kw_name_rule(cmd) == KW_NAMES_COPY && !session->transaction &&
+        kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
+        return true;
+    }
+    if (!kw_named_command_begin(session, cmd, frame, argc, &named, &error)) {
+        reject(session, cmd, &error);
+        kw_str_deinit(&error);
+        return true;
+    }
+    bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
+    kw_named_command_end(&named);
+    session->worker->names_durable = 0;
+    return taken;
+}
+
+/* Does the same for any client. */
+static inline bool run_plan(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    const struct kw_arg *argv = session->worker->argv;
+    if (KW_LIKELY(!(session->pipeline.space | session->worker->serves_locks)))
+        return run_named(session, cmd, frame, argc, queued);
+    if (session->worker->serves_locks && kw_recipe_claims(session, cmd, argv, argc))
+        return kw_recipe_serve(session, cmd, argv, argc);
+    if (!session->pipeline.space) return run_named(session, cmd, frame, argc, queued);
+    return run_renamed(session, cmd, frame, argc, queued);
 }
 
 /* Does the same while there are monitors or a pause. */
@@ -429,6 +531,7 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
         return true;
     }
     if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
+    if (kw_names_change_holds(session, cmd, worker->argv, argc)) return false;
     struct kw_str line = {0};
     const struct kw_request *last = session->pipeline.queue_tail;
     bool queued = false;
@@ -447,9 +550,34 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
 static void show_stream(struct kw_session *session, const struct kw_command *cmd,
                         const struct kw_request_parse *parse) {
     struct kw_str line = {0};
+    const struct kw_space *space = kw_space_of(session->pipeline.space);
+    for (uint32_t i = 0; space && i < parse->argc_seen; i++) {
+        struct kw_arg *arg = &session->worker->argv[i];
+        struct kw_arg name = arg->data ? kw_space_restore(space, arg->data, arg->len, NULL) : *arg;
+        if (name.data) *arg = name;
+    }
     kw_monitor_line(session, cmd, session->worker->argv, parse, NULL, &line);
     kw_monitor_show(session, &line);
     kw_str_deinit(&line);
+}
+
+static inline bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                       size_t argc) {
+    bool queued = false;
+    return KW_UNLIKELY(kw_alert_word(session->worker->alert)) ? run_alert(session, cmd, frame, argc)
+                                                              : run_plan(session, cmd, frame, argc, &queued);
+}
+
+/* Runs a command of scripts, unless it has to wait for the text of one. False: it is to be given again. */
+__attribute__((noinline)) static bool run_script(struct kw_session *session, const struct kw_command *cmd,
+                                                 const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    worker->script_use = 0;
+    enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
+    if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
+    bool taken = run(session, cmd, frame, argc);
+    if (taken) kw_script_texts_taken(session);
+    return taken;
 }
 
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame) {
@@ -466,19 +594,18 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
     if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
     struct kw_outq flattened = {0};
     bool taken = true;
-    if (KW_UNLIKELY(frame->big_count > 0) && !see_large(worker, cmd, frame, &flattened)) {
+    if (KW_UNLIKELY(frame->big_count > 0) && !see_large(session, cmd, frame, &flattened)) {
         kw_session_close(session);
     } else {
-        bool queued = false;
-        taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
-                                                          : run_plan(session, cmd, frame, argc, &queued);
+        taken = KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
+                                                          : run(session, cmd, frame, argc);
         if (!taken) {
             /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is given again. */
             session->reply_skip_next = session->pipeline.reply_skip;
             if (session->pipeline.tracking) kw_tracking_caching(session, session->pipeline.caching);
         }
     }
-    kw_outq_clear(&flattened, worker->pool);
+    if (KW_UNLIKELY(flattened.head != NULL)) kw_outq_clear(&flattened, worker->pool);
     return taken;
 }
 
@@ -491,18 +618,26 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (!cmd || session->transaction || cmd->container || kw_script_wrap_wanted(cmd) ||
-        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor)
+        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
+        kw_alert_word(worker->alert) & KW_ALERT_FAMILIES)
         return false;
+    if (session->pipeline.space) {
+        if (!kw_named_stream(session, cmd, intake)) return false;
+        (void)fill_argv(worker, parse, intake->carry->data, have); /* there was room before */
+    }
     if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, have, &slot)) return false;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool known = kw_command_keys_early(cmd, worker->argv, parse->argc, have, &keys) > 0;
     const struct kw_arg *key = known ? &worker->argv[keys.pos[0]] : NULL;
+    if (key && !session->pipeline.database && kw_space_owner(key->data, key->len)) key = NULL; /* it may be refused */
+    if (key && worker->serves_locks && kw_recipe_claims(session, cmd, worker->argv, have)) key = NULL;
     struct kw_request *req = NULL;
     if (key && key->len < KW_REF_MIN) {
         session->pipeline.reply_skip = session->reply_skip_next;
         session->reply_skip_next = false;
         req = request_for(session, cmd, slot);
+        if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
         session->pipeline.hold = true;
         session->last_command = (uint16_t)(cmd->id + 1);

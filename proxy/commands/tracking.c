@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/names/space.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
@@ -71,6 +72,12 @@ static bool take_option(struct kw_command_call *call, struct wish *wish, size_t 
     return true;
 }
 
+/* A prefix as the client has given it. */
+static struct kw_arg own_prefix(const struct kw_arg *prefix) {
+    const struct kw_space *space = kw_space_of(kw_space_owner(prefix->data, prefix->len));
+    return space ? kw_space_restore(space, prefix->data, prefix->len, NULL) : *prefix;
+}
+
 static bool begins_with(const struct kw_arg *a, const struct kw_arg *b) {
     size_t len = a->len < b->len ? a->len : b->len;
     return memcmp(a->data, b->data, len) == 0;
@@ -84,20 +91,23 @@ static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *o
                          const struct kw_tracking_options *now) {
     for (size_t i = 0; i < options->prefix_count; i++) {
         const struct kw_arg *mine = &options->prefixes[i];
+        struct kw_arg shown = own_prefix(mine), other;
         for (size_t k = 0; now && k < now->prefix_count; k++) {
             if (!begins_with(mine, &now->prefixes[k])) continue;
+            other = own_prefix(&now->prefixes[k]);
             kw_str_resp_error(out,
                               "ERR Prefix '%.*s' overlaps with an existing prefix '%.*s'. Prefixes for a single client "
                               "must not overlap.",
-                              (int)mine->len, mine->data, (int)now->prefixes[k].len, now->prefixes[k].data);
+                              (int)shown.len, shown.data, (int)other.len, other.data);
             return false;
         }
         for (size_t k = i + 1; k < options->prefix_count; k++) {
             if (!begins_with(mine, &options->prefixes[k])) continue;
+            other = own_prefix(&options->prefixes[k]);
             kw_str_resp_error(out,
                               "ERR Prefix '%.*s' overlaps with another provided prefix '%.*s'. Prefixes for a single "
                               "client must not overlap.",
-                              (int)mine->len, mine->data, (int)options->prefixes[k].len, options->prefixes[k].data);
+                              (int)shown.len, shown.data, (int)other.len, other.data);
             return false;
         }
     }
@@ -266,6 +276,7 @@ void kw_cmd_client_trackinginfo(struct kw_command_call *call) {
     kw_str_resp_text(call->out, "prefixes");
     kw_str_resp_array(call->out, now ? now->prefix_count : 0);
     for (size_t i = 0; now && i < now->prefix_count; i++) {
-        kw_str_resp_bulk(call->out, now->prefixes[i].data, now->prefixes[i].len);
+        struct kw_arg prefix = own_prefix(&now->prefixes[i]);
+        kw_str_resp_bulk(call->out, prefix.data, prefix.len);
     }
 }

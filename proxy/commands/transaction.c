@@ -8,11 +8,16 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/names/rules.h"
 #include "lua/calls.h"
+#include "proxy/commands/across.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/names/reserved.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/names.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
@@ -27,9 +32,13 @@ struct kw_transaction {
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool spoiled;
+    bool spread;                    /* over several slots: see across.h */
+    const struct kw_command *unfit; /* a queued command that cannot be in such a transaction; NULL: none */
     bool publishes;
+    uint8_t replicas;   /* the most that a family of its keys asks for: see request/durable.h */
     bool calls_scripts; /* some command calls a script by its SHA-1 */
     bool brings_scripts;
+    bool calls_functions;
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
 };
@@ -72,8 +81,43 @@ void kw_transaction_discard(struct kw_session *session) {
     session->transaction = NULL;
 }
 
+bool kw_transaction_is_spread(const struct kw_session *session) {
+    return session->transaction && (session->transaction->spread || kw_watch_has_marks(&session->pipeline));
+}
+
 int kw_transaction_length(const struct kw_session *session) {
     return session->transaction ? (int)session->transaction->count : -1;
+}
+
+const struct kw_str *kw_transaction_frames(const struct kw_session *session) {
+    return session->transaction ? &session->transaction->frames : NULL;
+}
+
+/* SELECT: the nodes have database 0 only. For a client in another one the number was mapped before. */
+static bool selects_same(const struct kw_session *session, const struct kw_arg *arg, struct kw_str *error) {
+    unsigned database;
+    if (!kw_database_number(session, arg, &database, error)) return false;
+    if (database > 0)
+        kw_str_resp_error(error, "ERR SELECT of another database is not supported through Keyway inside MULTI");
+    return database == 0;
+}
+
+/*
+ * The transaction gets keys in several slots. Whether it may; `error` has the reason, or nothing when the setting
+ * cross-slot is off.
+ */
+static bool spreads(struct kw_session *session, const struct kw_command *cmd, size_t argc, struct kw_str *error) {
+    struct kw_transaction *txn = session->transaction;
+    if (!kw_across_may(session, error)) return false;
+    if (!txn->spread && txn->unfit) {
+        kw_str_resp_error(error,
+                          "CROSSSLOT Keys in transaction don't hash to the same slot, and '%s', which is queued, "
+                          "cannot be done over several; a common hash tag in all names would fix it",
+                          txn->unfit->name);
+        return false;
+    }
+    txn->spread = kw_across_serves(session, cmd, NULL, argc, error);
+    return txn->spread;
 }
 
 /*
@@ -85,21 +129,29 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     struct kw_plan plan;
     *slot = -1;
     if (cmd->traits & KW_TRAIT_MULTI_NODE) {
-        return !(cmd->traits & KW_TRAIT_DATABASE) || kw_database_ok(&argv[1], error);
+        return !(cmd->traits & KW_TRAIT_DATABASE) || selects_same(session, &argv[1], error);
     }
     if (cmd->flags & KW_CMD_NO_MULTI) {
         say_not_allowed(session, cmd, error);
         return false;
     }
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    if (kw_names_reserved(session, argv, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
         if (kw_client_user_may(cmd)) return true;
         break;
-    case KW_PLAN_ERROR: kw_str_append(error, plan.error->data, plan.error->len); return false;
+    case KW_PLAN_ERROR:
+        if (plan.crosses && kw_names_reserved_anywhere(session, cmd, argv, argc, error)) return false;
+        /* Of MSET without its last value the reply to EXEC tells. */
+        if ((plan.crosses || plan.serve == KW_SERVE_SPLIT_SET) && spreads(session, cmd, argc, error)) return true;
+        if (!error->len) kw_names_clean(session->pipeline.space, plan.error, error);
+        return false;
     case KW_PLAN_SPLIT:
+        if (spreads(session, cmd, argc, error)) return true;
+        if (error->len) return false;
         kw_str_resp_error(error,
                           "CROSSSLOT Keys in request don't hash to the same slot: inside MULTI '%s' cannot be split",
                           cmd->name);
@@ -145,6 +197,7 @@ static void note_command(struct kw_transaction *txn, const struct kw_command *cm
     if (slot >= 0) txn->slot = slot;
     txn->calls_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) != 0;
     txn->brings_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_TEXT) != 0;
+    txn->calls_functions |= kw_name_rule(cmd) == KW_NAMES_FUNCTION;
     txn->publishes |= cmd->serving->how == KW_SERVE_PUBLISH;
     if (txn->count == txn->commands_cap) {
         txn->commands_cap = txn->commands_cap ? txn->commands_cap * 2 : 8;
@@ -175,7 +228,11 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     int slot = -1;
     struct kw_str later = {0};
     bool ok = kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
-    if (ok && slot >= 0 && txn->slot >= 0 && slot != txn->slot) {
+    bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
+    if (ok && (crosses || txn->spread || kw_watch_has_marks(&session->pipeline)) &&
+        (spreads(session, cmd, argc, &reply) || reply.len)) {
+        ok = reply.len == 0;
+    } else if (ok && crosses) {
         kw_str_resp_error(
             &reply,
             "CROSSSLOT Keys in transaction don't hash to the same slot: '%s' is for slot %d, what was watched or "
@@ -184,7 +241,12 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         ok = false;
     }
     if (ok) {
+        struct kw_str why = {0};
+        if (!txn->unfit && kw_across_is_on(session) && !kw_across_serves(session, cmd, NULL, argc, &why))
+            txn->unfit = cmd;
+        kw_str_deinit(&why);
         note_command(txn, cmd, slot);
+        if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
         if (!txn->spoiled && !later.len) append_frame(&txn->frames, cmd, argv, argc, frame);
         kw_str_resp_simple(&reply, "QUEUED");
@@ -214,9 +276,11 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     req->start_us = kw_worker_now_us(worker);
     req->flags |= KW_REQF_MULTIKEY;
     req->skip_total = txn->count + 1;
+    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
+    if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
-    if (session->queued_write && kw_server_limits(worker->server)->durable) req->flags |= KW_REQF_DURABLE;
+    if (session->queued_write) kw_durable_mark(worker, req, txn->replicas);
     if (kw_watch_holds(&session->pipeline)) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
@@ -242,11 +306,24 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
     } else if (kw_watch_is_lost(&session->pipeline)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
-    } else if (txn->count == 0 && !kw_watch_holds(&session->pipeline)) {
+    } else if (txn->spread && kw_watch_holds(&session->pipeline)) {
+        /* A link watches, and cannot say what happens at other shards. The client tries again, with digests. */
+        kw_str_resp_null_array(&reply, kw_session_resp(session));
+        kw_watch_release(&session->pipeline);
+        session->pipeline.rare->wants_marks = true;
+    } else if (txn->count == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_has_marks(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
         count_commands(session);
-        send_all(session, cmd);
+        if (kw_transaction_is_spread(session)) {
+            if (txn->brings_scripts) {
+                kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
+            }
+            kw_across_transaction(session, cmd, &txn->frames);
+            kw_watch_release(&session->pipeline);
+        } else {
+            send_all(session, cmd);
+        }
     }
     kw_command_answer(session, &reply);
     kw_str_deinit(&reply);

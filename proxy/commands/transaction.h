@@ -28,8 +28,13 @@ void kw_transaction_spoil(struct kw_session *session);
 void kw_transaction_refuse(struct kw_session *session, const struct kw_command *cmd, const char *text,
                            struct kw_str *out);
 void kw_transaction_discard(struct kw_session *session);
+/* Whether it has keys in several slots: EXEC waits for what is before it then. */
+bool kw_transaction_is_spread(const struct kw_session *session);
 /* The number of queued commands; -1 outside a transaction. */
 int kw_transaction_length(const struct kw_session *session);
+
+/* MULTI and the queued commands, as nodes get them. Borrowed; NULL outside a transaction. */
+const struct kw_str *kw_transaction_frames(const struct kw_session *session);
 
 /* Queues or refuses a command, and sends the reply. False when it must run now. */
 bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

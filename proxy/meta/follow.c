@@ -4,6 +4,7 @@
  */
 #include "proxy/meta/follow.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -15,26 +16,42 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "cluster/topology/discovery.h"
+#include "lua/across/texts.h"
+#include "proxy/meta/families.h"
+#include "proxy/meta/flush.h"
 #include "proxy/meta/live.h"
+#include "proxy/request/durable.h"
 #include "proxy/thread/server.h"
+#include "raft/client/meta_frame.h"
+#include "raft/state/recipe/recipe.h"
 
-enum { LEADERLESS_MS = 2000 }; /* an election takes less time */
+enum {
+    LEADERLESS_MS = 2000, /* an election takes less time */
+    CONFIRMED_MS = 1,     /* replicas as a rule confirm in less */
+    PUBLISHED_MS = 100,   /* the workers have a new topology much earlier */
+};
 
 static const char service[] = "metadata service";
 
 struct kw_follow {
-    struct kw_meta_client *client;  /* own */
-    struct kw_discovery *discovery; /* borrowed */
-    struct kw_server *server;       /* borrowed */
-    char *id;                       /* own; of this process */
-    uint64_t fence;                 /* version of the failover whose old primary is fenced; 0: none */
-    struct kw_map *map;             /* own reference; NULL when there is none yet */
-    bool believed;                  /* discovery uses the map as its hint */
-    bool down;                      /* the log says that no node can be followed */
-    struct kw_live *live;           /* own */
-    bool asked;                     /* the cluster-wide settings were requested, and there is no reply yet */
-    bool ask_again;                 /* they have changed since that request */
-    bool followed;                  /* some node was followed before */
+    struct kw_meta_client *client;       /* own */
+    struct kw_discovery *discovery;      /* borrowed */
+    struct kw_server *server;            /* borrowed */
+    char *id;                            /* own; of this process */
+    uint64_t fence;                      /* version of the failover whose old primary is fenced; 0: none */
+    bool published;                      /* the topology says so */
+    unsigned barriers;                   /* under way: only when the last has passed, all workers know */
+    uv_timer_t again;                    /* asks the workers again whether nothing is under way to it */
+    uv_timer_t moved;                    /* slots have moved; workers may not know yet who owns them */
+    struct kw_map *map;                  /* own reference; NULL when there is none yet */
+    bool believed;                       /* discovery uses the map as its hint */
+    bool down;                           /* the log says that no node can be followed */
+    struct kw_live *live;                /* own */
+    struct kw_flush *flush;              /* own */
+    bool asked;                          /* the cluster-wide settings were requested, and there is no reply yet */
+    bool ask_again;                      /* they have changed since that request */
+    bool followed;                       /* some node was followed before */
+    struct kw_families_follow *families; /* own */
     uv_mutex_t lock;
     struct kw_meta_client_facts facts; /* under the lock */
     void (*closed)(void *ctx);
@@ -62,6 +79,8 @@ static void on_map(void *ctx, struct kw_map *map) {
 
 /* ---- fences ---- */
 
+static void on_again(uv_timer_t *timer);
+
 static void on_fence_told(void *ctx, int err, const char *reply, size_t len) {
     (void)ctx;
     (void)reply;
@@ -70,33 +89,100 @@ static void on_fence_told(void *ctx, int err, const char *reply, size_t len) {
     if (err) kw_log(KW_LOG_VERBOSE, "metadata: the leader could not be told of a fence: %s", kw_error_text(err));
 }
 
-/* No worker sends anything to the node any more. */
-static void on_fence_in_force(void *ctx) {
+/* No worker sends to the node what may not go there any more. */
+static void on_fence_in_force(void *ctx, bool settled) {
     struct kw_follow *follow = ctx;
     char version[24];
     const char *argv[] = {"KEYWAY", "PROXY", "FENCED", follow->id, version};
     struct kw_meta_client_ask ask = {
         .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_fence_told, .ctx = follow};
-    if (follow->closed || !follow->fence) return;
+    if (--follow->barriers > 0 || !follow->published || follow->closed || !follow->fence) return;
+    if (!settled) {
+        uv_timer_start(&follow->again, on_again, CONFIRMED_MS, 0);
+        return;
+    }
     snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->fence);
     kw_meta_client_ask(follow->client, &ask);
 }
 
 static void on_fence_published(void *ctx) {
     struct kw_follow *follow = ctx;
-    if (!follow->closed) kw_server_barrier(follow->server, on_fence_in_force, follow);
+    if (follow->closed) return;
+    follow->published = true;
+    follow->barriers++;
+    kw_server_barrier(follow->server, kw_durable_is_settled, on_fence_in_force, follow);
 }
 
-static void on_fence(void *ctx, uint64_t version, const char *id) {
+static void on_again(uv_timer_t *timer) {
+    on_fence_published(timer->data);
+}
+
+static void on_fence(void *ctx, uint64_t version, const char *id, bool planned) {
     struct kw_follow *follow = ctx;
     if (!version && !follow->fence) return;
     follow->fence = version;
-    kw_discovery_fence(follow->discovery, id, version ? on_fence_published : NULL, follow);
+    follow->published = false;
+    uv_timer_stop(&follow->again);
+    kw_discovery_fence(follow->discovery, id, planned, version ? on_fence_published : NULL, follow);
+}
+
+/* ---- flushes of scripts ---- */
+
+static void on_flush(void *ctx, uint64_t version) {
+    kw_flush_told(((struct kw_follow *)ctx)->flush, version);
+}
+
+/* ---- slots that move ---- */
+
+static void on_moved(uv_timer_t *timer) {
+    atomic_store_explicit(&((struct kw_follow *)timer->data)->server->move, 0, memory_order_relaxed);
+}
+
+static void on_move(void *ctx, uint32_t name) {
+    struct kw_follow *follow = ctx;
+    uv_timer_stop(&follow->moved);
+    if (name)
+        atomic_store_explicit(&follow->server->move, name, memory_order_relaxed);
+    else
+        uv_timer_start(&follow->moved, on_moved, PUBLISHED_MS, 0);
+}
+
+/* ---- families ---- */
+
+static void on_families(void *ctx) {
+    kw_families_told(((struct kw_follow *)ctx)->families);
+}
+
+struct kw_families_follow *kw_follow_families(struct kw_follow *follow) {
+    return follow->families;
 }
 
 /* ---- cluster-wide settings ---- */
 
 static void ask_settings(struct kw_follow *follow);
+
+/* Settings that the first proxy with another value than this one makes those of the whole. */
+static const struct said {
+    const char *name, *nothing;
+} said[] = {{KW_RECIPE_PREFIX_SETTING, ""}, {KW_ACROSS_SETTING, "no"}};
+
+/* A change of the settings, by this or another proxy, has them read again; so has a new link. */
+static void on_said(void *ctx, int err, const char *reply, size_t len) {
+    const struct said *one = ctx;
+    if (!err && (reply[0] != '-' || kw_meta_is_error(reply, len, "CONFLICT"))) return;
+    kw_log(KW_LOG_WARNING, "metadata: the service has not taken the %s of this proxy yet: %.*s", one->name,
+           err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
+}
+
+static void say(struct kw_follow *follow, const struct said *one) {
+    char *value = kw_live_unsaid(follow->live, one->name, one->nothing);
+    if (!value) return;
+    const char *argv[] = {"KEYWAY", "PUT", "config", one->name, value, "EXPECT", "ABSENT"};
+    struct kw_meta_client_ask ask = {
+        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_said, .ctx = (void *)one};
+    kw_meta_client_ask(follow->client, &ask);
+    kw_free(value);
+}
 
 static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     struct kw_follow *follow = ctx;
@@ -109,6 +195,8 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
         kw_log(KW_LOG_WARNING, "metadata: the settings of the whole were not read: %s", kw_error_text(err));
     } else {
         kw_meta_client_report(follow->client, report.data);
+        for (size_t i = 0; i < KW_ARRAY_LEN(said); i++) say(follow, &said[i]);
+        if (kw_live_has(follow->live, KW_ACROSS_SETTING)) follow->server->may_lock = true;
     }
     kw_str_deinit(&report);
     if (follow->ask_again) ask_settings(follow);
@@ -124,6 +212,10 @@ static void ask_settings(struct kw_follow *follow) {
 
 static void on_config(void *ctx) {
     ask_settings(ctx);
+}
+
+void kw_follow_settings(struct kw_follow *follow) {
+    if (!follow->closed) ask_settings(follow);
 }
 
 /* ---- the link to the service ---- */
@@ -151,7 +243,8 @@ static void watch_leader(const struct kw_meta_client_facts *facts) {
 static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
     watch_leader(facts);
-    kw_discovery_need_majority(follow->discovery, !facts->up);
+    /* A node without a leader does not hear of fences either. */
+    kw_discovery_need_majority(follow->discovery, !facts->up || facts->leader_id == 0);
     uv_mutex_lock(&follow->lock);
     follow->facts = *facts;
     uv_mutex_unlock(&follow->lock);
@@ -167,6 +260,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         kw_log(follow->down || !follow->followed ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "metadata: follows %s%s",
                facts->node, follow->down ? "; the service is back" : "");
         follow->followed = true;
+        kw_families_told(follow->families);
         follow->down = false;
         if (!follow->believed) believe(follow);
         return;
@@ -176,7 +270,8 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
            "metadata: no node of the service can be followed (%s: %s); goes on with what the Redis nodes say. %s",
            facts->node, facts->why,
            facts->refused ? "Correct meta-secret" : "Start the metadata nodes, or correct meta-nodes");
-    if (follow->fence) on_fence(follow, 0, "");
+    kw_families_unreachable(follow->families);
+    /* A fence stays: the leader may rely on it, and go on. */
     if (follow->believed) kw_discovery_hint(follow->discovery, NULL);
     follow->believed = false;
 }
@@ -225,6 +320,9 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         .on_facts = on_facts,
         .on_fence = on_fence,
         .on_config = on_config,
+        .on_flush = on_flush,
+        .on_move = on_move,
+        .on_families = on_families,
         .ctx = follow,
     };
     int err = kw_meta_client_new(&follow->client, loop, &options);
@@ -234,14 +332,20 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         kw_free(follow);
         return err;
     }
+    follow->flush = kw_flush_new(loop, opts->server, follow->client, follow->id);
+    follow->families = kw_families_follow_new(loop, follow->client, follow->id, &opts->families);
+    uv_timer_init(loop, &follow->again);
+    follow->again.data = follow;
+    uv_timer_init(loop, &follow->moved);
+    follow->moved.data = follow;
     int rc = uv_mutex_init(&follow->lock);
     KW_ASSERT(rc == 0);
     *out = follow;
     return 0;
 }
 
-static void on_closed(void *ctx) {
-    struct kw_follow *follow = ctx;
+static void on_timer_closed(uv_handle_t *timer) {
+    struct kw_follow *follow = timer->data;
     void (*closed)(void *ctx) = follow->closed;
     void *closed_ctx = follow->closed_ctx;
     kw_map_unref(follow->map);
@@ -252,8 +356,28 @@ static void on_closed(void *ctx) {
     closed(closed_ctx);
 }
 
+static void on_again_closed(uv_handle_t *timer) {
+    uv_close((uv_handle_t *)&((struct kw_follow *)timer->data)->moved, on_timer_closed);
+}
+
+static void on_families_closed(void *ctx) {
+    struct kw_follow *follow = ctx;
+    uv_close((uv_handle_t *)&follow->again, on_again_closed);
+}
+
+static void on_flush_closed(void *ctx) {
+    struct kw_follow *follow = ctx;
+    kw_families_follow_close(follow->families, on_families_closed, follow);
+}
+
+static void on_closed(void *ctx) {
+    struct kw_follow *follow = ctx;
+    kw_flush_close(follow->flush, on_flush_closed, follow);
+}
+
 void kw_follow_close(struct kw_follow *follow, void (*closed)(void *ctx), void *ctx) {
     follow->closed = closed;
     follow->closed_ctx = ctx;
+    kw_families_follow_stop(follow->families);
     kw_meta_client_close(follow->client, on_closed, follow);
 }

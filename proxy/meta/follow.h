@@ -9,6 +9,7 @@
 #include <uv.h>
 
 #include "base/str.h"
+#include "proxy/meta/families.h"
 #include "raft/client/meta_client.h"
 
 struct kw_follow;
@@ -18,12 +19,13 @@ struct kw_server;
 
 struct kw_follow_options {
     const char *nodes, *secret;
-    const char *id;                 /* id of this process */
-    const char *address;            /* "host:port" that this proxy listens on; the host may be a wildcard */
-    unsigned workers;               /* number of worker threads */
-    struct kw_discovery *discovery; /* borrowed; must outlive this */
-    struct kw_server *server;       /* borrowed; its workers */
-    struct kw_config *cfg;          /* borrowed; cluster-wide settings are applied to it */
+    const char *id;                  /* id of this process */
+    const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
+    unsigned workers;                /* number of worker threads */
+    struct kw_discovery *discovery;  /* borrowed; must outlive this */
+    struct kw_server *server;        /* borrowed; its workers */
+    struct kw_config *cfg;           /* borrowed; cluster-wide settings are applied to it */
+    struct kw_family_hooks families; /* how this process changes its families */
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
@@ -31,6 +33,12 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
 
 /* Sends a command. See kw_meta_client_ask. Main thread. */
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask);
+
+/* Reads the cluster-wide settings again, and tells the service those of this proxy that it lacks. Main thread. */
+void kw_follow_settings(struct kw_follow *follow);
+
+/* For changes of families that begin here. Main thread. */
+struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
 
 /* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out);

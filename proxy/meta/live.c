@@ -4,9 +4,9 @@
  */
 #include "proxy/meta/live.h"
 
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include <hiredis/hiredis.h>
 
@@ -15,6 +15,13 @@
 #include "base/config.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "cluster/names/space.h"
+#include "raft/state/recipe/recipe.h"
+
+/* Settings that are compared with those of the whole: they decide which names keys have at the nodes. */
+static const struct {
+    const char *name, *unsaid; /* the default, where the service has none */
+} compared[] = {{"databases", "16"}, {"databases-spread", ""}};
 
 enum { WHY_SHOWN = 160, REPORT_BYTES_MAX = 3000 };
 
@@ -28,6 +35,8 @@ struct setting {
 
 struct kw_live {
     struct kw_config *cfg;
+    bool prefix_seen;         /* the service has a lock-prefix */
+    bool databases_judged;    /* they are those of the whole */
     struct setting *settings; /* own; the cluster-wide settings that are applied */
 };
 
@@ -62,11 +71,84 @@ static char *value_now(struct kw_live *live, const char *name) {
     return value;
 }
 
+/*
+ * The prefix of lock libraries is compared, not applied: where two proxies had two of them, one lock would have two
+ * holders. So a proxy whose own differs ends.
+ */
+static void judge_prefix(struct kw_live *live, const char *value) {
+    char *own = value_now(live, KW_RECIPE_PREFIX_SETTING);
+    live->prefix_seen = true;
+    if (own && strcmp(own, value) != 0) {
+        kw_log(
+            KW_LOG_WARNING,
+            "locks: this proxy ends, because its lock-prefix is '%s' and that of the whole is '%s'. Write the latter "
+            "into its configuration, or see docs/locks.md for how to change it",
+            own, value);
+        _exit(1);
+    }
+    kw_free(own);
+}
+
+/* Both settings are numbers, or lists of them in any order. */
+static bool is_same(const char *a, const char *b) {
+    unsigned one, other;
+    if (strcmp(a, b) == 0) return true;
+    return kw_space_parse_spread(a, &one) && kw_space_parse_spread(b, &other) && one == other;
+}
+
+static void judge(struct kw_live *live, const redisReply *items, const char *name, const char *value) {
+    for (size_t i = 0; i < items->elements; i += 3) {
+        if (strcmp(items->element[i]->str, name) == 0) value = items->element[i + 1]->str;
+    }
+    char *own = value_now(live, name);
+    if (own && !is_same(own, value)) {
+        kw_log(KW_LOG_WARNING,
+               "databases: this proxy ends, because its configuration says `%s %s`, and that of the whole is %s. "
+               "Correct it, or see docs/databases.md for how to change it everywhere",
+               name, own[0] ? own : "\"\"", value[0] ? value : "\"\"");
+        _exit(1);
+    }
+    kw_free(own);
+}
+
+/*
+ * The databases are compared once, when the settings of the whole are first read. No proxy writes them there, or a new
+ * one with others could end all the rest.
+ */
+static void judge_databases(struct kw_live *live, const redisReply *items) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !live->databases_judged; i++) {
+        judge(live, items, compared[i].name, compared[i].unsaid);
+    }
+    live->databases_judged = true;
+}
+
+static bool is_compared(const char *name) {
+    bool found = strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++) found |= strcmp(name, compared[i].name) == 0;
+    return found;
+}
+
+static struct setting *find(const struct kw_live *live, const char *name) {
+    struct setting *one = live->settings;
+    while (one && strcmp(one->name, name) != 0) one = one->next;
+    return one;
+}
+
+bool kw_live_has(const struct kw_live *live, const char *name) {
+    return find(live, name) || (live->prefix_seen && strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0);
+}
+
+char *kw_live_unsaid(struct kw_live *live, const char *name, const char *nothing) {
+    char *own = kw_live_has(live, name) ? NULL : value_now(live, name);
+    if (own && strcmp(own, nothing) != 0) return own;
+    kw_free(own);
+    return NULL;
+}
+
 /* Applies one setting. Returns 0, or an error code with the reason in `err`. */
 static int take(struct kw_live *live, const char *name, const char *value, unsigned long long version,
                 struct kw_config_error *err) {
-    struct setting *one = live->settings;
-    while (one && strcmp(one->name, name) != 0) one = one->next;
+    struct setting *one = find(live, name);
     if (one) one->seen = true;
     if (one && one->version == version) return 0;
     char *before = one ? NULL : value_now(live, name);
@@ -127,11 +209,14 @@ static bool is_scan(const redisReply *reply) {
 
 static void take_all(struct kw_live *live, const redisReply *items, struct kw_str *report) {
     for (struct setting *one = live->settings; one; one = one->next) one->seen = false;
+    live->prefix_seen = false;
+    judge_databases(live, items);
     for (size_t i = 0; i < items->elements; i += 3) {
         const char *name = items->element[i]->str, *value = items->element[i + 1]->str;
         unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
         struct kw_config_error err = {""};
-        int rc = take(live, name, value, version, &err);
+        if (strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0) judge_prefix(live, value);
+        int rc = is_compared(name) ? 0 : take(live, name, value, version, &err);
         tell(report, name, version, rc ? err.text : NULL);
     }
     give_back_removed(live);

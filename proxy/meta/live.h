@@ -5,6 +5,7 @@
 #ifndef KW_PROXY_META_LIVE_H
 #define KW_PROXY_META_LIVE_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/str.h"
@@ -22,5 +23,11 @@ void kw_live_free(struct kw_live *live);
  * the reply has another form.
  */
 int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
+
+/* Whether the service had this setting at the last kw_live_take(). */
+bool kw_live_has(const struct kw_live *live, const char *name);
+
+/* The value that this proxy has itself, own. NULL: it has none, or `nothing`, or the service has one. */
+char *kw_live_unsaid(struct kw_live *live, const char *name, const char *nothing);
 
 #endif

@@ -8,9 +8,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "cluster/names/space.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/slots.h"
+#include "proxy/settings.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
@@ -166,7 +168,12 @@ static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const st
      * is sent only by the node where it happens.
      */
     if (feed != topic->main && !(topic->everywhere && is_notification(channel))) return;
-    kw_pubsub_deliver(topic, frame);
+    bool renamed = kw_space_number(0) || kw_server_limits(feed->pubsub->worker->server)->databases > 1;
+    if (renamed && is_notification(channel)) {
+        kw_pubsub_notify(topic, frame);
+    } else {
+        kw_pubsub_deliver(topic, frame);
+    }
 }
 
 /* Handles a push, of which `head` has the first `len` bytes. False when more bytes are needed. */

@@ -7,10 +7,13 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/glob.h"
+#include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/complete.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
+#include "proxy/settings.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -78,15 +81,21 @@ static struct kw_membership *member_get(struct kw_session *session, enum kw_topi
     struct kw_subscriber *sub = session->rare->sub;
     struct kw_membership *member = member_find(sub, kind, name->data, name->len);
     if (member) return member;
-    struct kw_topic *topic = kw_topic_get(session->worker->pubsub, kind, name->data, name->len);
+    struct kw_worker *worker = session->worker;
+    struct kw_str at_node = {0};
+    bool renamed = kw_notify_at_node(kw_server_limits(worker->server)->databases, kind, name, &at_node);
+    struct kw_topic *topic = renamed ? kw_topic_get(worker->pubsub, kind, at_node.data, at_node.len)
+                                     : kw_topic_get(worker->pubsub, kind, name->data, name->len);
+    kw_str_deinit(&at_node);
     member = kw_calloc(1, sizeof(*member));
     member->topic = topic;
+    if (renamed) member->own_name = kw_strndup(name->data, name->len);
     member->session = session;
     member->pending = true;
     member->next = topic->members;
     if (topic->members) topic->members->prev = member;
     topic->members = member;
-    kw_table_add(&sub->tables[kind], &member->node, topic->name, topic->node.len);
+    kw_table_add(&sub->tables[kind], &member->node, renamed ? member->own_name : topic->name, name->len);
     return member;
 }
 
@@ -113,8 +122,32 @@ static void member_free(struct kw_membership *member) {
         topic->members = member->next;
     }
     if (member->next) member->next->prev = member->prev;
+    kw_free(member->own_name);
     kw_free(member);
     if (!topic->members) kw_topic_free(topic);
+}
+
+static bool is_renamed(unsigned databases, const struct kw_membership *member) {
+    const struct kw_topic *topic = member->topic;
+    const char *own = member->own_name ? member->own_name : topic->name;
+    struct kw_arg name = {own, member->node.len}, now = name;
+    struct kw_str at_node = {0};
+    if (kw_notify_at_node(databases, topic->kind, &name, &at_node)) now = (struct kw_arg){at_node.data, at_node.len};
+    bool same = now.len == topic->node.len && memcmp(now.data, topic->name, now.len) == 0;
+    kw_str_deinit(&at_node);
+    return !same;
+}
+
+bool kw_pubsub_is_renamed(const struct kw_session *session) {
+    const struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
+    unsigned databases = kw_server_limits(session->worker->server)->databases;
+    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
+        for (struct kw_table_node *node = kw_table_next(&sub->tables[kind], NULL); node;
+             node = kw_table_next(&sub->tables[kind], node)) {
+            if (is_renamed(databases, KW_CONTAINER_OF(node, struct kw_membership, node))) return true;
+        }
+    }
+    return false;
 }
 
 /* ---- SUBSCRIBE */
@@ -147,8 +180,8 @@ static void finish(struct kw_subscribe_wait *wait) {
     for (size_t i = 0; i < wait->count; i++) {
         struct kw_membership *member = wait->named[i];
         member_activate(member);
-        confirm(&out, kw_session_resp(session), subscribe_words[wait->kind], member->topic->name,
-                member->topic->node.len, count_shown(session->rare->sub, wait->kind));
+        confirm(&out, kw_session_resp(session), subscribe_words[wait->kind], member->node.key, member->node.len,
+                count_shown(session->rare->sub, wait->kind));
     }
     note_state(session);
     wait_free(worker->pubsub, wait);
@@ -347,6 +380,7 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
         next = member->next;
         struct kw_session *session = member->session;
         if (member->pending || session->pipeline.closing) continue;
+        if (member->own_name) continue; /* it wants notifications only: see kw_pubsub_notify */
         struct kw_outq *to = kw_session_push_queue(session);
         /* The client is closed when memory is exhausted, or when it has too many unread bytes. */
         if (append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') || kw_flow_over_limit(session)) {
@@ -355,6 +389,28 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
             if (!next) return;
         }
     }
+}
+
+void kw_pubsub_notify(struct kw_topic *topic, const struct kw_outq *frame) {
+    struct kw_notification news;
+    struct kw_str text = {0};
+    struct kw_membership *next = kw_notification_init(&news, topic->kind, frame) ? topic->members : NULL;
+    for (struct kw_membership *member = next; member; member = next) {
+        next = member->next;
+        struct kw_session *session = member->session;
+        struct kw_arg name = {member->node.key, member->node.len};
+        if (member->pending || session->pipeline.closing) continue;
+        kw_str_clear(&text);
+        if (!kw_notification_put(&news, topic->kind, &name, kw_session_resp(session), &text)) continue;
+        struct kw_outq *to = kw_session_push_queue(session);
+        bool ok =
+            kw_outq_copy_try(to, session->worker->pool, text.data, text.len, 4096) && !kw_flow_over_limit(session);
+        if (ok) continue;
+        while (next && next->session == session) next = next->next; /* they are freed now, and maybe the topic */
+        kw_session_close(session);
+    }
+    kw_str_deinit(&text);
+    kw_notification_deinit(&news);
 }
 
 /* ---- changes of the cluster */
@@ -378,4 +434,42 @@ void kw_pubsub_tick(struct kw_pubsub *pubsub) {
     if (pubsub->unsettled) place_all(pubsub); /* first, because kw_feed_tick() closes feeds without sources */
     if (pubsub->feeds) kw_feed_tick(pubsub);
     if (pubsub->waits) check_waits(pubsub, kw_worker_now_us(pubsub->worker));
+}
+
+/* ---- messages of the proxy's own */
+
+/* The topic may be gone: a client that does not read is closed, with all its subscriptions. */
+static void tell_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const struct kw_arg *name,
+                       const struct kw_arg *channel, const struct kw_arg *text) {
+    bool pattern = kind == KW_TOPIC_PATTERN;
+    struct kw_pool *pool = pubsub->worker->pool;
+    struct kw_topic *topic = kw_topic_find(pubsub, kind, name->data, name->len);
+    struct kw_str frame = {0};
+    struct kw_outq queue = {0};
+    if (!topic) return;
+    kw_str_resp_push(&frame, 3, pattern ? 4 : 3);
+    kw_str_resp_text(&frame, pattern ? "pmessage" : "message");
+    if (pattern) kw_str_resp_bulk(&frame, name->data, name->len);
+    kw_str_resp_bulk(&frame, channel->data, channel->len);
+    kw_str_resp_bulk(&frame, text->data, text->len);
+    if (kw_outq_copy_try(&queue, pool, frame.data, frame.len, frame.len)) kw_pubsub_deliver(topic, &queue);
+    kw_outq_clear(&queue, pool);
+    kw_str_deinit(&frame);
+}
+
+void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
+    struct kw_pubsub *pubsub = worker->pubsub;
+    const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
+    struct kw_arg *matching = kw_calloc(patterns->count + 1, sizeof(*matching));
+    size_t count = 0;
+    for (struct kw_table_node *node = NULL; (node = kw_table_next(patterns, node));) {
+        if (!kw_glob_match(node->key, node->len, channel->data, channel->len, false)) continue;
+        matching[count++] = (struct kw_arg){kw_strndup(node->key, node->len), node->len};
+    }
+    tell_topic(pubsub, KW_TOPIC_CHANNEL, channel, channel, text);
+    for (size_t i = 0; i < count; i++) {
+        tell_topic(pubsub, KW_TOPIC_PATTERN, &matching[i], channel, text);
+        kw_free((void *)matching[i].data);
+    }
+    kw_free(matching);
 }

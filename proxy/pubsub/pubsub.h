@@ -45,8 +45,14 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
 /* RESET: ends all subscriptions in the same way. `out` already has the reply. */
 void kw_pubsub_reset(struct kw_session *session, struct kw_str *out);
 
+/* Sends a message of the proxy's own to the clients of this worker that are subscribed to the channel. */
+void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
+
 /* Ends all subscriptions at once, because the session ends or is reset. */
 void kw_pubsub_leave(struct kw_session *session);
+
+/* Whether a name of the session's is another one at the nodes by now, because families have changed. */
+bool kw_pubsub_is_renamed(const struct kw_session *session);
 
 /* How many names of that kind the session is subscribed to. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);

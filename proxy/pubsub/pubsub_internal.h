@@ -18,6 +18,7 @@ struct kw_membership {
     struct kw_session *session;        /* borrowed */
     struct kw_membership *prev, *next; /* in the topic's list */
     bool pending;                      /* the client has no confirmation yet, and gets no messages */
+    char *own_name;                    /* own; what the client calls the topic; NULL: as the nodes do. See notify.h */
 };
 
 /* The subscription of the worker to a topic at one node. */
@@ -111,6 +112,8 @@ void kw_feed_uncount(struct kw_feed *feed, const struct kw_topic *topic);
 /* ---- pubsub.c */
 /* Passes a message to all subscribers. `frame` is the node's push, in RESP3. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
+/* The same for a notification, where there are several databases. */
+void kw_pubsub_notify(struct kw_topic *topic, const struct kw_outq *frame);
 /* One of its commands has got its reply, or never will. */
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
 /* The topic has become ready: reply to clients that wait for it. */

@@ -7,6 +7,7 @@
 #include "base/error.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/group.h"
+#include "proxy/request/script_count.h"
 #include "proxy/request/watch.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/slowlog.h"
@@ -36,11 +37,13 @@ static void record(struct kw_worker *worker, struct kw_request *req) {
     if (!req->cmd || (req->flags & KW_REQF_LOCAL)) return;
     uint64_t total_us = kw_worker_now_us(worker) - req->start_us;
     kw_stats_command(&worker->stats, req->cmd, total_us, req->reply_type == '-');
+    kw_stats_time(&worker->stats, req->cmd, total_us);
     if (KW_UNLIKELY(req->reply_type == '-')) {
         char head[64];
         size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
         if (len) kw_stats_error(&worker->stats, head, len);
     }
+    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) kw_script_count(worker, req);
     kw_slowlog_consider(worker, req, total_us);
 }
 
@@ -109,7 +112,7 @@ void kw_request_emit_ready(struct kw_pipeline *pipeline) {
     }
     /* A large reply that is next to leave is passed on in pieces, as they come. */
     if (req && req->state == KW_REQ_INFLIGHT && req->reply.bytes >= STREAM_OUT_FROM && !req->group &&
-        req->reply_type != '-' && !(req->flags & (KW_REQF_RUN | KW_REQF_DURABLE))) {
+        req->reply_type != '-' && !(req->flags & (KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
         req->flags |= KW_REQF_REPLYING;
         req->reply_bytes += (uint32_t)req->reply.bytes;
         pipeline->held_bytes -= req->reply.bytes;

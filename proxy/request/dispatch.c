@@ -12,6 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "proxy/request/bundle.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
@@ -137,8 +138,8 @@ bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
 
 /*
  * A node may refuse a command with several keys (TRYAGAIN) as soon as somebody begins to move its slot, and yet run a
- * later command. So later writes of the slot wait for its reply, and later reads too if it writes itself. All else
- * stays pipelined.
+ * later command. So later writes of the slot wait for its reply, and later reads too if it writes itself; those that
+ * wait go together (bundle.h). All else stays pipelined.
  */
 static bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw_request *req) {
     if (req->slot < 0) return false;
@@ -156,7 +157,8 @@ static bool may_go_at_once(struct kw_pipeline *pipeline, const struct kw_request
     struct kw_worker *worker = pipeline->worker;
     if (pipeline->active_head == req) {
         pipeline->route_seq = worker->route_seq;
-        return !(req->flags & KW_REQF_EXCLUSIVE);
+        if (KW_LIKELY(!(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
+        return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_hopes;
     }
     if (pipeline->parked > 0 || pipeline->route_seq != worker->route_seq || (req->flags & KW_REQF_EXCLUSIVE))
         return false;
@@ -226,6 +228,8 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
         return false;
     }
     if (prefer && prefer != link) return false;
+    const uint32_t several = KW_REQF_MULTIKEY | KW_REQF_READONLY;
+    if ((req->flags & several) == KW_REQF_MULTIKEY && kw_bundle_send(link, req)) return true;
     struct kw_pipeline *pipeline = req->pipeline;
     kw_dispatch_unpark(req);
     if (req->start_us + 1000 < kw_worker_now_us(worker)) link->repeated++;
@@ -238,15 +242,18 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
 }
 
 /* A pass over many requests that cannot go costs other clients time, so the pause between passes grows. */
-static void plan_next_pass(struct kw_pipeline *pipeline, bool sent) {
+static void plan_next_pass(struct kw_pipeline *pipeline, bool sent, uint64_t due_us) {
     unsigned pause_ms = sent || !pipeline->pass_pause_ms ? PAUSE_FIRST_MS : pipeline->pass_pause_ms * 2U;
     pipeline->pass_pause_ms = (uint16_t)(pause_ms < PAUSE_LAST_MS ? pause_ms : PAUSE_LAST_MS);
     pipeline->pass_due_ms = kw_worker_now_ms(pipeline->worker) + pipeline->pass_pause_ms;
+    uint32_t due_ms = (uint32_t)((due_us + 999) / 1000);
+    if (due_us != UINT64_MAX && (int32_t)(due_ms - pipeline->pass_due_ms) < 0) pipeline->pass_due_ms = due_ms;
 }
 
 static void pass(struct kw_pipeline *pipeline) {
     struct kw_worker *worker = pipeline->worker;
     uint64_t now_us = kw_worker_now_us(worker);
+    uint64_t due_us = UINT64_MAX; /* when the first request may go that only waits for its time */
     bool sent = false;
     pipeline->needs_pass = false;
     kw_order_mark_later(pipeline);
@@ -267,7 +274,11 @@ static void pass(struct kw_pipeline *pipeline) {
             continue;
         }
         struct kw_link *prefer = NULL;
-        bool may = kw_order_may_send(worker, req, &prefer) && req->retry_us <= now_us;
+        bool may = kw_order_may_send(worker, req, &prefer);
+        if (may && req->retry_us > now_us) {
+            if (req->retry_us < due_us) due_us = req->retry_us;
+            may = false;
+        }
         if (may && try_send(worker, req, prefer)) {
             sent = true;
             if (req->state == KW_REQ_INFLIGHT) kw_order_note_inflight(worker, req);
@@ -277,7 +288,7 @@ static void pass(struct kw_pipeline *pipeline) {
     }
     /* What is in flight now may be on links of both kinds: until all is answered only passes know what may go. */
     if (KW_UNLIKELY(worker->durable)) pipeline->route_seq = worker->route_seq - 1;
-    plan_next_pass(pipeline, sent);
+    plan_next_pass(pipeline, sent, due_us);
 }
 
 void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) {

@@ -8,6 +8,8 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/names/family.h"
+#include "cluster/names/space.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
@@ -24,14 +26,22 @@ static bool writes(const struct kw_request *req) {
            req->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE);
 }
 
+void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas) {
+    unsigned of_all = kw_server_limits(worker->server)->durable;
+    req->replicas = (uint8_t)(replicas > of_all ? replicas : of_all);
+    if (req->replicas) req->flags |= KW_REQF_DURABLE;
+}
+
 struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_worker *worker = pipeline->worker;
-    unsigned wanted = kw_server_limits(worker->server)->durable;
+    unsigned of_all = kw_server_limits(worker->server)->durable;
+    unsigned of_families = (unsigned)kw_families_strictest(kw_space_families())->durable;
+    unsigned wanted = of_families > of_all ? of_families : of_all;
     if (wanted != worker->durable) {
         worker->durable = wanted;
         worker->route_seq++;
     }
-    if (wanted && writes(req)) req->flags |= KW_REQF_DURABLE;
+    if (wanted && writes(req)) kw_durable_mark(worker, req, worker->names_durable);
     struct kw_link *before = req->active_prev ? req->active_prev->link : NULL;
     if (!before || kw_link_is_durable(before)) return before;
     /* Private and administrative links wait for what is before them in any case. */
@@ -47,8 +57,28 @@ static unsigned living_replicas(const struct kw_node *node) {
     return count;
 }
 
-bool kw_durable_is_short(const struct kw_worker *worker, const struct kw_node *node) {
-    return living_replicas(node) < worker->durable;
+static bool is_short(const struct kw_request *req, const struct kw_node *node) {
+    return living_replicas(node) < req->replicas;
+}
+
+bool kw_durable_may_go(const struct kw_request *req, const struct kw_node *node) {
+    return !node->leaving && !is_short(req, node);
+}
+
+/* What blocks, or is behind a command that does, is sent again after the failover. */
+static bool is_under_way(const struct kw_link *link) {
+    const struct kw_confirm *confirm = &link->confirm;
+    if (confirm->answered || confirm->due_us || confirm->asked_us) return true;
+    return link->head && link->head->flags & KW_REQF_DURABLE && !kw_blocking_is(link->head);
+}
+
+bool kw_durable_is_settled(const struct kw_worker *worker) {
+    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (const struct kw_link *link = node->leaving ? node->all : NULL; link; link = link->next) {
+            if (is_under_way(link)) return false;
+        }
+    }
+    return true;
 }
 
 static const struct kw_node *node_of(const struct kw_worker *worker, const struct kw_request *req) {
@@ -59,7 +89,7 @@ static const struct kw_node *node_of(const struct kw_worker *worker, const struc
 bool kw_durable_refuses(struct kw_worker *worker, const struct kw_request *req) {
     const struct kw_node *node = node_of(worker, req);
     /* A node that a redirect has named may be a replica in the topology still: what follows it is not known yet. */
-    return node && node->serves_slots && !node->failed && kw_durable_is_short(worker, node) &&
+    return node && node->serves_slots && !node->failed && is_short(req, node) &&
            kw_worker_now_us(worker) - worker->topology_us >= SETTLED_US;
 }
 
@@ -77,16 +107,16 @@ static bool replicas_are_late(const struct kw_node *node) {
 bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_node *node = node_of(worker, req);
     if (!node || node->failed) return false;
-    if (kw_durable_is_short(worker, node)) {
+    if (is_short(req, node)) {
         kw_request_reply_error(
             worker, req,
             "NOREPLICAS Node %s has %u of the %u replicas that 'durable' asks for; the command did not run", node->addr,
-            living_replicas(node), worker->durable);
+            living_replicas(node), req->replicas);
     } else if (replicas_are_late(node)) {
         kw_request_reply_error(worker, req,
                                "NOREPLICAS Of the replicas of node %s fewer than the %u that 'durable' asks for keep "
                                "up; the command did not run",
-                               node->addr, worker->durable);
+                               node->addr, req->replicas);
     } else {
         return false;
     }
@@ -104,7 +134,7 @@ void kw_durable_answered(struct kw_link *link, struct kw_request *req) {
     confirm->answered = req;
     /* On a link for one client WAIT follows the reply. An error or a redirect needs none, and frees the link at once.
      */
-    if (link->kind >= KW_LINK_SHARED_KINDS) kw_confirm_due(link, kw_worker_now_us(link->worker));
+    if (link->kind >= KW_LINK_SHARED_KINDS) kw_confirm_due(link, kw_worker_now_us(link->worker), req->replicas);
 }
 
 static void unlink_answered(struct kw_request *req) {
@@ -135,8 +165,10 @@ static void finish(struct kw_link *link, struct kw_request *req) {
     kw_request_complete(link->worker, req);
 }
 
-/* Ends all that wait for the link's replicas. `doubt`: why their clients may not take them for safe; "": they are. */
-static void settle(struct kw_link *link, const char *doubt) {
+/*
+ * Ends all that wait for the link's replicas, `count` of which have it. `doubt`: why nobody can say so; "": it is so.
+ */
+static void settle(struct kw_link *link, size_t count, const char *doubt) {
     struct kw_worker *worker = link->worker;
     struct kw_request *req;
     while ((req = link->confirm.answered)) {
@@ -144,6 +176,11 @@ static void settle(struct kw_link *link, const char *doubt) {
         if (doubt[0]) {
             put_back_taken(worker, req);
             kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s: a failover may lose it", doubt);
+        } else if (count < req->replicas) {
+            put_back_taken(worker, req);
+            kw_request_reply_error(
+                worker, req, "INDOUBT The command ran, but only %zu of %u replicas have it: a failover may lose it",
+                count, req->replicas);
         } else {
             show_taken(req);
         }
@@ -160,16 +197,18 @@ void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, cons
     confirm->asked_us = 0;
     /* Writes that were answered since WAIT was sent ran before it, too. */
     if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;
-    confirm->lacking = !told || count < confirm->wanted;
-    if (told && confirm->lacking) {
-        snprintf(doubt, sizeof(doubt), "only %zu of %u replicas have it", count, confirm->wanted);
-    } else if (confirm->lacking) {
+    if (count < confirm->wanted) {
+        confirm->lacking = (unsigned)count + 1;
+    } else if (confirm->wanted >= confirm->lacking) {
+        confirm->lacking = 0;
+    }
+    if (!told) {
         const char *end = memchr(text, '\r', len);
         size_t shown = end ? (size_t)(end - text) : len;
         snprintf(doubt, sizeof(doubt), "its node did not say how many replicas have it (%.*s)",
                  (int)(shown < WHY_SHOWN ? shown : WHY_SHOWN), text);
     }
-    settle(link, doubt);
+    settle(link, count, doubt);
     if (link->closing) return;
     if (!told) {
         /* The node may be a replica now, and closes this connection. What has not been sent goes elsewhere. */
@@ -182,9 +221,10 @@ void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, cons
 void kw_durable_lost(struct kw_link *link, const char *why) {
     char doubt[WHY_SHOWN + 400];
     if (!link->confirm.answered) return;
-    snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before %u replicas were known to have it",
-             link->node->addr, WHY_SHOWN, why, link->worker->durable);
-    settle(link, doubt);
+    snprintf(doubt, sizeof(doubt),
+             "the connection to node %s was lost (%.*s) before its replicas were known to have it", link->node->addr,
+             WHY_SHOWN, why);
+    settle(link, 0, doubt);
 }
 
 void kw_durable_release(struct kw_worker *worker, struct kw_request *req) {

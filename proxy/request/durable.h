@@ -1,5 +1,6 @@
 /*
- * Durable writes: with the setting "durable" N a client gets the reply to a write only when N replicas have it. The
+ * Durable writes: with the setting "durable" N, or that of a family, a client gets the reply to a write only when N
+ * replicas have it. The
  * node's reply is kept in the request, whose state is REPLICATING, until the WAIT behind it has been answered (see
  * upstream/confirm.h). If fewer replicas answer in time, the reply becomes -INDOUBT. Worker's thread.
  */
@@ -29,8 +30,14 @@ static inline bool kw_durable_matters(const struct kw_worker *worker) {
  */
 struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request *req);
 
-/* Whether the topology shows fewer replicas of the node than a durable write needs. */
-bool kw_durable_is_short(const struct kw_worker *worker, const struct kw_node *node);
+/* Marks a write for which so many replicas are wanted, or as many as the setting says, if these are more. */
+void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas);
+
+/* Whether a durable write may go to the node: it has enough replicas by the topology, and is not about to be replaced.
+ */
+bool kw_durable_may_go(const struct kw_request *req, const struct kw_node *node);
+/* Whether no durable write is under way to a node that is leaving. */
+bool kw_durable_is_settled(const struct kw_worker *worker);
 /* The same for the node of a request, and it has been so for a while: the write is to be refused. */
 bool kw_durable_refuses(struct kw_worker *worker, const struct kw_request *req);
 /* Replies -NOREPLICAS to a write that was not sent. False: replicas are not the reason. */

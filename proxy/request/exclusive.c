@@ -48,7 +48,7 @@ static bool probe(struct kw_link *link, struct kw_request *req) {
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
     if (req->flags & KW_REQF_WATCH && kw_watch_link(req->pipeline)) return kw_watch_link(req->pipeline);
     struct kw_node *node = kw_route_node(worker, req);
-    if (!node || (req->flags & KW_REQF_DURABLE && kw_durable_is_short(worker, node))) return NULL;
+    if (!node || (req->flags & KW_REQF_DURABLE && !kw_durable_may_go(req, node))) return NULL;
     return kw_link_get_private(node, kw_request_resp(req));
 }
 

@@ -30,16 +30,18 @@ struct kw_broadcast_options {
     bool (*merge)(struct kw_worker *worker, struct kw_request *parent); /* makes the reply; see struct kw_group */
     enum kw_broadcast_to to;
     struct kw_node *only; /* borrowed; the shard of this primary and no other; NULL: as `to` says */
-    bool tolerant;        /* a part that fails does not make the whole fail */
-    bool plain;           /* the nodes answer in RESP2, whatever the client speaks */
-    bool blocks;          /* the command blocks; needs own_links. Later commands of the client wait */
-    uint64_t block_us;    /* its own timeout; 0: none */
-    bool asks_run;        /* merge needs to know which process has answered: part->link->run */
-    uint32_t skip;        /* replies in front of the one that counts (MULTI) */
-    bool own_links;       /* use private links: a script on a shared one holds it until it ends */
-    bool admin;           /* send it as the configured user; implied where the restricted one may not run it */
-    uint64_t wait_us;     /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
-    void *context;        /* own; freed by free_context */
+    bool by_slot;         /* to the owner of `slot`, whoever that is when the command is sent */
+    uint16_t slot;
+    bool tolerant;     /* a part that fails does not make the whole fail */
+    bool plain;        /* the nodes answer in RESP2, whatever the client speaks */
+    bool blocks;       /* the command blocks; needs own_links. Later commands of the client wait */
+    uint64_t block_us; /* its own timeout; 0: none */
+    bool asks_run;     /* merge needs to know which process has answered: part->link->run */
+    uint32_t skip;     /* replies in front of the one that counts (MULTI) */
+    bool own_links;    /* use private links: a script on a shared one holds it until it ends */
+    bool admin;        /* send it as the configured user; implied where the restricted one may not run it */
+    uint64_t wait_us;  /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
+    void *context;     /* own; freed by free_context */
     void (*free_context)(void *context);
 };
 
@@ -48,8 +50,8 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
                   const struct kw_broadcast_options *options);
 
 /*
- * One more step of a broadcast to a single node, whose merge has answered false: `frame` goes to options->only, then
- * the same merge is called again. Not from within a merge; the client must be there.
+ * One more step of a broadcast to a single node, whose merge has answered false: `frame` goes to options->only or to
+ * the owner of a slot, then the same merge is called again. Not from within a merge; the client must be there.
  */
 void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
                        const struct kw_broadcast_options *options);

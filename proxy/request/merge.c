@@ -9,44 +9,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "base/resp_reply.h"
+#include "proxy/request/elements.h"
 #include "proxy/request/group.h"
+#include "proxy/request/names.h"
+#include "proxy/settings.h"
+#include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
-
-/* Takes the header line ("*3\r\n", ":5\r\n") off the front and returns its number. -2: there is no such line. */
-static long long take_header(struct kw_worker *worker, struct kw_outq *q, char type) {
-    if (!q->head) return -2;
-    char copied[32];
-    const char *line = q->head->chunk->data + q->head->off;
-    size_t len = q->head->len;
-    const char *end = memchr(line, '\n', len < sizeof(copied) ? len : sizeof(copied));
-    if (KW_UNLIKELY(!end)) {
-        /* The line is spread over two pieces. */
-        len = kw_outq_peek(q, copied, sizeof(copied));
-        line = copied;
-        end = memchr(line, '\n', len);
-    }
-    if (!end || line[0] != type) return -2;
-    bool negative = line[1] == '-';
-    size_t value = kw_digits(line + 1 + negative, end);
-    kw_outq_consume(q, worker->pool, (size_t)(end - line) + 1);
-    if (value > INT64_MAX) return -2;
-    return negative ? -(long long)value : (long long)value;
-}
-
-/* Bytes of the element at the front; 0 when it is not complete. */
-static size_t element_bytes(const struct kw_outq *q) {
-    struct kw_reply_scan scan = {0};
-    size_t total = 0;
-    for (const struct kw_seg *seg = q->head; seg; seg = seg->next) {
-        size_t used;
-        enum kw_reply_result result = kw_reply_scan(&scan, seg->chunk->data + seg->off, seg->len, &used);
-        total += used;
-        if (result == KW_REPLY_DONE) return total;
-        if (result == KW_REPLY_ERROR) return 0;
-    }
-    return 0;
-}
 
 static void set_text(struct kw_worker *worker, struct kw_request *parent, const struct kw_str *text) {
     kw_request_reply_text(worker, parent, text->data, text->len);
@@ -63,14 +31,14 @@ static const char unexpected[] = "a node answered in an unexpected shape";
 static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     for (uint32_t i = 0; i < group->part_count; i++) {
-        if (take_header(worker, &group->parts[i]->reply, '*') < 0) return fail(worker, parent, unexpected);
+        if (kw_take_header(worker, &group->parts[i]->reply, '*') < 0) return fail(worker, parent, unexpected);
     }
     kw_str_clear(&worker->scratch);
     kw_str_resp_array(&worker->scratch, group->key_count);
     set_text(worker, parent, &worker->scratch);
     for (uint32_t i = 0; i < group->key_count; i++) {
         struct kw_outq *from = &group->parts[group->key_part[i]]->reply;
-        size_t len = element_bytes(from);
+        size_t len = kw_element_bytes(from);
         if (len == 0) return fail(worker, parent, unexpected);
         if (kw_outq_move_try(&parent->reply, from, worker->pool, len)) return fail(worker, parent, "out of memory");
     }
@@ -80,7 +48,7 @@ static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
 static bool merge_sum(struct kw_worker *worker, struct kw_request *parent) {
     long long sum = 0;
     for (uint32_t i = 0; i < parent->group->part_count; i++) {
-        long long value = take_header(worker, &parent->group->parts[i]->reply, ':');
+        long long value = kw_take_header(worker, &parent->group->parts[i]->reply, ':');
         if (value < 0) return fail(worker, parent, unexpected);
         sum += value;
     }
@@ -99,13 +67,15 @@ static bool merge_first(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-/* Arrays, one behind the other (KEYS). */
+/* Lists of names, one behind the other (KEYS). The context, if there is one, says which are wanted. */
 static bool merge_concat(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     long long total = 0;
     for (uint32_t i = 0; i < group->part_count; i++) {
-        long long count = take_header(worker, &group->parts[i]->reply, '*');
+        long long count = kw_take_header(worker, &group->parts[i]->reply, '*');
         if (count < 0) return fail(worker, parent, unexpected);
+        if (worker->server)
+            count = (long long)kw_names_show(worker, &group->parts[i]->reply, (size_t)count, group->context);
         total += count;
     }
     kw_str_clear(&worker->scratch);
@@ -119,7 +89,7 @@ static bool merge_concat(struct kw_worker *worker, struct kw_request *parent) {
 static bool merge_extreme(struct kw_worker *worker, struct kw_request *parent, bool largest) {
     long long extreme = 0;
     for (uint32_t i = 0; i < parent->group->part_count; i++) {
-        long long value = take_header(worker, &parent->group->parts[i]->reply, ':');
+        long long value = kw_take_header(worker, &parent->group->parts[i]->reply, ':');
         if (value < 0) return fail(worker, parent, unexpected);
         if (i == 0 || (largest ? value > extreme : value < extreme)) extreme = value;
     }

@@ -15,6 +15,7 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/exclusive.h"
+#include "proxy/request/functions.h"
 #include "proxy/request/script_noperm.h"
 #include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
@@ -32,6 +33,7 @@ enum action {
     ACT_NOT_OURS,
     ACT_LOAD_SCRIPT,
     ACT_FORGET_SCRIPT,
+    ACT_SHARE_FUNCTIONS,
     ACT_DENIED
 };
 
@@ -56,6 +58,7 @@ static const struct refusal refusals[] = {
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
     {"-NOAUTH ", ACT_NOT_OURS, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},
+    {"-ERR Function not found", ACT_SHARE_FUNCTIONS, 0},
     {"-ERR The user executing the script can't run this command or subcommand", ACT_DENIED, 0},
     {"-ERR ACL failure in script: User ", ACT_DENIED, 0},
     {"-ERR Error compiling script (new function): user_script:", ACT_FORGET_SCRIPT, 0},
@@ -110,6 +113,18 @@ static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
     return (req->attempts > 16 ? ms * 4 : ms) * 1000;
 }
 
+/*
+ * The key is locked by work over several slots (across/engine.h): the node has sent the request away, and the other one
+ * has sent it back. That takes less than a millisecond mostly, so it goes back at once, and then after 1, 2, 4... ms.
+ */
+static uint64_t locked_us(struct kw_worker *worker, const struct kw_request *req) {
+    enum { AT_ONCE = 10, OFTEN = 20 };
+    if (req->attempts < AT_ONCE) return 0;
+    if (req->attempts >= OFTEN && req->slot >= 0) worker->suspect_slot = req->slot + 1;
+    unsigned doubled = (req->attempts - AT_ONCE) / 2U;
+    return 1000ULL << (doubled < 4 ? doubled : 4);
+}
+
 static bool refused(struct kw_link *link, struct kw_request *req, const struct refusal *row, const char *text,
                     size_t len) {
     struct kw_worker *worker = link->worker;
@@ -127,6 +142,10 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
      */
     bool alone = !req->skip_total && !(req->flags & (KW_REQF_WATCH | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO));
     bool ask = row->action == ACT_ASK && node && alone;
+    bool locks = kw_server_limits(worker->server)->cross_slot;
+    bool sent_back = req->ask && row->action == ACT_MOVED && req->slot >= 0 && node &&
+                     node == kw_worker_owner(worker, (unsigned)req->slot);
+    locks &= sent_back || row->action == ACT_WAIT_OPEN || row->action == ACT_ASK;
     if (row->action == ACT_ASK && !ask) delay_ms = 5;
     retarget(req, ask ? node : NULL, ask);
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
@@ -134,14 +153,14 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
         kw_slots_open(worker, (unsigned)req->slot);
     }
-    if (row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_topology_doubt(worker->server);
+    if (!locks && row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_topology_doubt(worker->server);
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;
     if (req->flags & KW_REQF_UNBOUNDED) {
         kw_blocking_left_node(req, kw_worker_now_us(worker), kw_server_limits(worker->server)->request_timeout_us);
     }
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
-    kw_dispatch_park(req, backoff_us(req, delay_ms));
+    kw_dispatch_park(req, locks ? locked_us(worker, req) : backoff_us(req, delay_ms));
     return true;
 }
 
@@ -169,6 +188,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     const struct refusal *row = find_refusal(text, len);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
+    if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
     if (row->action == ACT_FORGET_SCRIPT) {
         if (req->frame.chunk && !req->frame.rest.bytes) {
             kw_scripts_forget_call(link->worker->server->scripts, req->frame.chunk->data + req->frame.off,

@@ -12,16 +12,20 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "base/trouble.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
+#include "proxy/request/bundle.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/element_cursor.h"
 #include "proxy/request/exclusive.h"
+#include "proxy/request/functions.h"
+#include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/put_back.h"
 #include "proxy/request/redirect.h"
@@ -31,11 +35,13 @@
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/node_run.h"
+#include "proxy/upstream/script_kill.h"
 
 enum {
     STREAM_FROM = 64 * 1024,
     ERROR_READ_MAX = 512,
     OWN_READ_MAX = 1024,
+    CALL_CHUNK = 4096,
     ERROR_SHOWN_MAX = 200,
     REFUSED_OFTEN = 16,
     ANSWER_US = 100 * 1000,
@@ -56,7 +62,9 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
     struct kw_worker *worker = link->worker;
     if (KW_UNLIKELY(req->flags & KW_REQF_SETUP) && kw_link_set_up_later(link, req, text, len)) return;
-    if (req->flags & KW_REQF_PROBE) {
+    if (req->flags & KW_REQF_BUNDLE) {
+        kw_bundle_answered(link, req, text);
+    } else if (req->flags & KW_REQF_PROBE) {
         kw_upload_probed(link, text, len);
     } else if (req->flags & KW_REQF_WAIT) {
         kw_durable_waited(link, req, text, len);
@@ -66,6 +74,8 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
         kw_put_back_answered(worker, req, text, len);
     } else if (req->flags & KW_REQF_RUN) {
         kw_node_run_answered(link, text, len);
+    } else if (req->flags & KW_REQF_KILL) {
+        kw_script_kill_answered(link, text, len);
     } else if (req->flags & KW_REQF_CLIENT_ID && text[0] == ':') {
         link->node_client_id = kw_digits(text + 1, text + len);
         if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
@@ -79,8 +89,32 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
     kw_request_free(worker, req);
 }
 
+/* The whole reply goes to whoever made the call. */
+static void call_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
+    struct kw_worker *worker = link->worker;
+    if (len && !kw_outq_copy_try(&req->reply, worker->pool, bytes, len, CALL_CHUNK)) {
+        kw_link_close(link, "out of memory");
+        return;
+    }
+    if (!done) return;
+    size_t whole = req->reply.bytes;
+    char *text = kw_malloc(whole + 1);
+    text[kw_outq_peek(&req->reply, text, whole)] = '\0';
+    kw_link_pop(link);
+    req->call->answered(req->call, text, whole);
+    kw_request_free(worker, req);
+}
+
 /* Takes the reply to a command of the proxy itself. Only its beginning may matter. */
 static void internal_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
+    if (req->flags & KW_REQF_CALL) {
+        call_piece(link, req, bytes, len, done);
+        return;
+    }
+    if (KW_UNLIKELY(req->flags & KW_REQF_FUNCTIONS)) {
+        if (kw_functions_piece(link, req, bytes, len, done)) kw_link_close(link, "out of memory");
+        return;
+    }
     if (done && req->reply.bytes == 0) {
         internal_done(link, bytes, len);
         return;
@@ -168,6 +202,7 @@ static void error_done(struct kw_link *link, const char *text, size_t len) {
     if (req->flags & KW_REQF_QUEUE_ERROR) {
         reply_aborted(link->worker, req, text, len);
     }
+    if (KW_UNLIKELY(req->space)) kw_names_map_error(link->worker, req);
     finish(link, req);
 }
 
@@ -193,6 +228,10 @@ static void pass_piece(struct kw_link *link, struct kw_request *req, struct kw_c
 
 /* Replies that are kept until they are whole, because they are changed. False: the request has to be sent again. */
 static bool change_whole(struct kw_link *link, struct kw_request *req) {
+    if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
+        kw_pipeline_client.close(req->pipeline);
+        return true;
+    }
     if (req->flags & KW_REQF_PUBLISH) {
         kw_pipeline_client.published(link, req);
     } else if (req->flags & KW_REQF_RUN && !req->parent && req->reply_type != '-' &&
@@ -208,7 +247,7 @@ static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_c
                        bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
-    if (KW_UNLIKELY(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE))) {
+    if (KW_UNLIKELY(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
         keep_piece(link, req, chunk, off, len);
         if (done && !pipeline->closing && !change_whole(link, req)) return;
     } else if (at_head && req->reply.bytes == 0 && (done || (req->flags & KW_REQF_REPLYING)) &&
@@ -239,6 +278,9 @@ static void queued_piece(struct kw_link *link, struct kw_request *req, struct kw
     if (req->reply_type == '-') req->flags |= KW_REQF_QUEUE_ERROR;
     req->reply_type = 0;
     req->skip--;
+    if (req->skip == 0 && req->flags & KW_REQF_INTERNAL && req->flags & KW_REQF_BUNDLE) {
+        kw_reply_scan_unwrap(&link->scan);
+    }
 }
 
 /* Takes bytes that answer no request: a push, or an error that the link's owner knows. False: nobody expects them. */
@@ -331,6 +373,7 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
     if (req->flags & KW_REQF_INTERNAL || !req->pipeline) {
         if (req->flags & KW_REQF_ABANDONED) kw_abandoned_lost(link, req, why);
         if (req->flags & KW_REQF_PUT_BACK) kw_put_back_lost(worker, req, ran);
+        if (req->flags & KW_REQF_CALL) req->call->answered(req->call, NULL, 0);
         kw_request_free(worker, req);
         return;
     }

@@ -3,6 +3,7 @@
 
 #include "base/base.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/functions.h"
 #include "proxy/settings.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
@@ -106,28 +107,28 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
     if (!prefer || prefer->node != node || prefer->closing || !kw_link_is_durable(prefer)) {
         link = kw_link_pick(node, req->flags & KW_REQF_RESP3 ? KW_LINK_DURABLE3 : KW_LINK_DURABLE, req->pipeline->id);
     }
-    return link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link) ? NULL : link;
+    return link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link, req->replicas) ? NULL : link;
 }
 
 /* Whatever does not just take a shared link, or a replica for a read. */
-static struct kw_link *unusual_link(struct kw_worker *worker, struct kw_node *node, const struct kw_request *req,
-                                    struct kw_link *prefer) {
-    if (req->flags & KW_REQF_DURABLE && kw_durable_is_short(worker, node)) return NULL;
+static struct kw_link *unusual_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
+    if (req->flags & KW_REQF_DURABLE && !kw_durable_may_go(req, node)) return NULL;
+    if (req->flags & KW_REQF_FCALL && !kw_functions_ready(node)) return NULL;
     if (req->flags & KW_REQF_ADMIN) {
         return kw_link_pick(node, req->flags & KW_REQF_RESP3 ? KW_LINK_ADMIN3 : KW_LINK_ADMIN, req->pipeline->id);
     }
     if (req->pipeline->tracking) return kw_pipeline_client.own_link(req->pipeline, node);
-    if (req->flags & KW_REQF_DURABLE || kw_link_is_durable(prefer)) return durable_link(node, req, prefer);
-    return prefer->node == node && !prefer->closing ? prefer : shared_link(node, req);
+    if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
+    return prefer && prefer->node == node && !prefer->closing ? prefer : shared_link(node, req);
 }
 
 struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req, struct kw_link *prefer) {
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !may_read_replica(worker, req)) return NULL;
-    const uint32_t unusual = KW_REQF_ADMIN | KW_REQF_DURABLE;
+    const uint32_t unusual = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL;
     if (KW_UNLIKELY(req->flags & unusual || req->pipeline->tracking || prefer)) {
-        return unusual_link(worker, node, req, prefer);
+        return unusual_link(node, req, prefer);
     }
     return may_read_replica(worker, req) ? read_link(worker, node, req) : shared_link(node, req);
 }

@@ -35,6 +35,7 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
         /* Requests in flight do not wait for a node that the cluster has given up. */
         if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
         node->failed = failed;
+        node->leaving = from->leaving;
     }
 }
 

@@ -88,7 +88,8 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
     struct kw_group *group = parent->group;
     group->merge = kw_merge_for(cmd, plan->serve);
     if (in_order) memcpy(group->key_part, plan->key_part, in_order * sizeof(uint32_t));
-    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot);
+    for (uint32_t p = 0; p < part_count; p++)
+        part_new(pipeline, parent, p, plan->parts[p].slot)->space = pipeline->space;
     /* Takes the memory of worker->scratch for the text. A part that fails meanwhile writes to a new one. */
     struct kw_str text = worker->scratch;
     worker->scratch = (struct kw_str){0};
@@ -120,7 +121,7 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
 }
 
 static bool is_meant(const struct kw_node *node, const struct kw_broadcast_options *options) {
-    if (options->only) return node == options->only;
+    if (options->only || options->by_slot) return node == options->only;
     switch (options->to) {
     case KW_TO_NODES: return node->in_topology;
     case KW_TO_LIVE_NODES: return node->in_topology && !node->failed;
@@ -129,7 +130,7 @@ static bool is_meant(const struct kw_node *node, const struct kw_broadcast_optio
 }
 
 static uint32_t count_meant(const struct kw_worker *worker, const struct kw_broadcast_options *options) {
-    uint32_t count = 0;
+    uint32_t count = options->by_slot;
     for (const struct kw_node *node = worker->nodes; node; node = node->next) count += is_meant(node, options);
     return options->to == KW_TO_ANY_SHARD && count > 1 ? 1 : count;
 }
@@ -137,10 +138,10 @@ static uint32_t count_meant(const struct kw_worker *worker, const struct kw_broa
 static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *parent, uint32_t index,
                            struct kw_node *node, const struct kw_broadcast_options *options) {
     uint64_t timeout_us = kw_server_limits(pipeline->worker->server)->request_timeout_us;
-    struct kw_request *part = part_new(pipeline, parent, index, -1);
+    struct kw_request *part = part_new(pipeline, parent, index, options->by_slot ? options->slot : -1);
     /* For KW_TO_ANY_SHARD the node is chosen when the part is sent, so that one that is down is passed over. */
     part->target = options->to == KW_TO_ANY_SHARD ? NULL : node;
-    part->flags |= KW_REQF_ANY_SLOT;
+    if (!options->by_slot) part->flags |= KW_REQF_ANY_SLOT;
     if (options->only || options->to == KW_TO_SHARDS) part->flags |= KW_REQF_SHARD;
     if (options->asks_run) part->flags |= KW_REQF_RUN;
     if (options->own_links) part->flags |= KW_REQF_EXCLUSIVE;
@@ -184,6 +185,7 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
         pipeline->hold = true;
     }
     uint32_t index = 0;
+    if (options->by_slot) broadcast_part(pipeline, parent, index++, NULL, options);
     for (struct kw_node *node = worker->nodes; node && index < count; node = node->next) {
         if (is_meant(node, options)) broadcast_part(pipeline, parent, index++, node, options);
     }
@@ -200,7 +202,7 @@ void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
                        const struct kw_broadcast_options *options) {
     struct kw_pipeline *pipeline = parent->pipeline;
     struct kw_group *group = parent->group;
-    KW_ASSERT(pipeline && group->part_count == 1 && group->pending == 0 && options->only);
+    KW_ASSERT(pipeline && group->part_count == 1 && group->pending == 0 && (options->only || options->by_slot));
     kw_request_free(pipeline->worker, group->parts[0]);
     group->parts[0] = NULL;
     group->pending = 1;

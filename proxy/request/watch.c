@@ -21,8 +21,12 @@ bool kw_watch_holds(const struct kw_pipeline *pipeline) {
     return kw_watch_slot(pipeline) >= 0;
 }
 
+bool kw_watch_has_marks(const struct kw_pipeline *pipeline) {
+    return pipeline->rare && pipeline->rare->mark_words > 0;
+}
+
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
-    return kw_watch_holds(pipeline) && pipeline->rare->watch_lost;
+    return pipeline->rare && pipeline->rare->watch_lost;
 }
 
 bool kw_watch_is_exec(const struct kw_request *req) {
@@ -48,6 +52,8 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
         pipeline->rare->watch_link = NULL;
         pipeline->rare->watch_slot = -1;
         pipeline->rare->watch_lost = false;
+        kw_str_deinit(&pipeline->rare->marks);
+        pipeline->rare->mark_words = 0;
     }
     return link;
 }

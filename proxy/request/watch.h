@@ -24,6 +24,8 @@ struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline);
 
 /* True when the client watches something, even if the link was lost since. */
 bool kw_watch_holds(const struct kw_pipeline *pipeline);
+/* True when digests stand for what is watched: see commands/across.h. */
+bool kw_watch_has_marks(const struct kw_pipeline *pipeline);
 /* True when EXEC can only answer nil. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline);
 

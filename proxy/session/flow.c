@@ -71,7 +71,7 @@ bool kw_flow_full(const struct kw_session *session) {
         return !(session->intake && session->intake->streaming && kw_upload_ready(&session->pipeline));
     /* While the process is ending, what has been received is answered and nothing new is taken. */
     if (session->worker->draining && !session->pipeline.ended) return true;
-    if (session->pipeline.wait_idle || session->wait_unpause || session->slowed) return true;
+    if (session->pipeline.wait_idle || session->wait_unpause || session->wait_script || session->slowed) return true;
     size_t max = kw_server_limits(session->worker->server)->max_inflight;
     if (session->pipeline.inflight >= max) return true;
     if (window_is_full(session)) return true;

@@ -7,7 +7,6 @@
  */
 #include "proxy/session/intake.h"
 
-#include <limits.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -19,11 +18,12 @@
 #include "proxy/request/exclusive.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
+#include "proxy/settings.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
-enum { BIG_MIN = 64 * 1024, CARRY_FIRST = 512, RESUME_SLICE = 1024 * 1024 };
+enum { CARRY_FIRST = 512, RESUME_SLICE = 1024 * 1024 };
 
 /* Bytes being parsed: a piece of a chunk. */
 struct input {
@@ -37,15 +37,8 @@ static void advance(struct input *in, size_t len) {
     in->len -= len;
 }
 
-static struct kw_request_limits limits_of(const struct kw_session *session) {
-    const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    long long bulk = (long long)limits->max_bulk_len;
-    return (struct kw_request_limits){
-        .max_bulk_len = bulk,
-        .max_multibulk = session->authenticated ? INT_MAX : 10,
-        .max_bulk_unauth = session->authenticated ? bulk : 16384,
-        .big_min = BIG_MIN,
-    };
+static const struct kw_request_limits *limits_of(const struct kw_session *session) {
+    return &kw_server_limits(session->worker->server)->request[session->authenticated];
 }
 
 static struct kw_intake *intake_get(struct kw_session *session) {
@@ -158,7 +151,7 @@ static bool carry_over(struct kw_session *session, struct input *in, size_t len)
     intake->parse = worker->parse;
     worker->parse = spare;
     kw_request_parse_reset(&worker->parse);
-    size_t need = intake->parse.need < BIG_MIN * 2 ? intake->parse.need : 0;
+    size_t need = intake->parse.need < KW_BIG_MIN * 2 ? intake->parse.need : 0;
     if (!carry_reserve(session, len + need) || !carry_append(session, in, len)) {
         out_of_memory(session);
         return false;
@@ -261,8 +254,7 @@ static void step_carried(struct kw_session *session, struct input *in) {
         out_of_memory(session);
         return;
     }
-    struct kw_request_limits limits = limits_of(session);
-    switch (kw_request_parse(&intake->parse, &limits, intake->carry->data, intake->carry->len)) {
+    switch (kw_request_parse(&intake->parse, limits_of(session), intake->carry->data, intake->carry->len)) {
     case KW_REQUEST_COMPLETE: carried_frame_done(session, in); break;
     case KW_REQUEST_EMPTY: frame_clear(session); break;
     case KW_REQUEST_BIG: big_begin(session); break;
@@ -276,9 +268,8 @@ static void step_carried(struct kw_session *session, struct input *in) {
 static void step_fresh(struct kw_session *session, struct input *in) {
     struct kw_worker *worker = session->worker;
     struct kw_request_parse *parse = &worker->parse;
-    struct kw_request_limits limits = limits_of(session);
     const char *base = in->chunk->data + in->off;
-    switch (kw_request_parse(parse, &limits, base, in->len)) {
+    switch (kw_request_parse(parse, limits_of(session), base, in->len)) {
     case KW_REQUEST_COMPLETE: {
         size_t len = parse->frame_len;
         struct kw_frame_source frame = {.parse = parse, .base = base, .chunk = in->chunk, .off = in->off, .len = len};
@@ -296,17 +287,20 @@ static void step_fresh(struct kw_session *session, struct input *in) {
     kw_request_parse_reset(parse);
 }
 
+/* A frame lies whole in the carry. */
+static bool is_ready(const struct kw_session *session) {
+    return session->intake && session->intake->ready;
+}
+
 static bool in_progress(const struct kw_session *session) {
     return session->intake && session->intake->carry;
 }
 
 /* Takes requests from the input as long as the session may have more; the rest stays in it. */
 static void process(struct kw_session *session, struct input *in) {
-    while (!kw_flow_full(session)) {
-        if (KW_UNLIKELY(session->intake && session->intake->ready)) {
+    while ((in->len > 0 || is_ready(session)) && !kw_flow_full(session)) {
+        if (KW_UNLIKELY(is_ready(session))) {
             run_carried(session);
-        } else if (in->len == 0) {
-            break;
         } else if (in_progress(session)) {
             step_carried(session, in);
         } else {

@@ -9,6 +9,7 @@
 #include "base/resp_request.h"
 #include "proxy/thread/pipeline.h"
 
+struct kw_command;
 struct kw_session;
 struct kw_request;
 
@@ -42,5 +43,6 @@ struct kw_frame_source {
     size_t len;
     struct kw_big *bigs;
     unsigned big_count;
+    const struct kw_command *as; /* the client's command, when another one is sent in its place; else NULL */
 };
 #endif

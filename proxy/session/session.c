@@ -17,6 +17,7 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/str.h"
+#include "cluster/names/space.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/release.h"
 #include "proxy/session/delivery.h"
@@ -225,6 +226,7 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, bool by_cl
     session->worker = session->pipeline.worker = worker;
     kw_stream_init(&session->stream, &worker->loop, &stream_user);
     session->pipeline.id = id;
+    kw_session_select(session, 0);
     session->by_cluster_port = by_cluster_port;
     session->pipeline.reply_avg = FIRST_REPLY_GUESS;
     session->created_s = session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
@@ -242,6 +244,11 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, bool by_cl
     unsigned keepalive_s = kw_server_limits(worker->server)->tcp_keepalive_s;
     if (keepalive_s) uv_tcp_keepalive(&session->stream.tcp, 1, keepalive_s);
     kw_stream_read(&session->stream, true);
+}
+
+void kw_session_select(struct kw_session *session, unsigned database) {
+    session->pipeline.database = (uint8_t)database;
+    session->pipeline.space = (uint8_t)kw_space_number(database);
 }
 
 static bool everything_left(const struct kw_session *session) {

@@ -23,15 +23,21 @@ struct kw_str;
 /* What few clients have: a name, something watched, subscriptions. Allocated when the first of these comes. */
 struct kw_session_rare {
     struct kw_pipeline_rare of_pipeline;
-    char *name;                      /* own */
-    char *lib_name;                  /* own */
-    char *lib_version;               /* own */
-    struct kw_subscriber *sub;       /* own; see pubsub.h */
-    struct kw_tracker *tracker;      /* own; see tracking.h */
-    struct kw_session *monitor_next; /* of the worker's list; see monitor.h */
-    unsigned denied;                 /* logins that failed on this connection */
-    uint64_t slowed_until_us;        /* until when its next command waits, after a failed login */
-    struct kw_request *unconfirmed;  /* own; see delivery.h */
+    char *name;                       /* own */
+    char *lib_name;                   /* own */
+    char *lib_version;                /* own */
+    struct kw_subscriber *sub;        /* own; see pubsub.h */
+    struct kw_tracker *tracker;       /* own; see tracking.h */
+    struct kw_session *monitor_next;  /* of the worker's list; see monitor.h */
+    unsigned denied;                  /* logins that failed on this connection */
+    uint64_t slowed_until_us;         /* until when its next command waits, after a failed login */
+    struct kw_request *unconfirmed;   /* own; see delivery.h */
+    struct kw_lock_call *lock;        /* own; see commands/lock.c */
+    struct kw_lock_lease *leases;     /* own; the same */
+    struct kw_script_ask *script_ask; /* borrowed; what the next command waits for; see commands/script_texts.h */
+    struct kw_session *script_next;   /* the next one that waits for it, too */
+    bool script_asked;                /* it was answered */
+    const char *script_refusal;       /* static; then the command is refused; NULL: it runs */
 };
 
 struct kw_session {
@@ -51,6 +57,7 @@ struct kw_session {
     bool authenticated : 1;
     bool paused : 1;       /* not reading */
     bool wait_unpause : 1; /* the next command waits for the end of CLIENT PAUSE */
+    bool wait_script : 1;  /* the next command waits for the text of a script */
     bool slowed : 1;       /* the next command waits a moment, after a failed login */
     bool queued_write : 1; /* the transaction has a command that may write */
     bool subscribed : 1;   /* to a channel or a pattern */
@@ -127,6 +134,8 @@ void kw_session_local(const struct kw_session *session, char *out, size_t len);
 /* For the log: "client id=7 addr=10.0.0.9:40112 name=jobs". Static, of the calling thread. */
 const char *kw_session_who(const struct kw_session *session);
 struct kw_session_rare *kw_session_rare(struct kw_session *session);
+/* Has the client's next commands work in this database. */
+void kw_session_select(struct kw_session *session, unsigned database);
 /* Whether the client has closed its side, even if that was not read yet. A system call: not for the data path. */
 bool kw_session_has_left(const struct kw_session *session);
 

@@ -1,8 +1,8 @@
 /*
- * Whether CLIENT PAUSE (commands/pause.h) or MONITOR (commands/monitor.h) is in
- * force anywhere in the process. Every command has to be checked for both. They
- * share one word that is zero nearly always, so that the data path pays one
- * load and one branch.
+ * Whether CLIENT PAUSE (commands/pause.h), MONITOR (commands/monitor.h) or a
+ * change of families (names/change.h) is in force anywhere in the process. Every
+ * command has to be checked for them. They share one word that is zero nearly
+ * always, so that the data path pays one load and one branch.
  */
 #ifndef KW_PROXY_THREAD_ALERT_H
 #define KW_PROXY_THREAD_ALERT_H
@@ -11,12 +11,14 @@
 #include <stdint.h>
 #include <uv.h>
 
-/* The two lowest bits say which commands are paused; both may be set. The rest counts the clients in MONITOR. */
+/* The two lowest bits say which commands are paused; both may be set. The rest counts the clients in MONITOR.
+ */
 enum {
     KW_ALERT_PAUSE_WRITE = 1 << 0,
     KW_ALERT_PAUSE_ALL = 1 << 1,
     KW_ALERT_PAUSE = KW_ALERT_PAUSE_WRITE | KW_ALERT_PAUSE_ALL,
-    KW_ALERT_MONITOR = 1 << 2,
+    KW_ALERT_FAMILIES = 1 << 2,
+    KW_ALERT_MONITOR = 1 << 3,
 };
 
 struct kw_alert {

@@ -16,6 +16,7 @@
 #include <sys/socket.h>
 
 #include "base/buffer.h"
+#include "base/str.h"
 
 struct kw_link;
 struct kw_node;
@@ -37,7 +38,11 @@ struct kw_pipeline_rare {
     struct kw_outq pushes;      /* pushed frames that wait for the end of the reply being sent */
     struct kw_link *watch_link; /* borrowed while the client watches keys; see request/watch.h */
     int watch_slot;             /* slot of the watched keys; -1: none */
-    bool watch_lost;            /* the link that watched them was lost */
+    bool watch_lost;            /* the link that watched them was lost, or EXEC has to answer nil for another reason */
+    /* WATCH over several slots: see commands/across.h. */
+    struct kw_str marks; /* own; the watched keys, each with a digest of its value, in RESP */
+    unsigned mark_words; /* how many strings that are */
+    bool wants_marks;    /* a transaction needed them, and there were none: further WATCHes make them */
 };
 
 struct kw_pipeline {
@@ -61,6 +66,9 @@ struct kw_pipeline {
     uint32_t gave_up_ms;    /* when request-timeout last ended one of its requests */
     uint16_t pass_pause_ms; /* between two tries of parked requests; doubles while nothing can be sent */
     uint8_t caching;        /* enum kw_caching */
+    uint8_t database;       /* what SELECT has chosen */
+    uint8_t bundle_hopes;   /* > 0: commands with several keys wait for the end of the turn: others may come, too */
+    uint8_t space;          /* whose names its keys have: see kw_space_number(). 0: they are stored as they are */
     bool dirty : 1;         /* it is in worker->dirty_pipelines */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */
@@ -79,6 +87,8 @@ struct kw_pipeline {
 struct kw_pipeline_client {
     /* Closes the client: replies that have not left are dropped. */
     void (*close)(struct kw_pipeline *pipeline);
+    /* Whether the client has closed its side, even if nothing is read from it now. */
+    bool (*has_left)(const struct kw_pipeline *pipeline);
     /* The client may go on sending: what it had to wait for is over. */
     void (*resume)(struct kw_pipeline *pipeline);
     /* True while the client has too many unread replies. */

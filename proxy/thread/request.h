@@ -75,8 +75,22 @@ enum kw_request_flag {
     KW_REQF_WATCH = 1 << 17,     /* WATCH, or EXEC behind it: goes by the link that watches */
     KW_REQF_PUBLISH = 1 << 18,   /* its reply counts receivers: see publish.h */
     /* Flags of clients' requests and of internal ones may share a bit. */
-    KW_REQF_DURABLE = KW_REQF_RTT,  /* not internal: a write that replicas must have; see request/durable.h */
-    KW_REQF_WAIT = KW_REQF_PUBLISH, /* internal: asks whether they do; see upstream/confirm.h */
+    KW_REQF_DURABLE = KW_REQF_RTT,        /* not internal: a write that replicas must have; see request/durable.h */
+    KW_REQF_NAMES = KW_REQF_SETUP,        /* not internal: its reply may have names of keys; see request/names.h */
+    KW_REQF_FCALL = KW_REQF_CLIENT_ID,    /* not internal: a transaction that calls functions */
+    KW_REQF_FUNCTIONS = KW_REQF_MULTIKEY, /* internal: see request/functions.h */
+    KW_REQF_KILL = KW_REQF_EVALSHA,       /* internal: SCRIPT KILL; see upstream/script_kill.h */
+    KW_REQF_BUNDLE = KW_REQF_CACHING_YES, /* internal: begins a bundle; see request/bundle.h */
+    KW_REQF_WAIT = KW_REQF_PUBLISH,       /* internal: asks whether they do; see upstream/confirm.h */
+};
+
+/* Internal: its whole reply goes to `call`. The last bit, which is too large for an enum. */
+#define KW_REQF_CALL (1U << 31)
+
+/* A command of the proxy itself whose whole reply is wanted. */
+struct kw_own_call {
+    /* `text` is own; NULL: the link was lost before the reply was whole. Called once; may not use the link. */
+    void (*answered)(struct kw_own_call *call, char *text, size_t len);
 };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -96,7 +110,10 @@ struct kw_request {
     struct kw_group *group;       /* own; set for a request in parts */
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; a node that a redirect or a broadcast names, else NULL */
-    const struct kw_command *cmd;
+    union {
+        const struct kw_command *cmd;
+        struct kw_own_call *call; /* borrowed; with KW_REQF_CALL */
+    };
     struct kw_frame frame;
     struct kw_outq reply;
     uint64_t start_us; /* when it was parsed */
@@ -105,7 +122,10 @@ struct kw_request {
     uint64_t link_end; /* how many bytes the link had queued in all, with its last one */
     uint64_t until_us; /* with KW_REQF_UNBOUNDED: when its own timeout ends; 0: not known, UINT64_MAX: never */
     uint32_t reply_bytes;
-    uint32_t part_index;
+    union {
+        uint32_t part_index; /* of a part */
+        uint32_t script_use; /* of a call of a script: see lua/uses.h */
+    };
     uint32_t skip_total; /* replies in front of the one that counts: to MULTI and to what was queued */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
@@ -117,6 +137,8 @@ struct kw_request {
     bool overtaken;      /* a later request for the same key ran while this one was refused */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
     char reply_type;     /* first byte of the reply */
+    uint8_t space;       /* whose names the frame has: see cluster/names/space.h */
+    uint8_t replicas;    /* with KW_REQF_DURABLE: how many must have what it writes */
 };
 
 /*

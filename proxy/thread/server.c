@@ -35,7 +35,9 @@ struct barrier {
     struct kw_message back; /* to the main thread */
     struct kw_server *server;
     _Atomic unsigned left; /* workers that have not come to it yet */
-    void (*done)(void *ctx);
+    _Atomic bool refused;  /* one of them said no */
+    bool (*test)(const struct kw_worker *worker);
+    void (*done)(void *ctx, bool good);
     void *ctx;
     struct barrier_part {
         struct kw_message message;
@@ -46,20 +48,22 @@ struct barrier {
 static void all_passed(struct kw_worker *worker, struct kw_message *message) {
     struct barrier *barrier = KW_CONTAINER_OF(message, struct barrier, back);
     (void)worker;
-    barrier->done(barrier->ctx);
+    barrier->done(barrier->ctx, !atomic_load(&barrier->refused));
     kw_free(barrier);
 }
 
 static void pass_one(struct kw_worker *worker, struct kw_message *message) {
     struct barrier *barrier = KW_CONTAINER_OF(message, struct barrier_part, message)->barrier;
-    (void)worker;
+    if (worker && !barrier->test(worker)) atomic_store(&barrier->refused, true);
     if (atomic_fetch_sub(&barrier->left, 1) == 1) kw_server_post(barrier->server, &barrier->back);
 }
 
-void kw_server_barrier(struct kw_server *server, void (*done)(void *ctx), void *ctx) {
+void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
+                       void (*done)(void *ctx, bool good), void *ctx) {
     struct barrier *barrier = kw_calloc(1, sizeof(*barrier) + server->worker_count * sizeof(barrier->parts[0]));
     barrier->back.run = all_passed;
     barrier->server = server;
+    barrier->test = test;
     barrier->done = done;
     barrier->ctx = ctx;
     atomic_init(&barrier->left, server->worker_count);

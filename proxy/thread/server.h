@@ -18,6 +18,7 @@
 struct kw_config;
 struct kw_follow;
 struct kw_message;
+struct kw_names_change;
 struct kw_scripts;
 struct kw_receivers;
 struct kw_worker;
@@ -36,19 +37,25 @@ struct kw_server {
     _Atomic(struct kw_limits *) limits; /* own; has a list of the older ones, which a worker may still be reading */
     struct kw_worker *workers;          /* own array */
     unsigned worker_count;
-    struct kw_scripts *scripts;     /* own */
-    struct kw_receivers *receivers; /* own */
-    struct kw_alert alert;          /* whether MONITOR or CLIENT PAUSE is in force */
-    struct kw_follow *follow;       /* own; NULL: there is no metadata service */
-    struct kw_config *cfg;          /* borrowed; main thread */
+    struct kw_scripts *scripts;           /* own */
+    struct kw_receivers *receivers;       /* own */
+    struct kw_alert alert;                /* whether MONITOR or CLIENT PAUSE is in force */
+    struct kw_names_change *names_change; /* borrowed; see names/change.h */
+    struct kw_follow *follow;             /* own; NULL: there is no metadata service */
+    const char *meta_nodes, *meta_secret; /* borrowed; "": none */
+    const char *lock_prefix;              /* borrowed; "": none */
+    struct kw_config *cfg;                /* borrowed; main thread */
     struct kw_client_limit client_limit;
     struct kw_server_facts facts;
     const char *address; /* host:port by which clients reach the proxy; borrowed */
     _Atomic uint64_t next_client_id;
     _Atomic uint64_t rejected_connections; /* refused because of maxclients */
-    _Atomic bool topology_doubt;           /* set: the main thread asks the nodes for their views soon */
-    _Atomic bool stranded;                 /* see kw_server_is_stranded */
-    uv_async_t wakeup;                     /* of the main thread */
+    _Atomic uint64_t evicts_us;  /* when a node was last seen whose maxmemory-policy may delete locks; 0: never */
+    _Atomic bool may_lock;       /* the metadata service knows that slots may be locked; see KW_ACROSS_SETTING */
+    _Atomic bool topology_doubt; /* set: the main thread asks the nodes for their views soon */
+    _Atomic uint32_t move;       /* names the move of slots that is under way; 0: none */
+    _Atomic bool stranded;       /* see kw_server_is_stranded */
+    uv_async_t wakeup;           /* of the main thread */
     uv_mutex_t mailbox_lock;
     struct kw_message *mailbox; /* own; newest first; for the main thread */
 };
@@ -79,9 +86,11 @@ uint64_t kw_server_next_client_id(struct kw_server *server);
 bool kw_server_has_room(struct kw_server *server, int any);
 
 /*
- * Runs `done` on the main thread when every worker has handled all messages that were posted to it before. Main thread.
+ * Runs `done` on the main thread when every worker has handled all messages that were posted to it before. `good`: each
+ * said yes when `test` asked it then, on its own thread. Main thread.
  */
-void kw_server_barrier(struct kw_server *server, void (*done)(void *ctx), void *ctx);
+void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
+                       void (*done)(void *ctx, bool good), void *ctx);
 
 /* Runs message->run soon on the main thread, with NULL as its worker. Takes ownership. */
 void kw_server_post(struct kw_server *server, struct kw_message *message);

@@ -16,7 +16,9 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/clock.h"
+#include "base/resp_request.h"
 #include "base/secret.h"
+#include "lua/own_words.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
@@ -152,12 +154,34 @@ static size_t keep_args(struct kw_str *words, const struct kw_command *cmd, cons
     return argc;
 }
 
+/* The same for a client in a numbered database, with its own words. */
+static size_t keep_own_args(struct kw_str *words, const struct kw_request *req) {
+    struct kw_request_parse parse;
+    struct kw_own_words own;
+    const char *base = req->frame.chunk->data + req->frame.off;
+    size_t argc = 0;
+    kw_request_parse_init(&parse);
+    if (kw_request_parse(&parse, &kw_request_unlimited, base, req->frame.len) == KW_REQUEST_COMPLETE) {
+        struct kw_arg *argv = kw_calloc(parse.argc, sizeof(*argv));
+        for (uint32_t i = 0; i < parse.argc; i++)
+            argv[i] = (struct kw_arg){base + parse.args[i].off, parse.args[i].len};
+        kw_own_words_init(&own, req->space, argv, parse.argc);
+        argc = own.argc;
+        size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc;
+        for (size_t i = 0; i < shown; i++) keep(words, own.argv[i].data, own.argv[i].len, ARG_BYTES_MAX);
+        kw_own_words_deinit(&own);
+        kw_free(argv);
+    }
+    kw_request_parse_deinit(&parse);
+    return argc;
+}
+
 static void describe_args(struct kw_slow_entry *entry, const struct kw_request *req) {
     size_t before = entry->words.len;
     /* A split command is shown as its first part, a streamed or very large one by its name alone. */
     if (req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
-        entry->argc = keep_args(&entry->words, req->cmd, &req->frame);
+        entry->argc = req->space ? keep_own_args(&entry->words, req) : keep_args(&entry->words, req->cmd, &req->frame);
     }
     if (entry->argc) return;
     entry->words.len = before;

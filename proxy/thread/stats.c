@@ -69,6 +69,7 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
         row->rejected += add->rejected;
         row->failed += add->failed;
     }
+    for (unsigned i = 0; i < KW_STATS_TIMES; i++) sum->times[i] += from->times[i];
     sum->error_replies += from->error_replies;
     for (unsigned i = 0; i < from->error_count; i++) {
         count_error(sum, from->errors[i].name, strlen(from->errors[i].name), from->errors[i].count);
@@ -100,6 +101,19 @@ void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out) {
                       "cmdstat_%s:calls=%llu,usec=%llu,usec_per_call=%.2f,rejected_calls=%llu,failed_calls=%llu\r\n",
                       cmd->name, (unsigned long long)row->calls, (unsigned long long)row->total_us, each,
                       (unsigned long long)row->rejected, (unsigned long long)row->failed);
+    }
+}
+
+void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out) {
+    enum { LAST = 31 }; /* longer times count there, too */
+    unsigned long long sum = 0, last = 0;
+    for (unsigned i = LAST; i < KW_STATS_TIMES; i++) last += stats->times[i];
+    for (unsigned i = 0; i <= LAST; i++) {
+        unsigned long long count = i < LAST ? stats->times[i] : last;
+        if (!count) continue;
+        const char *separator = sum ? "," : "";
+        sum += count;
+        kw_str_printf(out, "%s%llu=%llu", separator, 1ULL << i, sum);
     }
 }
 

@@ -12,7 +12,7 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
-enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
+enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24, KW_STATS_TIMES = 64 };
 
 struct kw_command_stats {
     uint64_t calls;
@@ -31,7 +31,8 @@ struct kw_stats {
     size_t command_count;
     struct kw_error_stats errors[KW_STATS_ERRORS_MAX];
     unsigned error_count;
-    uint64_t error_replies; /* of all errors together */
+    uint64_t times[KW_STATS_TIMES]; /* how many commands took up to 2^i microseconds, without those that may block */
+    uint64_t error_replies;         /* of all errors together */
     uint64_t requests;
     uint64_t connections;
     uint64_t redirects;
@@ -47,12 +48,19 @@ void kw_stats_deinit(struct kw_stats *stats);
 void kw_stats_reset(struct kw_stats *stats);
 /* Counts an answered command; `failed`: the answer was an error. */
 void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed);
+/* Counts how long it took, from parsed to replied. A command that may block waits because it was asked to. */
+static inline void kw_stats_time(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us) {
+    unsigned bits = 63U - (unsigned)__builtin_clzll(total_us << 1 | 1); /* that the number has */
+    if (KW_LIKELY(!(cmd->flags & KW_CMD_BLOCKING))) stats->times[bits]++;
+}
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd);
 /* `reply` begins with "-NAME ". */
 void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len);
 /* Adds `from` to `sum`. */
 void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from);
 void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out);
+/* "2=7,64=12,...": how many commands took up to so many microseconds, as LATENCY HISTOGRAM has it. */
+void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out);
 void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out);
 
 #endif

@@ -31,8 +31,13 @@ struct kw_session;
 struct kw_request;
 struct kw_node;
 struct kw_link;
+struct kw_family_uses;
+struct kw_script_mapper;
+struct kw_script_ask;
+struct kw_script_uses;
 struct kw_slowlog;
 struct kw_alert;
+struct kw_across_engine;
 struct kw_worker;
 
 /* Which later requests of a slot may be sent in a dispatch pass: all, reads only, or none. */
@@ -92,9 +97,16 @@ struct kw_worker {
     struct kw_outq park;           /* holds small frames and replies that wait */
     struct kw_request_parse parse; /* for frames that lie whole in rbuf */
     struct kw_planner *planner;
-    struct kw_arg *argv; /* own; scratch of the request being planned */
+    uint8_t serves_locks; /* 1: there is a lock-prefix; see commands/recipe.h */
+    struct kw_arg *argv;  /* own; scratch of the request being planned */
     size_t argv_cap;
-    struct kw_str scratch; /* for text that is being built */
+    struct kw_str scratch;                  /* for text that is being built */
+    struct kw_script_mapper *script_mapper; /* own; NULL until a client in a numbered database runs a script */
+    struct kw_script_mapper *family_mapper; /* own; NULL until a script has keys of a family */
+    struct kw_script_mapper *spread_mapper; /* own; NULL until a client in a spread database runs a script */
+
+    struct kw_family_uses *family_uses;   /* own; NULL until a key of a family is used since they last changed */
+    uint64_t family_told, family_told_us; /* what was last told of them, as a sum, and when: commands/family_stats.h */
 
     struct kw_request *free_requests;
     size_t free_request_count;
@@ -112,7 +124,8 @@ struct kw_worker {
     bool any_open;
     int home_slot;             /* lowest slot with an owner, whose node carries the channels; -1: none */
     uint32_t route_seq;        /* grows whenever a request might take another link than the one before it */
-    unsigned durable;          /* replicas that a write needs, as requests have been marked; see request/durable.h */
+    unsigned durable;          /* the most replicas that any write needs, as far as is known; see request/durable.h */
+    uint8_t names_durable;     /* those that the command being run needs because of a family of its keys */
     bool recheck_paused;       /* a slow client has read: look whether paused links may go on */
     uint64_t no_room_until_us; /* no descriptor was left for a private link: none is tried before this */
 
@@ -150,17 +163,26 @@ struct kw_worker {
     uint64_t drain_deadline_us;
     uint32_t abandoned;            /* blocked requests at nodes whose clients have left; see abandoned.h */
     struct kw_put_back *put_backs; /* own; list; see put_back.h */
+    int suspect_slot; /* plus 1: a client waits for long for a lock there; 0: none. across/engine.c looks */
+    struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
 
     struct kw_stats stats;
     struct kw_slowlog *slowlog;
-    struct kw_alert *alert;         /* borrowed; the process's */
-    uv_timer_t unpause;             /* see pause.h */
-    struct kw_session *monitors;    /* list; see monitor.h */
-    struct kw_str monitor_lines;    /* own; lines for them that are not sent yet */
-    _Atomic unsigned monitor_count; /* length of that list, read by every worker */
-    struct kw_pubsub *pubsub;       /* own */
-    struct kw_tracker *trackers;    /* list; sessions own them */
-    struct kw_session **targets;    /* own array; clients to which others redirect their invalidations */
+    struct kw_alert *alert;             /* borrowed; the process's */
+    uv_timer_t unpause;                 /* see pause.h */
+    struct kw_session *monitors;        /* list; see monitor.h */
+    struct kw_str monitor_lines;        /* own; lines for them that are not sent yet */
+    _Atomic unsigned monitor_count;     /* length of that list, read by every worker */
+    struct kw_pubsub *pubsub;           /* own */
+    struct kw_leader_client *leader;    /* own; NULL: not needed yet; see meta/leader.h */
+    struct kw_script_uses *script_uses; /* own; NULL: no client has called a script; see lua/uses.h */
+    uint32_t script_use;                /* reference to the row of the command that is being handled; 0: none */
+    struct kw_script_ask *script_asks;  /* own; list; see commands/script_texts.h */
+    unsigned script_writes;             /* texts on their way to the metadata service */
+    uint64_t script_turn_us;            /* when the next text may go there beside its EVAL */
+    uint64_t script_report_us;
+    struct kw_tracker *trackers; /* list; sessions own them */
+    struct kw_session **targets; /* own array; clients to which others redirect their invalidations */
     size_t target_count;
     _Atomic size_t load; /* clients, with those still in the mailbox; read by the main thread */
 };

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/names/space.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/flow.h"
@@ -178,14 +179,51 @@ static void on_lost(struct kw_link *link) {
     if (!tracker->session->pipeline.closing) flush(tracker);
 }
 
+/*
+ * Writes the invalidation anew when it may have names of keys of numbered databases, or of families. It does not say
+ * which database a key is in, as in Redis. False: it has none.
+ */
+static bool restore_names(const struct kw_worker *worker, const char *frame, size_t len, struct kw_str *out) {
+    const char *end = frame + len, *at = frame;
+    bool others =
+        kw_server_limits(worker->server)->databases > 1 && (kw_space_any_spread() || memmem(frame, len, "\r\n{db", 5));
+    if (!others && !kw_space_number(0)) return false;
+    for (int line = 0; at && line < 4; line++) {
+        at = memchr(at, '\n', (size_t)(end - at)); /* behind ">2", "$10", "invalidate", and the number of names */
+        if (at) at++;
+    }
+    if (!at) return false;
+    kw_str_append(out, frame, (size_t)(at - frame));
+    char *room = kw_malloc(len);
+    while (at < end) {
+        const char *line_end = memchr(at, '\n', (size_t)(end - at));
+        size_t size = line_end ? kw_digits(at + 1, line_end) : SIZE_MAX;
+        if (size == SIZE_MAX || (size_t)(end - line_end) < size + 3) break;
+        struct kw_arg stored = {line_end + 1, size}, name = stored;
+        const struct kw_space *space = kw_space_of_stored(stored.data, size);
+        at = stored.data + size + 2;
+        if (space) name = kw_space_restore(space, stored.data, size, room);
+        if (!name.data) name = stored;
+        kw_str_resp_bulk(out, name.data, name.len);
+    }
+    kw_free(room);
+    return at == end;
+}
+
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     struct tracked_node *tracked = link->owner_ref;
+    struct kw_str own = {0};
     char small[512];
     char *text = frame->bytes <= sizeof(small) ? small : kw_malloc(frame->bytes);
     size_t len = kw_outq_peek(frame, text, frame->bytes);
     static const char begins[] = ">2\r\n$10\r\ninvalidate\r\n";
     bool known = len >= sizeof(begins) && memcmp(text, begins, sizeof(begins) - 1) == 0;
-    if (known) invalidate(tracked->tracker, tracked, text, len);
+    if (known && restore_names(link->worker, text, len, &own)) {
+        invalidate(tracked->tracker, tracked, own.data, own.len);
+    } else if (known) {
+        invalidate(tracked->tracker, tracked, text, len);
+    }
+    kw_str_deinit(&own);
     if (text != small) kw_free(text);
 }
 

@@ -10,8 +10,9 @@
 /* WAIT gets what is left of request-timeout, and at least this part of it. */
 enum { LEAST_PART = 10, STUCK_US = 200 * 1000 };
 
-void kw_confirm_due(struct kw_link *link, uint64_t since_us) {
+void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas) {
     if (!link->confirm.due_us) link->confirm.due_us = since_us;
+    if (link->confirm.due < replicas) link->confirm.due = replicas;
     kw_link_mark_dirty(link);
 }
 
@@ -32,12 +33,13 @@ static int ask(struct kw_link *link, uint64_t now_us) {
     char ms[24], text[96];
     int ms_len = snprintf(ms, sizeof(ms), "%llu", (unsigned long long)timeout_ms(link, now_us));
     int len = snprintf(text, sizeof(text), "%s*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$%d\r\n%s\r\n",
-                       ping ? "*1\r\n$4\r\nPING\r\n" : "", link->worker->durable, ms_len, ms);
+                       ping ? "*1\r\n$4\r\nPING\r\n" : "", confirm->due, ms_len, ms);
     struct kw_request *wait;
     int err = kw_link_send_internal(link, text, (size_t)len, KW_REQF_WAIT, &wait);
     if (err) return err;
     wait->skip = ping;
-    confirm->wanted = link->worker->durable;
+    confirm->wanted = confirm->due;
+    confirm->due = 0;
     confirm->due_us = 0;
     confirm->asked_us = now_us;
     confirm->asked_end = link->enqueued;
@@ -52,9 +54,10 @@ bool kw_confirm_flush(struct kw_link *link) {
     return false;
 }
 
-bool kw_confirm_is_stuck(struct kw_link *link) {
+bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas) {
     const struct kw_confirm *confirm = &link->confirm;
     uint64_t now_us = kw_worker_now_us(link->worker);
-    if (confirm->lacking && !confirm->asked_us) kw_confirm_due(link, now_us);
-    return confirm->lacking || (confirm->asked_us && now_us - confirm->asked_us > STUCK_US);
+    bool lacking = confirm->lacking && replicas >= confirm->lacking;
+    if (lacking && !confirm->asked_us) kw_confirm_due(link, now_us, replicas);
+    return lacking || (confirm->asked_us && now_us - confirm->asked_us > STUCK_US);
 }

@@ -20,20 +20,21 @@ struct kw_confirm {
     uint64_t due_us;             /* since when something written waits for a WAIT to be sent; 0: nothing does */
     uint64_t asked_us;           /* when the WAIT in flight was queued; 0: none is */
     uint64_t asked_end;          /* link->enqueued with its last byte */
-    unsigned wanted;             /* how many replicas it asks for */
-    bool lacking;                /* the last answer was a smaller number, or none */
+    unsigned due;                /* how many replicas the next one asks for: the most that a write before it needs */
+    unsigned wanted;             /* ... and the one in flight, or the last one */
+    unsigned lacking;            /* by the last answers there are fewer than so many; 0: there were enough */
 };
 
 /* A WAIT is to leave with the next flush. `since_us`: when the first of the writes before it was received. */
-void kw_confirm_due(struct kw_link *link, uint64_t since_us);
+void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas);
 
 /* To be called before a flush while due_us or asked_us is set: queues WAIT. False: nothing may leave now. */
 bool kw_confirm_flush(struct kw_link *link);
 
 /*
- * Whether another write on this shared link would wait in vain: too few replicas had the last ones, or they have been
- * silent for a while. Asks them again if need be.
+ * Whether another write on this shared link would wait in vain for so many replicas: fewer had the last ones, or they
+ * have been silent for a while. Asks them again if need be.
  */
-bool kw_confirm_is_stuck(struct kw_link *link);
+bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas);
 
 #endif

@@ -62,6 +62,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     if (link->closing) return;
     link->closing = true;
     struct kw_node *node = link->node;
+    node->functions.complete = false; /* another process may answer next */
     if (link->dial) kw_dial_cancel(link->dial);
     link->dial = NULL;
     if (!link->connected && !link->unwanted) {
@@ -172,6 +173,7 @@ static const struct {
     [KW_LINK_SHARED3] = {true, false, false},  [KW_LINK_REPLICA3] = {true, true, false},
     [KW_LINK_ADMIN] = {false, false, false},   [KW_LINK_ADMIN3] = {true, false, false},
     [KW_LINK_DURABLE] = {false, false, false}, [KW_LINK_DURABLE3] = {true, false, false},
+    [KW_LINK_ACROSS] = {false, false, false},  [KW_LINK_ACROSS3] = {true, false, false},
     [KW_LINK_PRIVATE] = {false, false, true},  [KW_LINK_PUSH] = {true, false, true},
 };
 
@@ -337,6 +339,13 @@ int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, u
     return 0;
 }
 
+int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call) {
+    struct kw_request *req;
+    int err = kw_link_send_internal(link, bytes, len, KW_REQF_CALL, &req);
+    if (!err) req->call = call;
+    return err;
+}
+
 int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len) {
     if (!kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK)) return KW_ENOMEM;
     link->enqueued += len;
@@ -365,7 +374,8 @@ static int queue_frame(struct kw_link *link, struct kw_request *req) {
 static int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
     if (req->flags & KW_REQF_RUN && kw_node_run_ask(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS) kw_confirm_due(link, req->start_us);
+    if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
+        kw_confirm_due(link, req->start_us, req->replicas);
     /* A part of a broadcast (INFO) may time out before what was sent earlier: see next_are_in_time in reply.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
     bool caching = req->flags & (KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);

@@ -13,6 +13,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/script_kill.h"
 
 enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_ROOM_US = 50 * 1000 };
 
@@ -98,6 +99,7 @@ void kw_node_sweep(struct kw_worker *worker) {
         forget_successor(worker, node);
         worker->node_table[node->index] = NULL;
         kw_free(node->replicas);
+        kw_str_deinit(&node->functions.best);
         kw_free(node->host);
         kw_free(node->addr);
         kw_free(node->alias);
@@ -297,6 +299,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         }
     }
     check_held(link, now_us);
+    kw_script_kill_late(link, now_us);
     if (link->refused_setup) kw_link_set_up_again(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }

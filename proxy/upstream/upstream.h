@@ -16,6 +16,7 @@
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/resp_reply.h"
+#include "base/str.h"
 #include "lua/sent_scripts.h"
 #include "proxy/thread/request.h"
 #include "proxy/upstream/confirm.h"
@@ -36,12 +37,24 @@ enum kw_link_kind {
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for writes that replicas must have: see confirm.h */
     KW_LINK_DURABLE3,
+    KW_LINK_ACROSS, /* the same user as KW_LINK_ADMIN; for the steps of across/engine.h */
+    KW_LINK_ACROSS3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
     KW_LINK_PUSH,                           /* RESP3; for what the node sends unasked: messages, invalidations */
 };
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
+
+/* Whether a node has the functions of the other shards: see request/functions.h. */
+struct kw_node_functions {
+    uint64_t begun_us, judged_us; /* when the nodes were asked last, and when that was over; 0: never */
+    unsigned pending;             /* answers that are still to come */
+    size_t own;                   /* bytes of what it has */
+    struct kw_str best;           /* own; the longest of what the others have */
+    bool mended;
+    bool complete; /* it had all, and no link to it was lost since */
+};
 
 struct kw_node {
     struct kw_node *next;
@@ -63,8 +76,10 @@ struct kw_node {
     struct kw_node **replicas; /* own array of borrowed nodes */
     unsigned replica_count;
     struct kw_dial_memory memory;
-    bool failed; /* the cluster says that it has failed */
+    bool failed;  /* the cluster says that it has failed */
+    bool leaving; /* it is being replaced as planned: see topology.h */
     struct kw_node_busy busy;
+    struct kw_node_functions functions;
     unsigned failures; /* failed connects in a row */
     enum kw_client_user client_user;
     unsigned credentials; /* of struct kw_limits, when client_user was learned */
@@ -107,6 +122,7 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's own */
+    uint64_t killed_us;                /* sent_us of the last script that was to be ended: see script_kill.h */
     struct kw_script_set scripts;      /* scripts that the node has got by this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID of this connection at its node; 0: not known (yet) */
@@ -130,7 +146,8 @@ struct kw_link {
 };
 
 static inline bool kw_link_is_admin(const struct kw_link *link) {
-    return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3;
+    return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3 || link->kind == KW_LINK_ACROSS ||
+           link->kind == KW_LINK_ACROSS3;
 }
 
 static inline bool kw_link_is_durable(const struct kw_link *link) {
@@ -177,6 +194,8 @@ struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owne
 int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 /* Queues a command of the proxy itself, whose reply no client gets. */
 int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags, struct kw_request **out);
+/* The same; `call` gets the whole reply. 0 or KW_ENOMEM: `call` is not used then. */
+int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call);
 /* Queues bytes whose replies, if any, come as pushes. 0 or KW_ENOMEM. */
 int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len);
 /* Puts a streamed request in flight, whose bytes follow by kw_link_send_bytes. */

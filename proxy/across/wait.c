@@ -1,0 +1,424 @@
+/*
+ * See wait.h. What nodes say only changes the state of a wait; kw_across_waits_drive() acts on it at the end of the
+ * loop turn.
+ *
+ *   ASLEEP -> LOOKING -> LOOKED -> ASLEEP            no key is there
+ *                              \-> TAKING -> over    or ASLEEP, when somebody else was faster
+ */
+#include "proxy/across/wait.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/slot.h"
+#include "proxy/across/engine_internal.h"
+#include "proxy/request/abandoned.h"
+#include "proxy/request/visit.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    SOON_US = 1000,             /* a node does not say whether a key is there: its slot is shut, or moves */
+    PASS_US = 100 * 1000,       /* ... for so long that others need not wait for this one */
+    LOOK_US = 5 * 1000 * 1000,  /* a link may be dead without anybody's notice */
+    IDLE_US = 10 * 1000 * 1000, /* links for changes that nobody needs are closed */
+};
+
+struct wait {
+    struct wait *next; /* has come later */
+    struct kw_across_engine *engine;
+    struct kw_request *client;
+    struct kw_across_want want; /* its words are in `text` */
+    char *text;                 /* own */
+    struct kw_arg *words;       /* own; the keys and the tail */
+    struct kw_across_done done;
+    enum { ASLEEP, LOOKING, LOOKED, TAKING } state;
+    uint64_t look_us;  /* of ASLEEP: when it looks again */
+    uint64_t doubt_us; /* since when nodes do not say what is there; 0: they do */
+    unsigned open;     /* questions that are not answered */
+    bool again;        /* a key has changed since it was asked for */
+    bool unknown;      /* some node has not said whether a key is there */
+    bool tried;        /* once the command runs in any case: it may be wrong */
+    size_t first;      /* the first key that is there; waited: none */
+};
+
+struct question {
+    struct kw_own_call own;
+    struct wait *wait;
+    size_t key;
+};
+
+/* A link by which a node tells of changed keys. */
+struct tracker {
+    struct tracker *next;
+    struct kw_across_engine *engine;
+    struct kw_node *node;
+    struct kw_link *link; /* borrowed until it is lost */
+};
+
+struct kw_across_waits {
+    struct wait *first, **last;
+    struct tracker *trackers; /* own */
+    uint64_t used_us;
+};
+
+/* ---- changes */
+
+static bool wants(const struct wait *wait, const struct kw_arg *key) {
+    for (size_t i = 0; i < wait->want.waited; i++) {
+        const struct kw_arg *one = &wait->want.keys[i];
+        if (one->len == key->len && memcmp(one->data, key->data, key->len) == 0) return true;
+    }
+    return false;
+}
+
+/* Looks soon, or once more. */
+static void rouse(struct wait *wait) {
+    wait->again = true;
+    wait->look_us = 0;
+    wait->engine->woken = true;
+}
+
+/* The key has changed: the first that waits for it looks, and wakes the next one when it ends. */
+static void wake(struct wait *first, const struct kw_arg *key) {
+    while (first && !wants(first, key)) first = first->next;
+    if (first) rouse(first);
+}
+
+static void wake_all(struct kw_across_engine *engine) {
+    for (struct wait *wait = engine->waits->first; wait; wait = wait->next) rouse(wait);
+}
+
+/* ">2 invalidate", and the keys, or null after FLUSHALL. */
+static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
+    static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
+    struct tracker *tracker = link->owner_ref;
+    size_t len = frame->bytes;
+    char *text = kw_malloc(len + 1);
+    len = kw_outq_peek(frame, text, len);
+    const char *at = text + sizeof(head) - 1, *end = text + len;
+    if (len > sizeof(head) && memcmp(text, head, sizeof(head) - 1) == 0) {
+        if (*at != '*') wake_all(tracker->engine);
+        while ((at = memchr(at, '$', (size_t)(end - at)))) {
+            const char *lf = memchr(at, '\n', (size_t)(end - at));
+            size_t size = lf ? kw_digits(at + 1, lf - 1) : SIZE_MAX;
+            if (size == SIZE_MAX || (size_t)(end - lf) < size + 3) break;
+            wake(tracker->engine->waits->first, &(struct kw_arg){lf + 1, size});
+            at = lf + 1 + size;
+        }
+    }
+    kw_free(text);
+}
+
+static void on_lost(struct kw_link *link) {
+    struct tracker *tracker = link->owner_ref;
+    struct tracker **at = &tracker->engine->waits->trackers;
+    while (*at != tracker) at = &(*at)->next;
+    *at = tracker->next;
+    wake_all(tracker->engine);
+    kw_free(tracker);
+}
+
+static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost};
+
+/* The link to the node; NULL: it cannot be reached. */
+static struct kw_link *tracker_of(struct kw_across_engine *engine, struct kw_node *node) {
+    static const char on[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nTRACKING\r\n$2\r\non\r\n";
+    struct tracker *tracker = engine->waits->trackers;
+    while (tracker && tracker->node != node) tracker = tracker->next;
+    if (tracker) return tracker->link;
+    struct kw_link *link = kw_link_get_private(node, 3);
+    if (!link) return NULL;
+    tracker = kw_malloc(sizeof(*tracker));
+    *tracker = (struct tracker){engine->waits->trackers, engine, node, link};
+    engine->waits->trackers = tracker;
+    link->owner = &owner;
+    link->owner_ref = tracker;
+    if (kw_link_send_internal(link, on, sizeof(on) - 1, KW_REQF_SETUP, NULL) == 0) return link;
+    kw_link_close(link, "out of memory");
+    return NULL;
+}
+
+/* ---- the end */
+
+static bool is_gone(const struct wait *wait) {
+    return !wait->client->pipeline || wait->client->pipeline->ended;
+}
+
+/* The same for sure, at the price of a system call. */
+static bool has_left(const struct wait *wait) {
+    return !wait->client->pipeline || kw_pipeline_client.has_left(wait->client->pipeline);
+}
+
+static void end(struct wait *wait, struct kw_str *reply) {
+    struct kw_across_engine *engine = wait->engine;
+    struct wait **at = &engine->waits->first;
+    while (*at != wait) at = &(*at)->next;
+    *at = wait->next;
+    if (!wait->next) engine->waits->last = at;
+    kw_request_finish_async(engine->worker, wait->client, reply);
+    /* What it was to take is for the next one. */
+    for (size_t i = 0; i < wait->want.waited; i++) wake(engine->waits->first, &wait->want.keys[i]);
+    kw_free(wait->text);
+    kw_free(wait->words);
+    kw_free(wait);
+}
+
+static void end_empty(struct wait *wait) {
+    struct kw_str reply = {0};
+    kw_str_resp_null_array(&reply, kw_request_resp(wait->client));
+    end(wait, &reply);
+    kw_str_deinit(&reply);
+}
+
+static void end_unreachable(struct wait *wait) {
+    struct kw_str reply = {0};
+    kw_str_resp_error(&reply, "TIMEOUT A shard that has keys of the command has not answered for all of "
+                              "request-timeout; nothing was taken");
+    end(wait, &reply);
+    kw_str_deinit(&reply);
+}
+
+/* ---- taking */
+
+static bool is_nil(const struct kw_str *reply) {
+    return reply->data[0] == '_' || strncmp(reply->data + 1, "-1\r\n", 4) == 0;
+}
+
+/* The key in "*2 key ...". False: the reply has another form. */
+static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
+    const char *end = reply->data + reply->len, *lf = memchr(reply->data, '\n', reply->len);
+    const char *name = lf && reply->data[0] == '*' ? memchr(lf + 1, '\n', (size_t)(end - lf - 1)) : NULL;
+    size_t size = name ? kw_digits(lf + 2, name - 1) : SIZE_MAX;
+    if (size == SIZE_MAX || (size_t)(end - name) < size + 3) return false;
+    *key = (struct kw_arg){name + 1, size};
+    return true;
+}
+
+/* "*2 key *1 element" and "*2 key *1 *2 member score" lose the inner headers. */
+static void reshape(const struct wait *wait, struct kw_str *reply) {
+    static const size_t inner[] = {
+        [KW_SHAPE_ELEMENT] = sizeof("*1\r\n") - 1, [KW_SHAPE_MEMBER] = sizeof("*1\r\n*2\r\n") - 1};
+    struct kw_arg key;
+    struct kw_str out = {0};
+    if (wait->want.shape == KW_SHAPE_SAME || !key_of(reply, &key)) return;
+    const char *rest = key.data + key.len + 2 + inner[wait->want.shape];
+    if (rest > reply->data + reply->len) return;
+    kw_str_resp_array(&out, wait->want.shape == KW_SHAPE_MEMBER ? 3 : 2);
+    kw_str_resp_bulk(&out, key.data, key.len);
+    kw_str_append(&out, rest, (size_t)(reply->data + reply->len - rest));
+    kw_str_deinit(reply);
+    *reply = out;
+}
+
+/* The client left while its elements were taken. */
+static void give_back(const struct wait *wait, const struct kw_str *reply) {
+    struct kw_request *client = wait->client;
+    struct kw_worker *worker = wait->engine->worker;
+    struct kw_arg key;
+    if (!kw_abandoned_takes(client) || !key_of(reply, &key)) return;
+    client->slot = (int16_t)kw_slot_of_key(key.data, key.len);
+    kw_request_reply_text(worker, client, reply->data, reply->len);
+    kw_abandoned_return(worker, client);
+    kw_outq_clear(&client->reply, worker->pool);
+}
+
+static void on_taken(struct kw_across_done *done, struct kw_str *reply) {
+    struct wait *wait = KW_CONTAINER_OF(done, struct wait, done);
+    bool nothing = is_nil(reply);
+    wait->tried = true;
+    if (!nothing) {
+        reshape(wait, reply);
+        if (has_left(wait)) give_back(wait, reply);
+        end(wait, reply);
+        return;
+    }
+    /* Where no key was there, all are watched already. */
+    bool look = wait->again || wait->first < wait->want.waited;
+    wait->state = ASLEEP;
+    wait->look_us = look ? 0 : kw_worker_now_us(wait->engine->worker) + LOOK_US;
+    wait->engine->woken = true;
+}
+
+static void put_number(struct kw_str *out, size_t number) {
+    char text[24];
+    kw_str_resp_bulk(out, text, (size_t)snprintf(text, sizeof(text), "%zu", number));
+}
+
+static void take(struct wait *wait) {
+    const struct kw_across_want *want = &wait->want;
+    struct kw_worker *worker = wait->engine->worker;
+    bool some = want->counted && wait->first < want->waited;
+    size_t keys = some ? wait->first + 1 : want->key_count, words = 1 + want->counted + keys + want->tail_count;
+    struct kw_across_job job = {.keys = want->keys, .key_count = keys, .word_count = words + 2};
+    job.mode = kw_request_resp(wait->client) == 3 ? "3" : "";
+    job.home = wait->first < want->waited ? (int)wait->first : 0;
+    put_number(&job.words, 1);
+    put_number(&job.words, words);
+    kw_str_resp_text(&job.words, want->name);
+    if (want->counted) put_number(&job.words, keys);
+    for (size_t i = 0; i < keys; i++) kw_str_resp_bulk(&job.words, want->keys[i].data, want->keys[i].len);
+    for (size_t i = 0; i < want->tail_count; i++) kw_str_resp_bulk(&job.words, want->tail[i].data, want->tail[i].len);
+    uint64_t give_up_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
+    wait->state = TAKING;
+    wait->done.done = on_taken;
+    kw_across_start_for(wait->engine, &job, job.mode[0] == '3', give_up_us, &wait->done);
+}
+
+/* ---- looking */
+
+static void looked(struct wait *wait) {
+    if (--wait->open > 0) return;
+    wait->state = LOOKED;
+    wait->engine->woken = true;
+}
+
+static void on_answer(struct kw_own_call *own, char *text, size_t len KW_UNUSED) {
+    struct question *question = KW_CONTAINER_OF(own, struct question, own);
+    struct wait *wait = question->wait;
+    if (!text || text[0] != ':') {
+        wait->unknown = true;
+    } else if (text[1] != '0' && question->key < wait->first) {
+        wait->first = question->key;
+    }
+    kw_free(text);
+    kw_free(question);
+    looked(wait);
+}
+
+static bool ask(struct wait *wait, size_t key) {
+    const struct kw_arg *name = &wait->want.keys[key];
+    struct kw_node *node = kw_worker_owner(wait->engine->worker, kw_slot_of_key(name->data, name->len));
+    struct kw_link *link = node && !node->failed ? tracker_of(wait->engine, node) : NULL;
+    struct kw_str frame = {0};
+    if (!link) return false;
+    struct question *question = kw_malloc(sizeof(*question));
+    *question = (struct question){{on_answer}, wait, key};
+    kw_str_resp_array(&frame, 2);
+    kw_str_resp_text(&frame, "EXISTS");
+    kw_str_resp_bulk(&frame, name->data, name->len);
+    int err = kw_link_send_call(link, frame.data, frame.len, &question->own);
+    kw_str_deinit(&frame);
+    if (err) kw_free(question);
+    return !err;
+}
+
+static void look(struct wait *wait) {
+    wait->state = LOOKING;
+    wait->open = 1; /* until all are asked */
+    wait->again = wait->unknown = false;
+    wait->first = wait->want.waited;
+    for (size_t i = 0; i < wait->want.waited; i++) {
+        wait->open++;
+        if (ask(wait, i)) continue;
+        wait->open--;
+        wait->unknown = true;
+    }
+    looked(wait);
+}
+
+static void decide(struct wait *wait) {
+    struct kw_worker *worker = wait->engine->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (!wait->unknown) wait->doubt_us = 0;
+    wait->state = ASLEEP;
+    if (has_left(wait)) {
+        end_empty(wait);
+    } else if (wait->unknown) {
+        if (!wait->doubt_us) wait->doubt_us = now_us;
+        wait->look_us = now_us + SOON_US;
+        if (now_us - wait->doubt_us > PASS_US && wait->first < wait->want.waited)
+            wake(wait->next, &wait->want.keys[wait->first]);
+        if (now_us - wait->doubt_us > kw_server_limits(worker->server)->request_timeout_us) end_unreachable(wait);
+    } else if (wait->first < wait->want.waited || !wait->tried) {
+        take(wait);
+    } else {
+        wait->look_us = wait->again ? 0 : now_us + LOOK_US;
+        wait->engine->woken |= wait->again;
+    }
+}
+
+uint64_t kw_across_waits_drive(struct kw_across_engine *engine) {
+    uint64_t now_us = kw_worker_now_us(engine->worker), due_us = UINT64_MAX;
+    struct wait *next;
+    if (!engine->waits) return due_us;
+    for (struct wait *wait = engine->waits->first; wait; wait = next) {
+        next = wait->next;
+        if (wait->state == LOOKED) {
+            decide(wait);
+        } else if (wait->state == ASLEEP && (is_gone(wait) || now_us >= wait->want.until_us)) {
+            end_empty(wait);
+        } else if (wait->state == ASLEEP && now_us >= wait->look_us) {
+            look(wait);
+        }
+    }
+    for (const struct wait *wait = engine->waits->first; wait; wait = wait->next) {
+        if (wait->state != ASLEEP) continue;
+        if (wait->look_us < due_us) due_us = wait->look_us;
+        if (wait->want.until_us < due_us) due_us = wait->want.until_us;
+    }
+    return due_us;
+}
+
+void kw_across_waits_tick(struct kw_across_engine *engine) {
+    struct kw_across_waits *waits = engine->waits;
+    uint64_t now_us = kw_worker_now_us(engine->worker);
+    if (!waits) return;
+    for (struct wait *wait = waits->first; wait; wait = wait->next) {
+        bool leaves = engine->worker->draining && wait->state == ASLEEP && wait->client->pipeline;
+        if (leaves) kw_pipeline_client.close(wait->client->pipeline);
+    }
+    if (waits->first) {
+        waits->used_us = now_us;
+        engine->woken = true; /* clients that have left */
+    } else if (now_us - waits->used_us > IDLE_US) {
+        while (waits->trackers) kw_link_close(waits->trackers->link, "not needed any more");
+    }
+}
+
+/* ---- life */
+
+static void copy(struct wait *wait, const struct kw_across_want *want) {
+    size_t count = want->key_count + want->tail_count, bytes = 1;
+    for (size_t i = 0; i < count; i++) {
+        bytes += (i < want->key_count ? &want->keys[i] : &want->tail[i - want->key_count])->len;
+    }
+    char *at = wait->text = kw_malloc(bytes);
+    wait->words = kw_calloc(count + 1, sizeof(*wait->words));
+    for (size_t i = 0; i < count; i++) {
+        const struct kw_arg *word = i < want->key_count ? &want->keys[i] : &want->tail[i - want->key_count];
+        if (word->len) memcpy(at, word->data, word->len);
+        wait->words[i] = (struct kw_arg){at, word->len};
+        at += word->len;
+    }
+    wait->want = *want;
+    wait->want.keys = wait->words;
+    wait->want.tail = wait->words + want->key_count;
+}
+
+void kw_across_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_across_want *want) {
+    struct kw_across_engine *engine = kw_across_engine(worker);
+    struct wait *wait = kw_calloc(1, sizeof(*wait));
+    if (!engine->waits) {
+        engine->waits = kw_calloc(1, sizeof(*engine->waits));
+        engine->waits->last = &engine->waits->first;
+    }
+    wait->engine = engine;
+    wait->client = client;
+    copy(wait, want);
+    *engine->waits->last = wait;
+    engine->waits->last = &wait->next;
+    engine->woken = true;
+    worker->async_requests++;
+}
+
+void kw_across_waits_deinit(struct kw_across_engine *engine) {
+    if (!engine->waits) return;
+    KW_ASSERT(!engine->waits->first && !engine->waits->trackers);
+    kw_free(engine->waits);
+}

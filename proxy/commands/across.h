@@ -1,0 +1,47 @@
+/*
+ * Commands whose keys lie in several slots, done in one atomic step (the setting cross-slot): makes the job for
+ * across/engine.h from what the client has sent. Worker's thread.
+ */
+#ifndef KW_PROXY_COMMANDS_ACROSS_H
+#define KW_PROXY_COMMANDS_ACROSS_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
+
+struct kw_plan;
+struct kw_session;
+
+/* Whether the setting is on. */
+bool kw_across_is_on(const struct kw_session *session);
+
+/* Whether the setting is on, and nothing stands against it here; else `error`, if given, may get the reason. */
+bool kw_across_may(const struct kw_session *session, struct kw_str *error);
+
+/* Whether one step over several slots can have the command. If not, `error` is the reply. `argv` NULL: it is queued. */
+bool kw_across_serves(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                      size_t argc, struct kw_str *error);
+
+/* Begins a command that kw_across_serves(). Its reply comes later, and whatever the client sends next waits for it. */
+void kw_across_command(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                       size_t argc);
+
+/* The same for a command that blocks, and kw_across_blocks(). */
+bool kw_across_blocks(const struct kw_command *cmd);
+void kw_across_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+/*
+ * WATCH over several slots: no node can tell whether keys of another one were changed. So WATCH reads a digest of each
+ * value, and the transaction compares. A connection does this once a transaction of its own has needed it: that one is
+ * answered nil, as if a key had been changed, and its client tries again.
+ */
+bool kw_across_watches(const struct kw_session *session, const struct kw_plan *plan);
+void kw_across_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+/* The same for a transaction: `frames` has MULTI and the queued commands in RESP. */
+void kw_across_transaction(struct kw_session *session, const struct kw_command *exec, const struct kw_str *frames);
+
+#endif

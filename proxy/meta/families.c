@@ -1,0 +1,304 @@
+/*
+ * See families.h. Each push has the state asked for, and what it says is compared with what is so here. One phase is
+ * entered at a time; when that is done, the newest state decides what is next. While a change is under way this is
+ * repeated, because a new leader of the service does not know who has agreed.
+ */
+#include "proxy/meta/families.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/log.h"
+#include "cluster/names/family.h"
+#include "cluster/names/family_change.h"
+#include "cluster/names/space.h"
+#include "proxy/meta/families_internal.h"
+
+enum {
+    REPEAT_MS = 250,
+    OTHERS_MS = 100, /* another proxy with the same configuration may be about to write it down */
+    OTHERS_WAITS = 20,
+    LEAVE_MS = 1000,
+};
+
+static void act(struct kw_families_follow *follow);
+
+/* ---- Asking. */
+
+bool kw_families_send(struct kw_families_follow *follow, const char *const *argv, size_t argc,
+                      kw_meta_client_reply_fn *fn) {
+    struct kw_meta_client_ask ask = {
+        .argc = argc, .argv = argv, .resp = 2, .repeatable = true, .fn = fn, .ctx = follow};
+    return !follow->closing && kw_meta_client_ask(follow->client, &ask) == 0;
+}
+
+void kw_families_state_deinit(struct kw_families_state *state) {
+    kw_free(state->lines);
+    kw_free(state->next);
+    *state = (struct kw_families_state){0};
+}
+
+static enum kw_family_phase phase_of(const char *text, size_t len) {
+    static const struct {
+        const char *word;
+        enum kw_family_phase phase;
+    } phases[] = {{KW_FAMILIES_WATCHING, KW_FAMILIES_WATCHED},
+                  {KW_FAMILIES_HOLDING, KW_FAMILIES_HELD},
+                  {KW_FAMILIES_FORCING, KW_FAMILIES_FORCED}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(phases); i++) {
+        if (strlen(phases[i].word) == len && memcmp(text, phases[i].word, len) == 0) return phases[i].phase;
+    }
+    return KW_FAMILIES_SETTLED;
+}
+
+static void read_change(struct kw_families_state *state, const char *text) {
+    const char *next = strchr(text, '\n');
+    state->phase = phase_of(text, next ? (size_t)(next - text) : strlen(text));
+    state->next = kw_strdup(next ? next + 1 : "");
+}
+
+static bool is_state(const redisReply *reply) {
+    static const int types[] = {REDIS_REPLY_INTEGER, REDIS_REPLY_STRING, REDIS_REPLY_INTEGER, REDIS_REPLY_STRING,
+                                REDIS_REPLY_INTEGER};
+    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != KW_ARRAY_LEN(types)) return false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
+        if (reply->element[i]->type != types[i]) return false;
+    }
+    return true;
+}
+
+bool kw_families_read_state(struct kw_families_state *state, const char *text, size_t len) {
+    redisReader *reader = redisReaderCreate();
+    void *parsed = NULL;
+    bool ok = reader && redisReaderFeed(reader, text, len) == REDIS_OK &&
+              redisReaderGetReply(reader, &parsed) == REDIS_OK && is_state(parsed);
+    if (ok) {
+        const redisReply *reply = parsed;
+        kw_families_state_deinit(state);
+        state->version = (uint64_t)reply->element[0]->integer;
+        state->lines = kw_strdup(reply->element[1]->str);
+        state->change = (uint64_t)reply->element[2]->integer;
+        read_change(state, reply->element[3]->str);
+        state->others = reply->element[4]->integer > 0;
+    }
+    if (parsed) freeReplyObject(parsed);
+    if (reader) redisReaderFree(reader);
+    return ok;
+}
+
+static void on_repeat(uv_timer_t *timer) {
+    kw_families_told(timer->data);
+}
+
+static void repeat_in(struct kw_families_follow *follow, uint64_t ms) {
+    if (!follow->closing) uv_timer_start(&follow->repeat, on_repeat, ms, 0);
+}
+
+static void on_state(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_families_follow *follow = ctx;
+    follow->asked = false;
+    if (follow->closing || follow->leaving) return;
+    if (err || !kw_families_read_state(&follow->told, reply, len)) {
+        repeat_in(follow, REPEAT_MS);
+        return;
+    }
+    act(follow);
+    if (follow->told.change && !uv_is_active((uv_handle_t *)&follow->repeat)) repeat_in(follow, REPEAT_MS);
+    if (follow->ask_again) kw_families_told(follow);
+}
+
+void kw_families_told(struct kw_families_follow *follow) {
+    const char *argv[] = {"KEYWAY", "FAMILY", "STATE", follow->id};
+    follow->ask_again = follow->asked;
+    if (!follow->asked) follow->asked = kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_state);
+}
+
+/* ---- The start. */
+
+static void open_once(struct kw_families_follow *follow) {
+    if (follow->open) return;
+    follow->open = true;
+    follow->hooks.known(follow->hooks.known_ctx);
+}
+
+void kw_families_unreachable(struct kw_families_follow *follow) {
+    if (follow->entered && follow->told.phase != KW_FAMILIES_WATCHED)
+        kw_log(KW_LOG_WARNING,
+               "families: commands about keys of database 0 wait, because the metadata service was lost "
+               "in the middle of a change. They go on when one of its nodes answers: start them");
+    if (follow->open) return;
+    kw_log(KW_LOG_WARNING, "families: no metadata node says which the whole has; those of the configuration are used "
+                           "until one does");
+    open_once(follow);
+}
+
+static void on_removed(void *ctx, int err, const char *reply, size_t len) {
+    (void)ctx, (void)err, (void)reply, (void)len;
+    _exit(1);
+}
+
+static void on_leave(uv_timer_t *timer KW_UNUSED) {
+    _exit(1);
+}
+
+/* Ends the process, and says so to the service: otherwise changes would wait for this proxy. */
+static void leave(struct kw_families_follow *follow, const char *why) {
+    const char *argv[] = {"KEYWAY", "PROXY", "REMOVE", follow->id};
+    kw_log(KW_LOG_WARNING,
+           "families: this proxy ends, because its configuration has others than the whole (%s). Take its `family` "
+           "lines out: it then has those of the whole, which KEYWAY FAMILY SET and DEL change",
+           why);
+    follow->leaving = true;
+    uv_timer_start(&follow->repeat, on_leave, LEAVE_MS, 0);
+    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_removed);
+}
+
+static void on_written(void *ctx, int err, const char *reply, size_t len) {
+    (void)err, (void)reply, (void)len;
+    kw_families_told(ctx); /* whether this proxy was the first one, or another */
+}
+
+/* Nobody has said anything yet. The families of the first proxy become those of the whole. True: it has none. */
+static bool is_first(struct kw_families_follow *follow) {
+    const char *argv[] = {"KEYWAY", "PUT", "families", KW_FAMILIES_ROW, follow->in_force, "EXPECT", "ABSENT"};
+    if (!follow->in_force[0]) return true;
+    if (follow->judged || !follow->told.others) {
+        kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_written);
+    } else if (follow->waits++ < OTHERS_WAITS) {
+        repeat_in(follow, OTHERS_MS);
+    } else {
+        leave(follow, "the other proxies have none");
+    }
+    return false;
+}
+
+/* Compares the configuration, once. False: not yet. */
+static bool judge(struct kw_families_follow *follow) {
+    if (follow->judged) return follow->told.version || is_first(follow); /* a new service knows of none */
+    if (!follow->told.version && !is_first(follow)) return false;
+    if (follow->told.version && follow->in_force[0] && strcmp(follow->in_force, follow->told.lines) != 0) {
+        char why[160];
+        struct kw_str difference = {0};
+        struct kw_families *whole = kw_families_new(follow->told.lines, why, sizeof(why));
+        if (whole) kw_families_put_difference(kw_space_families(), whole, &difference);
+        leave(follow, difference.data ? difference.data : "those of the whole cannot be read here");
+        kw_str_deinit(&difference);
+        kw_families_free(whole);
+        return false;
+    }
+    follow->judged = true;
+    return true;
+}
+
+/* ---- Going along. */
+
+/* The next state tells what has become of it. */
+static void on_said(void *ctx, int err, const char *reply, size_t len) {
+    (void)ctx, (void)err, (void)reply, (void)len;
+}
+
+static void agree(struct kw_families_follow *follow) {
+    char version[KW_FAMILIES_NUMBER];
+    const char *argv[] = {"KEYWAY", "PROXY", "AGREES", follow->id, version};
+    snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->entered);
+    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_said);
+}
+
+/* Has the change refused: whoever makes it reads why. */
+static void refuse(struct kw_families_follow *follow, const char *why) {
+    char version[KW_FAMILIES_NUMBER], text[512];
+    const char *argv[] = {"KEYWAY", "PUT", "families", KW_FAMILIES_CHANGE, text, "EXPECT", version};
+    snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->entered);
+    snprintf(text, sizeof(text), "refused: %s", why);
+    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_said);
+}
+
+static void on_entered(void *ctx, const char *why) {
+    struct kw_families_follow *follow = ctx;
+    follow->busy = false;
+    follow->agreed = !why;
+    if (why && follow->entered) refuse(follow, why);
+    act(follow);
+}
+
+static void on_changed(void *ctx, const char *why) {
+    struct kw_families_follow *follow = ctx;
+    (void)why;
+    follow->busy = false;
+    kw_family_change_applied(follow);
+    act(follow);
+}
+
+static void enter(struct kw_families_follow *follow, enum kw_family_phase phase, const char *lines, uint64_t version) {
+    follow->busy = true;
+    follow->entered = version;
+    follow->agreed = false;
+    follow->hooks.enter(follow->hooks.ctx, phase, lines, phase == KW_FAMILIES_CHANGED ? on_changed : on_entered,
+                        follow);
+}
+
+static void act(struct kw_families_follow *follow) {
+    const struct kw_families_state *told = &follow->told;
+    if (follow->busy || follow->closing || !judge(follow)) return;
+    if (strcmp(follow->in_force, told->lines) != 0) {
+        kw_free(follow->in_force);
+        follow->in_force = kw_strdup(told->lines);
+        enter(follow, KW_FAMILIES_CHANGED, told->lines, 0);
+        return;
+    }
+    bool change = told->phase != KW_FAMILIES_SETTLED;
+    if (change && follow->entered != told->change) {
+        enter(follow, told->phase, told->next, told->change);
+    } else if (change && follow->agreed) {
+        agree(follow);
+    } else if (!change && follow->entered) {
+        enter(follow, KW_FAMILIES_SETTLED, "", 0);
+    }
+    open_once(follow);
+}
+
+/* ---- Start and end. */
+
+struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
+                                                  const struct kw_family_hooks *hooks) {
+    struct kw_families_follow *follow = kw_calloc(1, sizeof(*follow));
+    follow->client = client;
+    follow->id = id;
+    follow->hooks = *hooks;
+    follow->in_force = kw_strdup(kw_families_text(kw_space_families()));
+    uv_timer_init(loop, &follow->repeat);
+    uv_timer_init(loop, &follow->change.timer);
+    follow->repeat.data = follow->change.timer.data = follow;
+    return follow;
+}
+
+static void on_closed(uv_handle_t *handle) {
+    struct kw_families_follow *follow = handle->data;
+    void (*closed)(void *ctx) = follow->closed;
+    void *ctx = follow->closed_ctx;
+    if (--follow->handles) return;
+    kw_families_state_deinit(&follow->told);
+    kw_free(follow->in_force);
+    kw_free(follow->change.next);
+    kw_free(follow);
+    closed(ctx);
+}
+
+void kw_families_follow_stop(struct kw_families_follow *follow) {
+    follow->closing = true;
+    uv_timer_stop(&follow->repeat);
+    uv_timer_stop(&follow->change.timer);
+}
+
+void kw_families_follow_close(struct kw_families_follow *follow, void (*closed)(void *ctx), void *ctx) {
+    follow->closed = closed;
+    follow->closed_ctx = ctx;
+    follow->handles = 2;
+    uv_close((uv_handle_t *)&follow->repeat, on_closed);
+    uv_close((uv_handle_t *)&follow->change.timer, on_closed);
+}

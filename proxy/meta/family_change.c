@@ -1,0 +1,282 @@
+/*
+ * A change of families that begins here. Its record has the phase; after each write of it the service is asked, again
+ * and again, which proxies have not gone along. That also shows that this proxy lives. The last write puts the new
+ * families in force and ends the change.
+ */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "proxy/meta/families_internal.h"
+#include "raft/client/meta_frame.h"
+
+enum {
+    ASK_MS = 5,
+    IDLE_MS = 500,
+    WATCH_MS = 5 * 1000, /* writes from before have to end */
+    HOLD_MS = 3 * 1000,  /* all clients wait meanwhile */
+};
+
+const char kw_family_change_met_another[] = "another change of families is made at this moment: try again";
+
+static void ask(struct kw_families_follow *follow);
+
+static void on_timer(uv_timer_t *timer) {
+    ask(timer->data);
+}
+
+static void ask_in(struct kw_families_follow *follow, uint64_t ms) {
+    if (!follow->closing) uv_timer_start(&follow->change.timer, on_timer, ms, 0);
+}
+
+static void on_dropped(void *ctx, int err, const char *reply, size_t len) {
+    (void)ctx, (void)err, (void)reply, (void)len; /* otherwise the leader takes it back */
+}
+
+void kw_family_change_drop(struct kw_families_follow *follow) {
+    struct kw_family_change *change = &follow->change;
+    char version[KW_FAMILIES_NUMBER];
+    const char *argv[] = {"KEYWAY", "DELETE", "families", KW_FAMILIES_CHANGE, "EXPECT", version};
+    snprintf(version, sizeof(version), "%" PRIu64, change->version);
+    uv_timer_stop(&change->timer);
+    if (change->version) kw_families_send(follow, argv, KW_ARRAY_LEN(argv) - (change->refused ? 2 : 0), on_dropped);
+    change->version = 0;
+    change->step = KW_CHANGE_NONE;
+}
+
+/* Tells who asked for the phase. After a failure there is no change any more. */
+static void answer(struct kw_families_follow *follow, enum kw_family_phase next) {
+    struct kw_family_change *change = &follow->change;
+    kw_family_done *done = change->done;
+    char why[sizeof(change->why)];
+    memcpy(why, change->why, sizeof(why));
+    change->done = NULL;
+    if (why[0]) {
+        kw_family_change_drop(follow);
+    } else if (next == KW_FAMILIES_WATCHED) {
+        change->step = KW_CHANGE_IDLE;
+        ask_in(follow, IDLE_MS);
+    } else {
+        change->step = KW_CHANGE_NONE;
+        change->version = 0;
+    }
+    const char *told = strcmp(why, kw_family_change_met_another) == 0 ? kw_family_change_met_another : why;
+    if (done) done(change->ctx, why[0] ? told : NULL);
+}
+
+static void fail(struct kw_families_follow *follow, const char *why, size_t len) {
+    struct kw_family_change *change = &follow->change;
+    while (len > 0 && (why[len - 1] == '\n' || why[len - 1] == '\r')) len--;
+    snprintf(change->why, sizeof(change->why), "%.*s", (int)len, why);
+    if (change->done) answer(follow, KW_FAMILIES_SETTLED);
+}
+
+static void fail_text(struct kw_families_follow *follow, const char *why) {
+    fail(follow, why, strlen(why));
+}
+
+/* ---- The end. */
+
+void kw_family_change_applied(struct kw_families_follow *follow) {
+    if (follow->change.step == KW_CHANGE_ENDS) answer(follow, KW_FAMILIES_CHANGED);
+}
+
+/* The families that came into force may be ours, although the answer to the write was lost. */
+static void on_outcome(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_families_follow *follow = ctx;
+    struct kw_families_state state = {0};
+    if (err || !kw_families_read_state(&state, reply, len)) {
+        fail_text(follow, "the metadata service did not answer in time: the change may have been made or not");
+    } else if (strcmp(state.lines, follow->change.next) != 0) {
+        fail_text(follow, kw_family_change_met_another);
+    } else if (strcmp(follow->in_force, state.lines) == 0 && !follow->busy) {
+        answer(follow, KW_FAMILIES_CHANGED);
+    } else {
+        follow->change.step = KW_CHANGE_ENDS;
+        kw_families_told(follow);
+    }
+    kw_families_state_deinit(&state);
+}
+
+static void on_committed(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_families_follow *follow = ctx;
+    const char *argv[] = {"KEYWAY", "FAMILY", "STATE", follow->id};
+    (void)err, (void)reply, (void)len;
+    if (follow->closing || !kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_outcome))
+        fail_text(follow, "the metadata service cannot be reached any more: the change may have been made or not");
+}
+
+static void commit(struct kw_families_follow *follow) {
+    struct kw_family_change *change = &follow->change;
+    char before[KW_FAMILIES_NUMBER], phase[KW_FAMILIES_NUMBER];
+    const char *argv[] = {"KEYWAY",
+                          "GROUP",
+                          "6",
+                          "PUT",
+                          "families",
+                          KW_FAMILIES_ROW,
+                          change->next,
+                          "EXPECT",
+                          change->from ? before : "ABSENT",
+                          "5",
+                          "DELETE",
+                          "families",
+                          KW_FAMILIES_CHANGE,
+                          "EXPECT",
+                          phase};
+    snprintf(before, sizeof(before), "%" PRIu64, change->from);
+    snprintf(phase, sizeof(phase), "%" PRIu64, change->version);
+    change->step = KW_CHANGE_COMMITS;
+    if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_committed))
+        fail_text(follow, "the metadata service cannot be reached");
+}
+
+/* ---- The phases. */
+
+/* All proxies go along. */
+static void reached(struct kw_families_follow *follow) {
+    struct kw_family_change *change = &follow->change;
+    if (change->phase != KW_FAMILIES_WATCHED) {
+        commit(follow);
+    } else if (change->step == KW_CHANGE_ASKS) {
+        answer(follow, KW_FAMILIES_WATCHED);
+    } else {
+        ask_in(follow, IDLE_MS);
+    }
+}
+
+/* The first bulk string of an array: who does not go along. */
+static void wait_for(struct kw_families_follow *follow, const char *reply, size_t len) {
+    struct kw_family_change *change = &follow->change;
+    uint64_t limit_ms = change->phase == KW_FAMILIES_WATCHED ? WATCH_MS : HOLD_MS;
+    if (change->step == KW_CHANGE_IDLE || kw_clock_ms() - change->began_ms < limit_ms) {
+        ask_in(follow, change->step == KW_CHANGE_IDLE ? IDLE_MS : ASK_MS);
+        return;
+    }
+    const char *end = reply + len, *at = memchr(reply, '\n', len);
+    at = at ? memchr(at + 1, '\n', (size_t)(end - at - 1)) : NULL;
+    const char *stop = at ? memchr(at + 1, '\r', (size_t)(end - at - 1)) : NULL;
+    char why[400];
+    snprintf(why, sizeof(why),
+             "nothing was changed: a proxy does not go along, because it does not answer, or has long requests under "
+             "way: %.*s",
+             stop ? (int)(stop - at - 1) : 0, stop ? at + 1 : "");
+    fail_text(follow, why);
+}
+
+/* The record has another version: a proxy has refused, or the leader has taken the change back. */
+static void lose(struct kw_families_follow *follow, const char *text, size_t len) {
+    static const char refused[] = "refused: ";
+    size_t prefix = sizeof(refused) - 1;
+    follow->change.refused = len > prefix && memcmp(text, refused, prefix) == 0;
+    if (follow->change.refused)
+        fail(follow, text + prefix, len - prefix);
+    else
+        fail_text(follow, "nothing was changed: the metadata service has taken the change back");
+}
+
+static void on_asked(void *ctx, int err, const char *reply, size_t len) {
+    static const char changed[] = "-CHANGED ";
+    struct kw_families_follow *follow = ctx;
+    struct kw_family_change *change = &follow->change;
+    size_t prefix = sizeof(changed) - 1;
+    change->asked = false;
+    if (follow->closing || (change->step != KW_CHANGE_ASKS && change->step != KW_CHANGE_IDLE)) return;
+    if (!err && len > prefix && memcmp(reply, changed, prefix) == 0) {
+        lose(follow, reply + prefix, len - prefix);
+    } else if (!err && len >= 4 && memcmp(reply, "*0\r\n", 4) == 0) {
+        reached(follow);
+    } else {
+        wait_for(follow, err ? "" : reply, err ? 0 : len);
+    }
+}
+
+static void ask(struct kw_families_follow *follow) {
+    struct kw_family_change *change = &follow->change;
+    char version[KW_FAMILIES_NUMBER];
+    const char *argv[] = {"KEYWAY", "FAMILY", "AGREED", version};
+    snprintf(version, sizeof(version), "%" PRIu64, change->version);
+    if (change->asked) return;
+    change->asked = kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_asked);
+    if (!change->asked) wait_for(follow, "", 0);
+}
+
+static void on_written(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_families_follow *follow = ctx;
+    struct kw_family_change *change = &follow->change;
+    if (follow->closing || change->step != KW_CHANGE_WRITES) return;
+    if (err) {
+        fail_text(follow, kw_error_text(err));
+    } else if (kw_meta_is_error(reply, len, "CONFLICT")) {
+        fail_text(follow, kw_family_change_met_another);
+    } else if (reply[0] != ':') {
+        fail(follow, reply + 1, len - 1);
+    } else {
+        change->version = strtoull(reply + 1, NULL, 10);
+        change->step = KW_CHANGE_ASKS;
+        ask(follow);
+    }
+}
+
+/* Writes the phase. It replaces the one before, if there is one. */
+static void write_phase(struct kw_families_follow *follow, enum kw_family_phase phase) {
+    struct kw_family_change *change = &follow->change;
+    char version[KW_FAMILIES_NUMBER];
+    struct kw_str text = {0};
+    const char *word = phase == KW_FAMILIES_WATCHED ? KW_FAMILIES_WATCHING
+                       : phase == KW_FAMILIES_HELD  ? KW_FAMILIES_HOLDING
+                                                    : KW_FAMILIES_FORCING;
+    kw_str_printf(&text, "%s\n%s", word, change->next);
+    const char *argv[] = {
+        "KEYWAY", "PUT", "families", KW_FAMILIES_CHANGE, text.data, "EXPECT", change->version ? version : "ABSENT"};
+    snprintf(version, sizeof(version), "%" PRIu64, change->version);
+    change->phase = phase;
+    change->step = KW_CHANGE_WRITES;
+    change->began_ms = kw_clock_ms();
+    if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_written))
+        fail_text(follow, "no metadata node answers: nothing was changed");
+    kw_str_deinit(&text);
+}
+
+void kw_family_change_watch(struct kw_families_follow *follow, const char *from, const char *lines,
+                            kw_family_done *done, void *ctx) {
+    struct kw_family_change *change = &follow->change;
+    if (change->step != KW_CHANGE_NONE) {
+        done(ctx, kw_family_change_met_another);
+        return;
+    }
+    if (!follow->judged) {
+        done(ctx, "no metadata node answers: nothing was changed");
+        return;
+    }
+    if (strcmp(from, follow->told.lines) != 0) {
+        done(ctx, kw_family_change_met_another);
+        return;
+    }
+    change->from = follow->told.version;
+    kw_free(change->next);
+    change->next = kw_strdup(lines);
+    change->version = 0;
+    change->refused = false;
+    change->why[0] = '\0';
+    change->done = done;
+    change->ctx = ctx;
+    write_phase(follow, KW_FAMILIES_WATCHED);
+}
+
+void kw_family_change_decide(struct kw_families_follow *follow, bool force, kw_family_done *done, void *ctx) {
+    struct kw_family_change *change = &follow->change;
+    KW_ASSERT(change->step == KW_CHANGE_IDLE);
+    uv_timer_stop(&change->timer);
+    change->done = done;
+    change->ctx = ctx;
+    if (change->why[0])
+        answer(follow, KW_FAMILIES_SETTLED); /* it was lost while the keys were looked at */
+    else
+        write_phase(follow, force ? KW_FAMILIES_FORCED : KW_FAMILIES_HELD);
+}

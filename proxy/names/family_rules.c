@@ -1,0 +1,87 @@
+/* What else a family asks for, beside names: see struct kw_family_rules. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cluster/catalog/command.h"
+#include "cluster/names/family.h"
+#include "cluster/names/family_uses.h"
+#include "cluster/names/space.h"
+#include "proxy/names/family.h"
+#include "proxy/names/mapping.h"
+#include "proxy/thread/worker.h"
+
+static struct kw_family_use *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
+    size_t count = kw_families_count(families);
+    if (worker->family_uses && worker->family_uses->count != count) {
+        kw_free(worker->family_uses);
+        worker->family_uses = NULL;
+    }
+    if (!worker->family_uses) worker->family_uses = kw_family_uses_new(count);
+    return &worker->family_uses->rows[family];
+}
+
+/* ZADD key [option ...] score member [score member ...], and ZINCRBY key increment member. */
+static void judge_members(struct kw_family_use *use, const struct kw_mapping *mapping, long long most) {
+    static const char *const options[] = {"nx", "xx", "gt", "lt", "ch", "incr"};
+    size_t at = 2;
+    if (strcmp(mapping->cmd->name, "zadd") != 0 && strcmp(mapping->cmd->name, "zincrby") != 0) return;
+    for (size_t i = 0; i < sizeof(options) / sizeof(options[0]) && at < mapping->argc; i++) {
+        if (!kw_arg_is(&mapping->argv[at], options[i])) continue;
+        at++;
+        i = (size_t)-1; /* they stand in any order */
+    }
+    for (at++; at < mapping->argc; at += 2) {
+        const struct kw_arg *member = &mapping->argv[at];
+        if (member->len > (size_t)most) kw_family_use_note(use, KW_FAMILY_LONG_MEMBERS, member);
+    }
+}
+
+/* XADD key [NOMKSTREAM] [MAXLEN ... | MINID ...] id field value ...: where a limit goes; 0: the client has given one.
+ */
+static size_t place_of_limit(const struct kw_mapping *mapping) {
+    size_t at = mapping->argc > 2 && kw_arg_is(&mapping->argv[2], "nomkstream") ? 3 : 2;
+    bool limited =
+        at < mapping->argc && (kw_arg_is(&mapping->argv[at], "maxlen") || kw_arg_is(&mapping->argv[at], "minid"));
+    return limited || at + 2 >= mapping->argc ? 0 : at;
+}
+
+/* Sends XADD with a limit at this place. */
+static bool trim(struct kw_mapping *mapping, size_t at, long long length) {
+    struct kw_str text = {0};
+    char number[24];
+    snprintf(number, sizeof(number), "%lld", length);
+    kw_str_resp_array(&text, mapping->argc + 3);
+    kw_mapping_put_arg(mapping, 0, &text);
+    kw_space_put_stored(mapping->space, &mapping->argv[1], &text);
+    for (size_t i = 2; i < at; i++) kw_mapping_put_arg(mapping, i, &text);
+    kw_str_resp_text(&text, "MAXLEN");
+    kw_str_resp_text(&text, "~");
+    kw_str_resp_text(&text, number);
+    kw_mapping_put_args(mapping, at, &text);
+    return kw_mapping_replace(mapping, mapping->cmd, &text);
+}
+
+/* The command's write waits for replicas: request/durable.c looks at these two. */
+static void make_durable(struct kw_worker *worker, long long replicas) {
+    worker->names_durable = (uint8_t)replicas;
+    if (worker->durable) return;
+    worker->durable = (unsigned)replicas;
+    worker->route_seq++;
+}
+
+enum kw_family_way kw_family_rules_apply(struct kw_mapping *mapping, const struct kw_family_found *found,
+                                         enum kw_family_way way) {
+    const struct kw_families *families = mapping->space->families;
+    const struct kw_family_rules *rules = kw_families_rules(families, (size_t)found->family);
+    struct kw_family_use *use = use_of(mapping->worker, families, found->family);
+    use->counts[KW_FAMILY_CALLS]++;
+    if (found->plain) kw_family_use_note(use, KW_FAMILY_UNTAGGED, found->plain);
+    if (rules->member_max) judge_members(use, mapping, rules->member_max);
+    if (rules->durable) make_durable(mapping->worker, rules->durable);
+    if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return way;
+    size_t at = place_of_limit(mapping);
+    if (!at) return way;
+    use->counts[KW_FAMILY_TRIMS]++;
+    return trim(mapping, at, rules->stream_maxlen) ? KW_FAMILY_DONE : KW_FAMILY_REFUSE;
+}

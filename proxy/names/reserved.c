@@ -1,0 +1,43 @@
+/* See reserved.h. */
+#include "proxy/names/reserved.h"
+
+#include "proxy/session/session.h"
+#include "proxy/settings.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+
+/* A client of a numbered database has its names mapped, so that it can name no other one's. */
+static bool is_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
+    const struct kw_limits *limits = kw_server_limits(session->worker->server);
+    if (!name->data || session->pipeline.database) return false;
+    unsigned database = limits->databases > 1 ? kw_space_owner(name->data, name->len) : 0;
+    if (database) {
+        kw_str_resp_error(error,
+                          "ERR names that begin with '%s' are those of database %u at the nodes: SELECT it instead",
+                          kw_space_of(database)->tag, database);
+    } else if (limits->cross_slot && kw_space_is_own(name->data, name->len)) {
+        kw_str_resp_error(error, "ERR names that begin with 'keyway:{' are Keyway's own");
+    }
+    return error->len > 0;
+}
+
+bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_arg *argv, const struct kw_plan *plan,
+                              struct kw_str *error) {
+    if (plan->slot < 0 || plan->serve == KW_SERVE_PUBLISH || plan->serve == KW_SERVE_SLOT) return false;
+    if (!plan->keys) return is_reserved(session, &argv[1], error);
+    for (unsigned i = 0; i < plan->key_count; i++) {
+        if (is_reserved(session, &argv[plan->keys[i]], error)) return true;
+    }
+    return false;
+}
+
+bool kw_names_reserved_anywhere(const struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    struct kw_key_positions keys;
+    bool found = false;
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are wrong, the planner has said so */
+    for (unsigned i = 0; i < keys.count && !found; i++) found = is_reserved(session, &argv[keys.pos[i]], error);
+    kw_key_positions_deinit(&keys);
+    return found;
+}

@@ -1,0 +1,119 @@
+/* Scripts and functions of clients: see mapping.h, and lua/mapped_line.h. */
+#include <stdio.h>
+
+#include "cluster/catalog/command.h"
+#include "cluster/names/family.h"
+#include "cluster/names/rules.h"
+#include "cluster/names/space.h"
+#include "lua/calls.h"
+#include "lua/library.h"
+#include "lua/mapper.h"
+#include "proxy/names/mapping.h"
+#include "proxy/session/session.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+
+/* In a transaction the error comes in its place among the replies. */
+static bool no_such_script(struct kw_mapping *mapping) {
+    static const char error[] = "NOSCRIPT No matching script. Please use EVAL.";
+    if (!mapping->session->transaction) return kw_mapping_fail(mapping, error);
+    struct kw_str text = {0};
+    bool whole = kw_space_is_whole(mapping->space), keyless = !whole && kw_arg_is(&mapping->argv[2], "0");
+    kw_str_resp_array(&text, keyless ? 4 : 5);
+    kw_str_resp_text(&text, "EVAL");
+    kw_str_resp_text(&text, "return {err=ARGV[1]}");
+    kw_str_resp_text(&text, keyless ? "0" : "1");
+    if (whole)
+        kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
+    else if (!keyless)
+        kw_space_put_stored(mapping->space, &mapping->argv[3], &text);
+    kw_str_resp_text(&text, error);
+    return kw_mapping_replace(mapping, kw_command_lookup("eval", 4), &text);
+}
+
+static struct kw_script_mapper *mapper_of(struct kw_mapping *mapping) {
+    struct kw_worker *worker = mapping->worker;
+    const struct kw_families *families = mapping->space->families;
+    bool is_spread = mapping->space->spread;
+    struct kw_script_mapper **mapper = is_spread  ? &worker->spread_mapper
+                                       : families ? &worker->family_mapper
+                                                  : &worker->script_mapper;
+    if (!*mapper) {
+        const char *names = is_spread ? kw_space_spread_lua : families ? kw_families_lua(families) : NULL;
+        *mapper = kw_script_mapper_new(worker->server->scripts, names);
+    }
+    return *mapper;
+}
+
+bool kw_map_script(struct kw_mapping *mapping) {
+    /* A node refuses a wrong number of keys before it looks at the script. */
+    if (!kw_script_takes_text(&mapping->argv[2], mapping->argc)) return true;
+    struct kw_script_mapper *mapper = mapper_of(mapping);
+    struct kw_arg script = mapping->argv[1];
+    enum kw_script_fit fit;
+    const char *why;
+    if (mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
+        fit = kw_script_map_text(mapper, &script, &why);
+    } else if (!kw_script_map_digest(mapper, &script, &fit, &why)) {
+        return no_such_script(mapping);
+    }
+    if (fit == KW_SCRIPT_REFUSED) {
+        kw_str_resp_error(mapping->error,
+                          "ERR the script uses '%s', which is not served %s: the code that it runs would see other "
+                          "names of keys",
+                          why, mapping->space->families ? "for keys of families" : "in databases 1 to 15");
+        return false;
+    }
+    long long key_count = 0;
+    (void)kw_arg_int(&mapping->argv[2], &key_count);
+    /* The line expects one more key, or the names of all keys once more: see lua/mapped_line.h. */
+    bool lined = fit == KW_SCRIPT_LINED && kw_space_is_whole(mapping->space);
+    size_t names = fit == KW_SCRIPT_LINED && !lined ? (size_t)key_count : 0;
+    if (fit == KW_SCRIPT_LINED && mapping->space->spread && key_count == 0) {
+        return kw_mapping_fail(mapping, "ERR a script that uses keys must declare one in a database that is spread: it "
+                                        "says on which shard to run");
+    }
+    size_t behind_keys = 3 + (size_t)key_count;
+    char count[24];
+    struct kw_str text = {0};
+    snprintf(count, sizeof(count), "%lld", key_count + lined);
+    kw_str_resp_array(&text, mapping->argc + lined + names);
+    kw_mapping_put_arg(mapping, 0, &text);
+    kw_str_resp_bulk(&text, script.data, script.len);
+    kw_str_resp_text(&text, count);
+    for (size_t i = 3; i < behind_keys; i++) kw_space_put_stored(mapping->space, &mapping->argv[i], &text);
+    if (lined) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
+    kw_mapping_put_args(mapping, behind_keys, &text);
+    for (size_t i = 0; i < names; i++) kw_mapping_put_arg(mapping, 3 + i, &text);
+    return kw_mapping_replace(mapping, mapping->cmd, &text);
+}
+
+/* ---- Functions. */
+
+/*
+ * FCALL kw_fenced 2 key fence token command ... runs any command with `key` as its first argument. What follows may not
+ * be names, and the reply may not have any: they would not be mapped.
+ */
+static bool fences_one_key(const struct kw_mapping *mapping) {
+    enum { COMMAND = 6 };
+    if (mapping->argc <= COMMAND || !mapping->argv[COMMAND].data) return true; /* the function refuses it */
+    const struct kw_command *cmd = kw_command_lookup(mapping->argv[COMMAND].data, mapping->argv[COMMAND].len);
+    return cmd && kw_name_rule(cmd) == KW_NAMES_KEYS && cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1;
+}
+
+/* The functions of Keyway's library touch only the keys that they are given, so these are all there is to map. */
+bool kw_map_function(struct kw_mapping *mapping) {
+    const struct kw_arg *name = &mapping->argv[1];
+    if (!kw_library_has(name)) {
+        kw_str_resp_error(mapping->error,
+                          "ERR '%s' is not supported through Keyway %s, except with the functions of its own library: "
+                          "others may use names that are not among their keys. Use EVAL",
+                          mapping->cmd->name,
+                          mapping->space->families ? "for keys of families" : "in databases 1 to 15");
+        return false;
+    }
+    if (kw_arg_is(name, "kw_fenced") && !fences_one_key(mapping)) {
+        return kw_mapping_fail(mapping, "ERR kw_fenced runs only commands with one key in databases 1 to 15");
+    }
+    return kw_map_keys(mapping);
+}

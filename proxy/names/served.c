@@ -1,0 +1,63 @@
+/* Commands that Keyway serves by a script of its own: see lua/served.h, and mapping.h. */
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/catalog/command.h"
+#include "cluster/names/space.h"
+#include "lua/served.h"
+#include "proxy/names/mapping.h"
+
+static bool serve_by_script(struct kw_mapping *mapping, const struct kw_key_positions *keys, bool reads) {
+    struct kw_str text = {0};
+    const char *name = reads ? "eval_ro" : "eval";
+    char count[16];
+    unsigned key_count = keys ? keys->count : 0;
+    snprintf(count, sizeof(count), "%u", key_count + 1);
+    kw_str_resp_array(&text, 3 + key_count + 1 + mapping->argc);
+    kw_str_resp_text(&text, name);
+    kw_str_resp_text(&text, kw_served_script(mapping->cmd));
+    kw_str_resp_text(&text, count);
+    for (unsigned i = 0; i < key_count; i++) kw_space_put_stored(mapping->space, &mapping->argv[keys->pos[i]], &text);
+    kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
+    kw_mapping_put_args(mapping, 0, &text);
+    return kw_mapping_replace(mapping, kw_command_lookup(name, strlen(name)), &text);
+}
+
+/* Whether SORT has a pattern for other keys. A node in cluster mode refuses these. */
+static bool sorts_by_others(const struct kw_mapping *mapping) {
+    for (size_t i = 2; i < mapping->argc; i++) {
+        const struct kw_arg *word = &mapping->argv[i];
+        if (kw_arg_is(word, "limit")) {
+            i += 2;
+        } else if (kw_arg_is(word, "store")) {
+            i++;
+        } else if (i + 1 < mapping->argc && kw_arg_is(word, "get")) {
+            return true;
+        } else if (i + 1 < mapping->argc && kw_arg_is(word, "by")) {
+            i++;
+            if (memchr(mapping->argv[i].data, '*', mapping->argv[i].len)) return true;
+        }
+    }
+    return false;
+}
+
+bool kw_map_sort(struct kw_mapping *mapping) {
+    if (!sorts_by_others(mapping)) return kw_map_keys(mapping);
+    if (!kw_space_is_whole(mapping->space))
+        return kw_mapping_fail(
+            mapping,
+            "ERR SORT by other keys is not supported through Keyway for families, and in databases that are spread");
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    bool ok = kw_command_keys(mapping->cmd, mapping->argv, mapping->argc, &keys) > 0
+                  ? serve_by_script(mapping, &keys, !(mapping->cmd->flags & KW_CMD_WRITE))
+                  : kw_mapping_fail(mapping, "ERR syntax error");
+    kw_key_positions_deinit(&keys);
+    return ok;
+}
+
+/* A spread database is asked like database 0: at every shard. */
+bool kw_map_whole(struct kw_mapping *mapping) {
+    if (mapping->space->spread) return true;
+    return serve_by_script(mapping, NULL, true);
+}

@@ -1,0 +1,118 @@
+/* See bundle.h. */
+#include "proxy/request/bundle.h"
+
+#include "base/base.h"
+#include "base/error.h"
+#include "proxy/request/dispatch.h"
+#include "proxy/request/slots.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    MOST = 64,
+    AHEAD = 4 * MOST,       /* so far behind the first one the others are looked for */
+    BYTES_MOST = 16 * 1024, /* as much as a node reads of a pipeline before it turns to other clients */
+    HOPES = 8,              /* so often a client's command waits for others in vain, after some came */
+};
+
+/* What has a form or a way of its own goes alone; so does what was refused before, or would be ended for its length. */
+static bool fits(const struct kw_request *req) {
+    const uint32_t alone = KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE | KW_REQF_STREAMED | KW_REQF_ADMIN | KW_REQF_DURABLE |
+                           KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO;
+    const struct kw_worker *worker = req->pipeline->worker;
+    if (req->flags & alone || req->skip_total || req->parent || req->target || req->attempts) return false;
+    if (req->flags & KW_REQF_SCRIPT && kw_server_limits(worker->server)->script_kill_us) return false;
+    return req->cmd->origin != KW_COMMAND_LEARNED && !(req->cmd->flags & KW_CMD_NO_MULTI);
+}
+
+/* Those that may go together, in order; `first` is one of them. */
+static unsigned collect(struct kw_request *first, struct kw_request *members[MOST]) {
+    unsigned count = 0, seen = 0;
+    size_t bytes = 0;
+    for (struct kw_request *req = first; req && count < MOST && seen++ < AHEAD; req = req->active_next) {
+        if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) break;
+        if (req->slot != first->slot) continue;
+        bytes += kw_frame_bytes(&req->frame);
+        if (req->state != KW_REQ_PARKED || req->overtaken || bytes > BYTES_MOST || !fits(req)) break;
+        members[count++] = req;
+    }
+    return count;
+}
+
+/* Sends one of them. SCRIPT LOAD may not come between them, and its script is known already. */
+static int send_member(struct kw_link *link, struct kw_request *req) {
+    uint32_t calls = req->flags & KW_REQF_EVALSHA;
+    kw_dispatch_unpark(req);
+    req->flags &= ~calls;
+    int err = link->closing ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
+    req->flags |= calls;
+    return err;
+}
+
+/* Whoever watches over long scripts sees the opener, while one of the bundle runs. */
+static struct kw_request *begin(struct kw_link *link, struct kw_request *const *members, unsigned count) {
+    static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
+    struct kw_request *opener = NULL;
+    uint32_t script = 0;
+    for (unsigned i = 0; i < count; i++) {
+        script |= members[i]->flags & KW_REQF_SCRIPT;
+        if (members[i]->flags & KW_REQF_EVALSHA) kw_script_ensure(link, members[i], NULL, 0);
+    }
+    if (kw_link_send_internal(link, multi, sizeof(multi) - 1, KW_REQF_BUNDLE | script, &opener)) return NULL;
+    opener->part_index = count;
+    opener->skip = count + 1;
+    link->repeated++; /* some may have waited for long */
+    return opener;
+}
+
+bool kw_bundle_send(struct kw_link *link, struct kw_request *first) {
+    static const char exec[] = "*1\r\n$4\r\nEXEC\r\n";
+    struct kw_request *members[MOST];
+    struct kw_pipeline *pipeline = first->pipeline;
+    if (first->slot < 0 || pipeline->tracking || kw_slots_is_open(link->worker, (unsigned)first->slot)) return false;
+    unsigned count = collect(first, members), sent = 0;
+    if (count < 2) {
+        if (pipeline->bundle_hopes > 0) pipeline->bundle_hopes--;
+        return false;
+    }
+    pipeline->bundle_hopes = HOPES;
+    struct kw_request *opener = begin(link, members, count);
+    if (!opener) return false;
+    while (sent < count && send_member(link, members[sent]) == 0) sent++;
+    if (sent < count || kw_link_send_unanswered(link, exec, sizeof(exec) - 1)) {
+        /* Without EXEC nothing runs. What is on the link is parked again when that is lost. */
+        if (sent < count) kw_dispatch_park(members[sent], 0);
+        kw_link_close(link, "out of memory");
+        return true;
+    }
+    for (unsigned i = 0; i < count; i++) members[i]->link_end = link->enqueued;
+    return true;
+}
+
+/* They are answered all at once: each counts with its share of the time, or the quickest script would look slow. */
+static void share_time(struct kw_link *link, const struct kw_request *opener) {
+    uint64_t now_us = kw_worker_now_us(link->worker), share_us = (now_us - opener->sent_us) / opener->part_index;
+    struct kw_request *req = link->head;
+    for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
+}
+
+void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text) {
+    if (text[0] == '*') {
+        share_time(link, opener);
+        return;
+    }
+    for (uint32_t i = 0; i < opener->part_index; i++) {
+        struct kw_request *req = kw_link_pop(link);
+        if (!req->pipeline) {
+            kw_request_free(link->worker, req); /* its client has gone */
+            continue;
+        }
+        req->attempts++;
+        kw_dispatch_park(req, 0);
+    }
+}

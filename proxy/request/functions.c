@@ -1,0 +1,153 @@
+/*
+ * See functions.h. Happy path:
+ *
+ *   FUNCTION DUMP at this node and at all other shards; FUNCTION RESTORE here of the longest; the calls go again
+ *
+ * A function may itself answer the words of the node's error. So a call is repeated only if the node had fewer
+ * libraries than another one. Otherwise its client gets the error. When a link is lost meanwhile, the calls try again
+ * after WAIT_US, and all begins anew.
+ */
+#include "proxy/request/functions.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/str.h"
+#include "proxy/request/dispatch.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    WAIT_US = 1000 * 1000,
+    BELIEVED_US = 1000 * 1000, /* how long a node counts as complete */
+    PIECE = 64 * 1024,
+};
+
+static const char missing[] = "-ERR Function not found";
+
+/* The node that the command is about. It may have gone meanwhile: then any other in its place may get the libraries. */
+static struct kw_node *subject_of(const struct kw_worker *worker, const struct kw_request *req) {
+    return req->moment < worker->node_table_size ? worker->node_table[req->moment] : NULL;
+}
+
+static bool ask(struct kw_node *to, struct kw_node *subject, const char *bytes, size_t len) {
+    struct kw_link *link = kw_link_pick(to, KW_LINK_ADMIN, 0);
+    struct kw_request *req;
+    if (!link || kw_link_send_internal(link, bytes, len, KW_REQF_FUNCTIONS, &req)) return false;
+    req->moment = subject->index;
+    subject->functions.pending++;
+    return true;
+}
+
+static void begin(struct kw_node *node) {
+    static const char dump[] = "*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n";
+    kw_str_deinit(&node->functions.best);
+    node->functions = (struct kw_node_functions){.begun_us = kw_worker_now_us(node->worker)};
+    for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
+        if (at == node || at->serves_slots) ask(at, node, dump, sizeof(dump) - 1);
+    }
+}
+
+/* ---- the calls that wait */
+
+static bool waits_for(const struct kw_request *req, const struct kw_node *node) {
+    char text[sizeof(missing) - 1];
+    return req->state == KW_REQ_PARKED && req->flags & KW_REQF_SCRIPT && req->slot >= 0 &&
+           kw_worker_owner(node->worker, (unsigned)req->slot) == node &&
+           kw_outq_peek(&req->reply, text, sizeof(text)) == sizeof(text) && memcmp(text, missing, sizeof(text)) == 0;
+}
+
+/* All is answered: the calls are sent again, or their clients get the error. */
+static void end(struct kw_node *node) {
+    struct kw_worker *worker = node->worker;
+    bool mended = node->functions.mended;
+    node->functions.judged_us = kw_worker_now_us(worker);
+    node->functions.complete = node->functions.own > 0;
+    if (mended) {
+        kw_log(KW_LOG_NOTICE, "node %s lacked functions, and has got those of another shard", node->addr);
+    }
+    for (uint32_t at = 0; at < worker->irregular_count; at++) {
+        struct kw_pipeline *pipeline = worker->irregular[at];
+        for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
+            if (waits_for(req, node)) req->overtaken = !mended;
+        }
+        kw_dispatch_retry_now(pipeline);
+    }
+}
+
+bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
+    struct kw_node *node = link->node;
+    bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
+                          !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
+    if (!calls_function || !node || !node->serves_slots) return false;
+    uint64_t now_us = kw_worker_now_us(link->worker);
+    const struct kw_node_functions *functions = &node->functions;
+    bool under_way = functions->pending && now_us - functions->begun_us < WAIT_US;
+    if (!under_way) {
+        if (functions->judged_us && now_us - functions->judged_us < BELIEVED_US) return false;
+        begin(node);
+        if (!node->functions.pending) return false;
+    }
+    kw_dispatch_park(req, WAIT_US);
+    return true;
+}
+
+bool kw_functions_ready(struct kw_node *node) {
+    const struct kw_node_functions *functions = &node->functions;
+    uint64_t now_us = kw_worker_now_us(node->worker);
+    if (functions->complete || (functions->judged_us && now_us - functions->judged_us < BELIEVED_US)) return true;
+    if (!functions->pending || now_us - functions->begun_us >= WAIT_US) begin(node);
+    return !functions->pending;
+}
+
+/* ---- the nodes' answers */
+
+/* `reply` is a bulk string, and so it can be an argument as it stands. */
+static void restore(struct kw_node *node, const struct kw_str *reply) {
+    struct kw_str frame = {0};
+    kw_str_append_text(&frame, "*4\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n");
+    kw_str_append(&frame, reply->data, reply->len);
+    kw_str_append_text(&frame, "$7\r\nREPLACE\r\n");
+    ask(node, node, frame.data, frame.len);
+    kw_str_deinit(&frame);
+}
+
+static void answered(struct kw_link *link, struct kw_node *node, struct kw_str *reply) {
+    struct kw_node_functions *functions = &node->functions;
+    if (functions->pending == 0 || !reply->data) return;
+    functions->pending--;
+    if (reply->data[0] == '+') {
+        functions->mended = true;
+    } else if (reply->data[0] == '$' && link->node == node) {
+        functions->own = reply->len;
+    } else if (reply->data[0] == '$' && reply->len > functions->best.len) {
+        kw_str_deinit(&functions->best);
+        functions->best = *reply;
+        *reply = (struct kw_str){0};
+    }
+    if (functions->pending > 0) return;
+    if (functions->own && functions->best.len > functions->own) restore(node, &functions->best);
+    kw_str_deinit(&functions->best);
+    if (functions->pending == 0) end(node);
+}
+
+int kw_functions_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
+    struct kw_worker *worker = link->worker;
+    if (!kw_outq_copy_try(&req->reply, worker->pool, bytes, len, PIECE)) return KW_ENOMEM;
+    if (!done) return 0;
+    struct kw_str reply = {0};
+    for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {
+        kw_str_append(&reply, seg->chunk->data + seg->off, seg->len);
+    }
+    struct kw_node *node = subject_of(worker, req);
+    kw_link_pop(link);
+    kw_request_free(worker, req);
+    if (node) answered(link, node, &reply);
+    kw_str_deinit(&reply);
+    return 0;
+}

@@ -1,0 +1,407 @@
+/*
+ * See names.h. A reply is moved from one queue to another, element by element. Its names are written anew, everything
+ * else is passed on.
+ */
+#include "proxy/request/names.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/digest.h"
+#include "base/error.h"
+#include "base/glob.h"
+#include "base/resp_request.h"
+#include "cluster/names/rules.h"
+#include "cluster/names/space.h"
+#include "lua/mapped_line.h"
+#include "lua/mapper.h"
+#include "lua/served.h"
+#include "proxy/request/elements.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+
+enum { OUT_CHUNK = 4096, HEADER_MAX = 32 };
+
+/* A reply on its way. */
+struct pass {
+    struct kw_worker *worker;
+    const struct kw_space *space;
+    struct kw_outq *from, to;
+    bool failed; /* memory is gone, or the reply has another form than expected */
+};
+
+void kw_names_mark(struct kw_request *req, unsigned space) {
+    enum kw_name_rule rule = kw_name_rule(req->cmd);
+    req->space = (uint8_t)space;
+    /* A script may be one of Keyway's own, whose reply is a list of names that have to match a pattern. */
+    if (kw_name_rule_replies(rule) || (rule == KW_NAMES_SCRIPT && kw_space_is_whole(kw_space_of(space))))
+        req->flags |= KW_REQF_NAMES;
+}
+
+/* ---- Moving bytes. */
+
+static void put(struct pass *pass, const char *bytes, size_t len) {
+    if (!kw_outq_copy_try(&pass->to, pass->worker->pool, bytes, len, OUT_CHUNK)) pass->failed = true;
+}
+
+static void move(struct pass *pass, size_t len) {
+    const struct kw_seg *head = pass->from->head;
+    if (len == 0 || !head) {
+        pass->failed = true;
+    } else if (len <= head->len && len < KW_REF_MIN) {
+        put(pass, head->chunk->data + head->off, len);
+        kw_outq_consume(pass->from, pass->worker->pool, len);
+    } else if (kw_outq_move_try(&pass->to, pass->from, pass->worker->pool, len)) {
+        pass->failed = true;
+    }
+}
+
+static void move_element(struct pass *pass) {
+    move(pass, kw_element_bytes(pass->from));
+}
+
+static char next_type(const struct pass *pass) {
+    const struct kw_seg *head = pass->from->head;
+    return head ? head->chunk->data[head->off] : '\0';
+}
+
+/* Moves the header of an array or map. Returns its number of elements, pairs for a map; -1: it is none, and has been
+ * moved. */
+static long long move_header(struct pass *pass) {
+    char line[HEADER_MAX];
+    char type = next_type(pass);
+    size_t len = kw_outq_peek(pass->from, line, sizeof(line));
+    const char *end = memchr(line, '\n', len);
+    size_t count = end ? kw_digits(line + 1, end) : SIZE_MAX;
+    if ((type != '*' && type != '%' && type != '~') || count == SIZE_MAX) {
+        move_element(pass);
+        return -1;
+    }
+    move(pass, (size_t)(end - line) + 1);
+    return (long long)count;
+}
+
+/* ---- Names. */
+
+/*
+ * Takes the bulk string at the front. `small` has room for it, or it is in *own. Its data is NULL when something else
+ * is there, which stays.
+ */
+static struct kw_arg take_bulk(struct pass *pass, char *small, size_t size, char **own) {
+    size_t len = next_type(pass) == '$' ? kw_element_bytes(pass->from) : 0;
+    *own = NULL;
+    if (len == 0) return (struct kw_arg){NULL, 0};
+    char *text = len <= size ? small : (*own = kw_malloc(len));
+    kw_outq_peek(pass->from, text, len);
+    const char *line_end = memchr(text, '\n', len);
+    size_t header = (size_t)(line_end - text) + 1;
+    if (text[1] == '-') return (struct kw_arg){NULL, 0};
+    kw_outq_consume(pass->from, pass->worker->pool, len);
+    return (struct kw_arg){text + header, len - header - 2};
+}
+
+static void put_bulk(struct pass *pass, const struct kw_arg *bytes) {
+    struct kw_str text = {0};
+    kw_str_resp_bulk(&text, bytes->data, bytes->len);
+    put(pass, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+static void map_name(struct pass *pass) {
+    char small[512], *own;
+    struct kw_arg stored = take_bulk(pass, small, sizeof(small), &own);
+    if (stored.data) {
+        char *room = kw_malloc(stored.len + 1);
+        struct kw_arg name = kw_space_restore(pass->space, stored.data, stored.len, room);
+        put_bulk(pass, name.data ? &name : &stored);
+        kw_free(room);
+    } else {
+        move_element(pass);
+    }
+    kw_free(own);
+}
+
+static const struct kw_script_mapper *mapper_of(const struct pass *pass) {
+    if (pass->space->spread) return pass->worker->spread_mapper;
+    return pass->space->families ? pass->worker->family_mapper : pass->worker->script_mapper;
+}
+
+/* An error of a script names it by its SHA-1. With a line in front it has another one at its node. */
+static void restore_digest(struct pass *pass, const struct kw_arg *script, struct kw_str *error) {
+    char at_node[KW_SHA1_HEX + 1];
+    struct kw_arg own;
+    size_t at, line;
+    char *found = NULL;
+    if (script->len == KW_SHA1_HEX) {
+        found = memmem(error->data, error->len, script->data, KW_SHA1_HEX);
+        if (found && kw_script_own_digest(mapper_of(pass), script, &own)) {
+            memcpy(found, own.data, KW_SHA1_HEX);
+        }
+        return;
+    }
+    if (!kw_script_find_line(script->data, script->len, &at, &line)) return;
+    kw_sha1_hex(script->data, script->len, at_node);
+    found = memmem(error->data, error->len, at_node, KW_SHA1_HEX);
+    if (!found) return;
+    struct kw_str text = {0};
+    kw_str_append(&text, script->data, at);
+    kw_str_append(&text, script->data + at + line, script->len - at - line);
+    kw_sha1_hex(text.data, text.len, at_node);
+    memcpy(found, at_node, KW_SHA1_HEX);
+    kw_str_deinit(&text);
+}
+
+/* `words` are those of the command, where it is a script; else `count` is 0. */
+static void map_error(struct pass *pass, const struct kw_arg *words, size_t count) {
+    size_t len = kw_element_bytes(pass->from);
+    char *text = kw_malloc(len + 1);
+    struct kw_str clean = {0};
+    kw_outq_peek(pass->from, text, len);
+    kw_space_clean(pass->space, text, len, &clean);
+    kw_outq_consume(pass->from, pass->worker->pool, len);
+    if (count > 1) restore_digest(pass, &words[1], &clean);
+    put(pass, clean.data, clean.len);
+    kw_str_deinit(&clean);
+    kw_free(text);
+}
+
+/* XREAD: [[name, entries] ...], or {name: entries ...} in RESP3. */
+static void map_streams(struct pass *pass) {
+    bool pairs = next_type(pass) == '%';
+    long long count = move_header(pass);
+    for (long long i = 0; i < count && !pass->failed; i++) {
+        if (!pairs && move_header(pass) != 2) {
+            pass->failed = true;
+            return;
+        }
+        map_name(pass);
+        move_element(pass);
+    }
+}
+
+static void map_first(struct pass *pass) {
+    long long count = move_header(pass);
+    if (count > 0) map_name(pass);
+    for (long long i = 1; i < count && !pass->failed; i++) move_element(pass);
+}
+
+/* ---- KEYS and SCAN: the script has replied with the application's names, and the proxy matches them. */
+
+/* Passes on the names that match. Their number is not known before, so they wait in a queue of their own. */
+static void match_names(struct pass *pass, const struct kw_arg *pattern) {
+    if (pattern->len == 1 && pattern->data[0] == '*') { /* also the empty name, which matches no other pattern */
+        move_element(pass);
+        return;
+    }
+    long long count = kw_take_header(pass->worker, pass->from, '*');
+    struct kw_outq before = pass->to;
+    size_t left = 0;
+    pass->to = (struct kw_outq){0};
+    for (long long i = 0; i < count && !pass->failed; i++) {
+        char small[512], *own;
+        struct kw_arg name = take_bulk(pass, small, sizeof(small), &own);
+        if (name.data && kw_glob_match(pattern->data, pattern->len, name.data, name.len, false)) {
+            put_bulk(pass, &name);
+            left++;
+        }
+        if (!name.data) pass->failed = true;
+        kw_free(own);
+    }
+    struct kw_outq names = pass->to;
+    struct kw_str header = {0};
+    pass->to = before;
+    kw_str_resp_array(&header, left);
+    put(pass, header.data, header.len);
+    kw_outq_splice(&pass->to, &names);
+    kw_str_deinit(&header);
+}
+
+/* The pattern behind the last MATCH; NULL: there is none. */
+static const struct kw_arg *scan_pattern(const struct kw_arg *words, size_t count) {
+    const struct kw_arg *pattern = NULL;
+    for (size_t i = 2; i + 1 < count; i += 2) {
+        if (kw_arg_is(&words[i], "match")) pattern = &words[i + 1];
+    }
+    return pattern;
+}
+
+static void map_served(struct pass *pass, const struct kw_arg *words, size_t count) {
+    bool scan = kw_arg_is(&words[0], "scan"), keys = kw_arg_is(&words[0], "keys") && count == 2;
+    const struct kw_arg *pattern = scan ? scan_pattern(words, count) : keys ? &words[1] : NULL;
+    if (scan && pattern) {
+        if (move_header(pass) != 2) return;
+        move_element(pass);
+    }
+    if (pattern)
+        match_names(pass, pattern);
+    else
+        move_element(pass);
+}
+
+/* ---- A whole reply. */
+
+/* Maps the reply to the command with these words. */
+static void map_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *words, size_t count) {
+    size_t own = 0;
+    enum kw_name_rule rule = cmd ? kw_name_rule(cmd) : KW_NAMES_NONE;
+    if (next_type(pass) == '-') {
+        map_error(pass, words, rule == KW_NAMES_SCRIPT ? count : 0);
+    } else if (rule == KW_NAMES_FIRST) {
+        map_first(pass);
+    } else if (rule == KW_NAMES_STREAMS) {
+        map_streams(pass);
+    } else if (rule == KW_NAMES_SCRIPT && (own = kw_served_words(words, count))) {
+        map_served(pass, words + own, count - own);
+    } else {
+        move_element(pass);
+    }
+}
+
+/* The commands that the node got, one after the other. */
+struct sent {
+    struct kw_request_parse parse;
+    const char *at;
+    size_t left;
+    struct kw_arg *words; /* own */
+};
+
+static bool sent_next(struct sent *sent) {
+    kw_request_parse_reset(&sent->parse);
+    if (kw_request_parse(&sent->parse, &kw_request_unlimited, sent->at, sent->left) != KW_REQUEST_COMPLETE)
+        return false;
+    sent->words = kw_realloc(sent->words, (sent->parse.argc + 1) * sizeof(*sent->words));
+    for (uint32_t i = 0; i < sent->parse.argc; i++) {
+        sent->words[i] = (struct kw_arg){sent->at + sent->parse.args[i].off, sent->parse.args[i].len};
+    }
+    sent->at += sent->parse.frame_len;
+    sent->left -= sent->parse.frame_len;
+    return true;
+}
+
+/* EXEC: an element for each command between MULTI and EXEC. */
+static void map_transaction(struct pass *pass, struct sent *sent) {
+    long long count = move_header(pass);
+    bool known = sent_next(sent);
+    for (long long i = 0; i < count && !pass->failed; i++) {
+        known = known && sent_next(sent);
+        map_reply(pass, known ? kw_command_resolve(sent->words, sent->parse.argc) : NULL, sent->words,
+                  sent->parse.argc);
+    }
+}
+
+static void map_all(struct pass *pass, const struct kw_request *req) {
+    struct sent sent = {.at = req->frame.chunk ? req->frame.chunk->data + req->frame.off : "", .left = req->frame.len};
+    kw_request_parse_init(&sent.parse);
+    if (req->skip_total > 0) {
+        map_transaction(pass, &sent);
+    } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_replies(kw_name_rule(req->cmd))) {
+        map_reply(pass, req->cmd, NULL, 0);
+    } else if (sent_next(&sent)) {
+        map_reply(pass, kw_command_resolve(sent.words, sent.parse.argc), sent.words, sent.parse.argc);
+    } else {
+        move_element(pass);
+    }
+    kw_request_parse_deinit(&sent.parse);
+    kw_free(sent.words);
+}
+
+static void count_bytes(struct kw_request *req, size_t before) {
+    if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes - before;
+}
+
+bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
+    size_t before = req->reply.bytes;
+    struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
+    map_all(&pass, req);
+    kw_outq_clear(&req->reply, worker->pool);
+    kw_outq_splice(&req->reply, &pass.to);
+    count_bytes(req, before);
+    return !pass.failed;
+}
+
+void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
+    size_t before = req->reply.bytes;
+    struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
+    struct sent sent = {.at = req->frame.chunk ? req->frame.chunk->data + req->frame.off : "", .left = req->frame.len};
+    if (kw_element_bytes(&req->reply) != before) return;
+    kw_request_parse_init(&sent.parse);
+    bool script = req->flags & KW_REQF_SCRIPT && sent_next(&sent);
+    map_error(&pass, sent.words, script ? sent.parse.argc : 0);
+    kw_request_parse_deinit(&sent.parse);
+    kw_free(sent.words);
+    kw_outq_splice(&req->reply, &pass.to);
+    count_bytes(req, before);
+}
+
+void kw_names_clean(unsigned space, const struct kw_str *error, struct kw_str *out) {
+    if (space)
+        kw_space_clean(kw_space_of(space), error->data, error->len, out);
+    else
+        kw_str_append(out, error->data, error->len);
+}
+
+/* ---- Databases over all slots. */
+
+/* Whether the list may have names that are not shown: "{db" or "eyw" is anywhere. Two pieces may share these bytes. */
+static bool may_have_others(const struct kw_outq *names) {
+    static const char *const signs[] = {"{db", "eyw"};
+    char edge[4];
+    size_t kept = 0; /* the last bytes of the pieces before */
+    for (const struct kw_seg *seg = names->head; seg; seg = seg->next) {
+        const char *bytes = seg->chunk->data + seg->off;
+        size_t more = seg->len < 2 ? seg->len : 2;
+        memcpy(edge + kept, bytes, more);
+        for (size_t i = 0; i < KW_ARRAY_LEN(signs); i++) {
+            if (memmem(bytes, seg->len, signs[i], 3) || memmem(edge, kept + more, signs[i], 3)) return true;
+        }
+        kept = seg->len < 2 ? kept + more : 2;
+        if (seg->len >= 2) {
+            memcpy(edge, bytes + seg->len - 2, 2);
+        } else if (kept > 2) {
+            memmove(edge, edge + kept - 2, 2);
+            kept = 2;
+        }
+    }
+    return false;
+}
+
+/* Appends the name if it is one of the database, and wanted. */
+static bool show_name(struct pass *pass, const struct kw_arg *stored, const struct kw_arg *pattern) {
+    bool numbered = pass->space && pass->space->spread;
+    bool alone = kw_server_limits(pass->worker->server)->databases <= 1;
+    if (!numbered && !alone && kw_space_owner(stored->data, stored->len)) return false;
+    if (kw_space_is_own(stored->data, stored->len)) return false;
+    if (!pass->space) {
+        put_bulk(pass, stored);
+        return true;
+    }
+    char small[512];
+    char *room = stored->len <= sizeof(small) ? small : kw_malloc(stored->len);
+    struct kw_arg name = kw_space_restore(pass->space, stored->data, stored->len, room);
+    bool shown = name.data && (!pattern || kw_glob_match(pattern->data, pattern->len, name.data, name.len, false));
+    if (shown) put_bulk(pass, &name);
+    if (room != small) kw_free(room);
+    return shown;
+}
+
+size_t kw_names_show(struct kw_worker *worker, struct kw_outq *names, size_t count,
+                     const struct kw_names_wanted *wanted) {
+    const struct kw_space *space = kw_space_of(wanted ? wanted->space : kw_space_number(0));
+    const struct kw_arg *pattern = wanted && wanted->pattern.data ? &wanted->pattern : NULL;
+    if (KW_LIKELY(!space && !kw_space_any_spread() && !may_have_others(names))) return count;
+    struct pass pass = {.worker = worker, .space = space, .from = names};
+    size_t left = 0;
+    for (size_t i = 0; i < count && !pass.failed; i++) {
+        char small[512], *own;
+        struct kw_arg name = take_bulk(&pass, small, sizeof(small), &own);
+        if (name.data) left += show_name(&pass, &name, pattern);
+        if (!name.data) move_element(&pass);
+        kw_free(own);
+    }
+    kw_outq_clear(names, worker->pool);
+    kw_outq_splice(names, &pass.to);
+    return left;
+}

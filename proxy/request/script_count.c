@@ -1,0 +1,77 @@
+/*
+ * See script_count.h. The time is that between the request's leaving for the node and the reply. So it includes the
+ * way, and what the node did before.
+ */
+#include "proxy/request/script_count.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/log.h"
+#include "base/resp_request.h"
+#include "cluster/names/family.h"
+#include "cluster/names/family_uses.h"
+#include "cluster/names/space.h"
+#include "lua/uses.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+static void tell_slow(const struct kw_script_use *use, const struct kw_node *node, uint64_t us) {
+    static struct kw_log_limit limit;
+    kw_log_limited(
+        &limit, KW_LOG_WARNING,
+        "scripts: %s %s took %llu ms at node %s, and everything else there waited. See KEYWAY SCRIPTS; make it do less "
+        "at a time, or raise script-slow-ms",
+        use->function ? "function" : "script", use->name, (unsigned long long)us / 1000,
+        node ? node->addr : "(unknown)");
+}
+
+/* The first key that a script was given, as the application calls it. Its data is NULL: there is none, or no frame. */
+static struct kw_arg first_key(const struct kw_request *req, char *room, size_t size) {
+    struct kw_request_parse parse;
+    struct kw_arg key = {NULL, 0};
+    kw_request_parse_init(&parse);
+    const char *base = req->frame.chunk ? req->frame.chunk->data + req->frame.off : NULL;
+    if (base && kw_request_parse(&parse, &kw_request_unlimited, base, req->frame.len) == KW_REQUEST_COMPLETE &&
+        parse.argc > 3 && parse.args[3].len <= size) {
+        key = kw_families_restore(kw_space_families(), base + parse.args[3].off, parse.args[3].len, room);
+        if (key.data && key.data != room) key.data = memcpy(room, key.data, key.len);
+    }
+    kw_request_parse_deinit(&parse);
+    return key;
+}
+
+/* A script with keys of a family may have a limit there, too. */
+static void judge_by_family(struct kw_worker *worker, const struct kw_request *req, const struct kw_script_use *script,
+                            uint64_t us) {
+    const struct kw_families *families = kw_space_families();
+    uint64_t least_ms = (uint64_t)kw_families_strictest(families)->script_ms;
+    char room[512];
+    int family;
+    if (!least_ms || us < least_ms * 1000 || !worker->family_uses || req->skip_total) return;
+    struct kw_arg key = first_key(req, room, sizeof(room));
+    if (!key.data) return;
+    kw_families_find(families, key.data, key.len, &family);
+    if (family < 0 || (size_t)family >= worker->family_uses->count) return;
+    uint64_t most_ms = (uint64_t)kw_families_rules(families, (size_t)family)->script_ms;
+    struct kw_arg name = {script->name, strlen(script->name)};
+    if (most_ms && us >= most_ms * 1000)
+        kw_family_use_note(&worker->family_uses->rows[family], KW_FAMILY_SLOW_SCRIPTS, &name);
+}
+
+void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
+    struct kw_script_use *use = worker->script_uses ? kw_script_use_at(worker->script_uses, req->script_use) : NULL;
+    if (!use || !req->sent_us) return;
+    uint64_t us = kw_worker_now_us(worker) - req->sent_us;
+    const struct kw_node *node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL;
+    if (node) use->shards |= UINT64_C(1) << (node->index % 64);
+    kw_script_use_count(use, us, req->reply_type == '-');
+    bool slow = us >= kw_server_limits(worker->server)->script_slow_us, families = req->space == KW_SPACE_FAMILIES;
+    if (KW_LIKELY(!(slow | families))) return;
+    if (families) judge_by_family(worker, req, use, us);
+    if (!slow) return;
+    use->slow++;
+    tell_slow(use, node, us);
+}

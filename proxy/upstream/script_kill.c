@@ -1,0 +1,50 @@
+/*
+ * See script_kill.h. SCRIPT KILL ends whatever script runs at the node. That is the first one on a link, or one of
+ * another client that it waits for. So the node must have been silent, or busy, for as long as the limit says: then
+ * either has run for that long.
+ */
+#include "proxy/upstream/script_kill.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/log.h"
+#include "proxy/thread/request.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+/* For how long the node has done nothing else, as far as this worker knows. */
+static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
+    uint64_t since_us = node->busy.since_us;
+    for (const struct kw_link *link = node->all; link && !node->busy.since_us; link = link->next) {
+        if (link->last_read_us > since_us) since_us = link->last_read_us;
+    }
+    return now_us > since_us ? now_us - since_us : 0;
+}
+
+void kw_script_kill_late(struct kw_link *link, uint64_t now_us) {
+    static const char script[] = "*2\r\n$6\r\nSCRIPT\r\n$4\r\nKILL\r\n";
+    static const char function[] = "*2\r\n$8\r\nFUNCTION\r\n$4\r\nKILL\r\n";
+    uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
+    const struct kw_request *req = link->head;
+    if (KW_LIKELY(!limit_us) || !req || !req->cmd || !(req->flags & KW_REQF_SCRIPT)) return;
+    if (link->killed_us == req->sent_us || now_us - req->sent_us < limit_us) return;
+    if (occupied_us(link->node, now_us) < limit_us) return;
+    struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
+    bool is_script = req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST);
+    if (!admin) return;
+    link->killed_us = req->sent_us;
+    kw_link_send_internal(admin, is_script ? script : function, is_script ? sizeof(script) - 1 : sizeof(function) - 1,
+                          KW_REQF_KILL, NULL);
+}
+
+void kw_script_kill_answered(const struct kw_link *link, const char *text, size_t len) {
+    static struct kw_log_limit limits[2];
+    bool killed = text[0] == '+', written = len > 11 && memcmp(text, "-UNKILLABLE", 11) == 0;
+    if (!killed && !written) return; /* it had just ended */
+    kw_log_limited(&limits[killed], KW_LOG_WARNING,
+                   "node %s: a script ran for longer than script-kill-after, and %s. See KEYWAY "
+                   "SCRIPTS",
+                   link->node->addr, killed ? "was ended" : "goes on, because it has written");
+}
