@@ -1,4 +1,4 @@
-kw_library(kw_cli_core DEPENDS kw_cluster EXCEPT main.c)
+kw_library(kw_cli_core DEPENDS kw_cluster kw_lua EXCEPT main.c)
 
 add_executable(keyway-cli main.c)
 target_link_libraries(keyway-cli PRIVATE kw_cli_core)

@@ -142,3 +142,17 @@ bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64
     *value = number;
     return true;
 }
+
+size_t kw_cli_args_action(const char *command, const char *word, const void *actions, size_t count, size_t stride) {
+    for (size_t i = 0; i < count; i++) {
+        const char *name;
+        memcpy(&name, (const char *)actions + i * stride, sizeof(name));
+        if (strcmp(word, name) == 0) return i;
+    }
+    const char *near = kw_cli_args_nearest(word, actions, count, stride);
+    if (near != NULL)
+        kw_report_error("there is no `%s %s`; did you mean `%s %s`?", command, word, command, near);
+    else
+        kw_report_error("there is no `%s %s`; see `keyway-cli %s --help`", command, word, command);
+    return count;
+}

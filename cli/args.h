@@ -44,6 +44,10 @@ void kw_cli_args_options_print(const struct kw_cli_option *options, size_t count
 /* A whole number within the bounds; reports under `name` ("--shards") and returns false otherwise. */
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value);
 
+/* The subcommand that argv[1] names: the nth of `actions`, as for kw_cli_args_nearest. `count`, and reported, with what
+ * was probably meant: there is none. */
+size_t kw_cli_args_action(const char *command, const char *word, const void *actions, size_t count, size_t stride);
+
 /*
  * The name out of `count`, each the first member (a const char *) of a struct of `stride` bytes, that a mistyped `word`
  * most likely stands for; NULL when none is near.

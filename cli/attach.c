@@ -43,15 +43,12 @@ static int help(void) {
     return KW_EXIT_OK;
 }
 
-struct request {
-    struct kw_cli_meta_target target;
-    struct kw_cli_login login;
-    struct kw_str addresses; /* own; separated by commas */
-    bool replace;
-};
+void kw_cli_attach_address(struct kw_cli_attach_request *request, const char *address) {
+    kw_str_printf(&request->addresses, "%s%s", request->addresses.len > 0 ? "," : "", address);
+}
 
 /* Returns an exit code; *leave: the command ends with it. */
-static int parse(struct request *request, int argc, char **argv, bool *leave) {
+static int parse(struct kw_cli_attach_request *request, int argc, char **argv, bool *leave) {
     struct kw_cli_args args = {
         .argc = argc, .argv = argv, .command = "attach", .options = options, .option_count = KW_ARRAY_LEN(options)};
     int id;
@@ -60,9 +57,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
         if (kw_cli_meta_target_option(&request->target, id, args.value)) continue;
         switch (id) {
         case KW_CLI_ARGS_HELP: return help();
-        case KW_CLI_ARGS_WORD:
-            kw_str_printf(&request->addresses, "%s%s", request->addresses.len > 0 ? "," : "", args.value);
-            break;
+        case KW_CLI_ARGS_WORD: kw_cli_attach_address(request, args.value); break;
         case OPT_USER: request->login.user = args.value; break;
         case OPT_REPLACE: request->replace = true; break;
         default: return KW_EXIT_USAGE;
@@ -78,7 +73,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
 }
 
 /* Asks the addresses in turn. 0, or an error that was reported. */
-static int cluster_look(const struct request *request, struct kw_str *text) {
+static int cluster_look(const struct kw_cli_attach_request *request, struct kw_str *text) {
     char why[256];
     struct kw_seed *nodes = NULL;
     int count = kw_seeds_parse(&nodes, request->addresses.data, why, sizeof(why));
@@ -109,7 +104,7 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
     return KW_EXIT_OK;
 }
 
-static int hand_over(const struct request *request, const struct kw_str *text) {
+static int hand_over(const struct kw_cli_attach_request *request, const struct kw_str *text) {
     struct kw_cli_meta_link *link = kw_cli_meta_link_new(&request->target);
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "ATTACH", text->data,
                                         request->replace ? "REPLACE" : (const char *)NULL, NULL);
@@ -127,18 +122,21 @@ static int hand_over(const struct request *request, const struct kw_str *text) {
     return code;
 }
 
-int kw_cli_command_attach(int argc, char **argv) {
-    struct request request = {0};
+int kw_cli_attach_run(const struct kw_cli_attach_request *request) {
     struct kw_str text = {0};
+    int code = cluster_look(request, &text) == 0 ? hand_over(request, &text) : KW_EXIT_FAILED;
+    kw_str_deinit(&text);
+    return code;
+}
+
+int kw_cli_command_attach(int argc, char **argv) {
+    struct kw_cli_attach_request request = {0};
     bool leave;
     int code = parse(&request, argc, argv, &leave);
     if (!leave) {
-        code = KW_EXIT_FAILED;
-        if (kw_cli_meta_target_resolve(&request.target) == 0 && cluster_look(&request, &text) == 0)
-            code = hand_over(&request, &text);
+        code = kw_cli_meta_target_resolve(&request.target) == 0 ? kw_cli_attach_run(&request) : KW_EXIT_FAILED;
         kw_cli_meta_target_deinit(&request.target);
     }
-    kw_str_deinit(&text);
     kw_str_deinit(&request.addresses);
     return code;
 }

@@ -3,7 +3,22 @@
 #define KW_CLI_ATTACH_H
 
 #include "base/str.h"
+#include "cli/meta.h"
 #include "cli/redis_node.h"
+
+struct kw_cli_attach_request {
+    struct kw_cli_meta_target target;
+    struct kw_cli_login login;
+    struct kw_str addresses; /* own; separated by commas; of several the first that answers is asked */
+    bool replace;            /* another cluster that is attached */
+};
+
+void kw_cli_attach_address(struct kw_cli_attach_request *request, const char *address); /* one more */
+
+/* Tells the metadata service of the cluster, and shows its shards. Returns an enum kw_exit; what goes wrong is
+ * reported.
+ */
+int kw_cli_attach_run(const struct kw_cli_attach_request *request);
 
 /*
  * Asks one node whether its cluster is complete. If so `text` (own) becomes its CLUSTER NODES text, with the node's own

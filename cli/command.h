@@ -11,10 +11,26 @@ struct kw_cli_command {
 
 int kw_cli_command_local(int argc, char **argv);
 int kw_cli_command_status(int argc, char **argv);
+int kw_cli_command_doctor(int argc, char **argv);
+int kw_cli_command_slots(int argc, char **argv);
+int kw_cli_command_bigkeys(int argc, char **argv);
+int kw_cli_command_hotkeys(int argc, char **argv);
+int kw_cli_command_top(int argc, char **argv);
+int kw_cli_command_import(int argc, char **argv);
 int kw_cli_command_meta(int argc, char **argv);
+int kw_cli_command_create(int argc, char **argv);
 int kw_cli_command_attach(int argc, char **argv);
 int kw_cli_command_detach(int argc, char **argv);
 int kw_cli_command_failover(int argc, char **argv);
+int kw_cli_command_databases(int argc, char **argv);
+int kw_cli_command_families(int argc, char **argv);
 int kw_cli_command_node(int argc, char **argv);
+int kw_cli_command_shard(int argc, char **argv);
+int kw_cli_command_reshard(int argc, char **argv);
+int kw_cli_command_rebalance(int argc, char **argv);
+int kw_cli_command_ops(int argc, char **argv);
+int kw_cli_command_snapshot(int argc, char **argv);
+int kw_cli_command_lock(int argc, char **argv);
+int kw_cli_command_library(int argc, char **argv);
 
 #endif

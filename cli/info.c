@@ -24,3 +24,8 @@ long long kw_cli_info_number(const char *info, const char *name) {
     const char *at = info_find(info, name);
     return at == NULL ? 0 : strtoll(at, NULL, 10);
 }
+
+unsigned long long kw_cli_info_keys(const char *info) {
+    const char *at = info_find(info, "db0");
+    return at != NULL && strncmp(at, "keys=", 5) == 0 ? strtoull(at + 5, NULL, 10) : 0;
+}

@@ -6,5 +6,6 @@
 
 bool kw_cli_info_is(const char *info, const char *name, const char *value);
 long long kw_cli_info_number(const char *info, const char *name); /* 0 when there is none */
+unsigned long long kw_cli_info_keys(const char *info);            /* of database 0, the only one that clusters have */
 
 #endif

@@ -4,7 +4,7 @@
  * Happy path: lock the folder; load or make its state; start the nodes that do
  * not run; form the cluster if that was never done; wait until it is complete;
  * attach it to the metadata nodes; start the proxy if it does not run; wait
- * until it serves and has registered; print how to connect. Every step first
+ * until it serves and has registered; load the bundled functions; print how to connect. Every step first
  * checks what is there, so the command also works after `down`, after a crash
  * of a part and after an interrupted `up`.
  *
@@ -20,9 +20,13 @@
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "cli/library.h"
+#include "cli/link.h"
 #include "cli/local.h"
 #include "cli/port.h"
 #include "cli/report.h"
+
+enum { LIBRARY_TIMEOUT_MS = 5000 };
 
 /* mkdir -p. Returns 0 or KW_EIO with errno set. */
 static int dir_make(const char *dir) {
@@ -99,6 +103,15 @@ static int parts_start(struct kw_cli_local_state *state, struct started *started
     return rc;
 }
 
+/* The cluster is of use without it, so a failure is only told. */
+static void library_load(const struct kw_cli_local_state *state) {
+    char why[512] = "no connection to the proxy";
+    redisContext *proxy = kw_cli_link_open(state->proxy_port, LIBRARY_TIMEOUT_MS);
+    if (proxy == NULL || !kw_cli_library_load(proxy, why, sizeof(why)))
+        kw_report_error("the library of functions is not loaded: %s", why);
+    if (proxy != NULL) redisFree(proxy);
+}
+
 /* From a state to a cluster that serves. */
 static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     uint64_t deadline_ms = kw_clock_ms() + timeout_s * 1000ULL;
@@ -117,6 +130,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_registered(state, since_ms, deadline_ms);
+    if (rc == 0 && started.proxy) library_load(state);
     if (rc == 0) result_print(state, &started);
     return rc;
 }

@@ -9,17 +9,41 @@
 #include "base/base.h"
 #include "cli/args.h"
 #include "cli/command.h"
+#include "cli/completion.h"
 #include "cli/report.h"
+
+static int completion(int argc, char **argv);
 
 static const struct kw_cli_command commands[] = {
     {"local", "start, stop and look at a whole cluster on this machine", kw_cli_command_local},
     {"status", "what the metadata service knows: shards, nodes, proxies, leader", kw_cli_command_status},
+    {"doctor", "what is wrong with the whole, why it matters, what to type", kw_cli_command_doctor},
+    {"slots", "the map by shard, and the slots with most keys", kw_cli_command_slots},
+    {"top", "live: commands a second and their latency, by shard, command and proxy", kw_cli_command_top},
+    {"bigkeys", "the largest keys", kw_cli_command_bigkeys},
+    {"hotkeys", "the keys that are used most", kw_cli_command_hotkeys},
+    {"import", "bring the keys of a live Redis into the cluster", kw_cli_command_import},
+    {"create", "make a cluster of new, empty Redis nodes", kw_cli_command_create},
     {"attach", "adopt an existing Redis Cluster", kw_cli_command_attach},
     {"detach", "let it go again; it runs on", kw_cli_command_detach},
     {"failover", "give a shard another primary", kw_cli_command_failover},
     {"node", "add a replica to a shard, or remove one", kw_cli_command_node},
+    {"shard", "add a shard, remove one, list them", kw_cli_command_shard},
+    {"reshard", "move slots from one shard to another", kw_cli_command_reshard},
+    {"rebalance", "give every shard as many slots as the others", kw_cli_command_rebalance},
+    {"ops", "what is running: failovers, and slots that move", kw_cli_command_ops},
+    {"snapshot", "save all shards as they are at one moment", kw_cli_command_snapshot},
+    {"lock", "the locks: who holds them, who waits, take one away", kw_cli_command_lock},
+    {"databases", "where the databases are, and how large", kw_cli_command_databases},
+    {"families", "keys that belong together: list, set, delete, check them", kw_cli_command_families},
+    {"library", "the bundled functions: load them, list them", kw_cli_command_library},
     {"meta", "the metadata nodes: list, add, remove, transfer, backup, restore", kw_cli_command_meta},
+    {"completion", "what bash needs to complete all this", completion},
 };
+
+static int completion(int argc, char **argv) {
+    return kw_cli_completion_run(commands, KW_ARRAY_LEN(commands), argc, argv);
+}
 
 static void usage_print(FILE *out) {
     (void)fprintf(out, "usage: keyway-cli COMMAND [ARGUMENT ...]\n\n");

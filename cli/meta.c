@@ -153,13 +153,6 @@ int kw_cli_command_meta(int argc, char **argv) {
         return KW_EXIT_USAGE;
     }
     if (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0 || strcmp(argv[1], "help") == 0) return help();
-    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
-        if (strcmp(argv[1], actions[i].name) == 0) return run(&actions[i], argc - 1, argv + 1);
-    }
-    const char *near = kw_cli_args_nearest(argv[1], actions, KW_ARRAY_LEN(actions), sizeof(actions[0]));
-    if (near != NULL)
-        kw_report_error("there is no `meta %s`; did you mean `meta %s`?", argv[1], near);
-    else
-        kw_report_error("there is no `meta %s`; see `keyway-cli meta --help`", argv[1]);
-    return KW_EXIT_USAGE;
+    size_t nth = kw_cli_args_action("meta", argv[1], actions, KW_ARRAY_LEN(actions), sizeof(actions[0]));
+    return nth < KW_ARRAY_LEN(actions) ? run(&actions[nth], argc - 1, argv + 1) : KW_EXIT_USAGE;
 }

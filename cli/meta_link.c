@@ -129,9 +129,10 @@ static const struct error_row {
     int code;
     enum verdict verdict;
 } error_rows[] = {
-    {"NOTLEADER", KW_ENOTLEADER, GO_ON}, {"NOLEADER", KW_ENOTLEADER, WAIT},   {"BUSY", KW_ELIMIT, WAIT},
-    {"INDOUBT", KW_EINDOUBT, UNSURE},    {"NOAUTH", KW_EINVALID, REFUSED},    {"WRONGPASS", KW_EINVALID, REFUSED},
-    {"NOTFOUND", KW_EUNKNOWN, REFUSED},  {"CONFLICT", KW_ECONFLICT, REFUSED}, {"LOADING", KW_EUNREACHABLE, GO_ON},
+    {"NOTLEADER", KW_ENOTLEADER, GO_ON}, {"NOLEADER", KW_ENOTLEADER, WAIT},  {"BUSY", KW_ELIMIT, WAIT},
+    {"NOQUORUM", KW_ENOTLEADER, WAIT},   {"INDOUBT", KW_EINDOUBT, UNSURE},   {"NOAUTH", KW_EINVALID, REFUSED},
+    {"WRONGPASS", KW_EINVALID, REFUSED}, {"NOTFOUND", KW_EUNKNOWN, REFUSED}, {"CONFLICT", KW_ECONFLICT, REFUSED},
+    {"LOADING", KW_EUNREACHABLE, GO_ON},
 };
 
 /* Judges an error reply and keeps its text. */
@@ -213,6 +214,7 @@ redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_met
     char id[ID_LEN + 1];
     size_t n = 1;
     KW_ASSERT(count <= WORDS_MAX);
+    if (mode == KW_CLI_META_PLAIN) return call(link, mode, words, lens, count);
     if (mode == KW_CLI_META_LEADER) {
         all[n] = "LINEAR";
         sizes[n++] = 6;

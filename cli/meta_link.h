@@ -18,6 +18,7 @@ enum kw_cli_meta_mode {
     KW_CLI_META_ANY,    /* a read that any node may answer from its own state */
     KW_CLI_META_LEADER, /* a read that only the leader answers: sent as KEYWAY LINEAR */
     KW_CLI_META_WRITE,  /* a write under a request id: repeated, and done once all the same */
+    KW_CLI_META_PLAIN,  /* the words as they are, without KEYWAY; they may run twice */
     KW_CLI_META_ONCE,   /* a write that knows no id: never sent again once its outcome is unknown */
 };
 
@@ -29,9 +30,10 @@ void kw_cli_meta_link_free(struct kw_cli_meta_link *link); /* NULL is allowed */
 void kw_cli_meta_link_limit(struct kw_cli_meta_link *link, unsigned limit_ms);
 
 /*
- * KEYWAY and the words up to NULL. Returns the reply, never an error reply, which the caller frees; NULL with the code
- * and the text below when there is none: KW_EUNREACHABLE (no node answers), KW_ENOTLEADER (none is the leader),
- * KW_EINDOUBT (sent, outcome unknown), KW_EINVALID (not let in), KW_EUNKNOWN, KW_ECONFLICT, KW_EPROTOCOL (refused).
+ * KEYWAY (not for KW_CLI_META_PLAIN) and the words up to NULL. Returns the reply, never an error reply, which the
+ * caller frees; NULL with the code and the text below when there is none: KW_EUNREACHABLE (no node answers),
+ * KW_ENOTLEADER (none is the leader), KW_EINDOUBT (sent, outcome unknown), KW_EINVALID (not let in), KW_EUNKNOWN,
+ * KW_ECONFLICT, KW_EPROTOCOL (refused).
  */
 redisReply *kw_cli_meta_ask(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...);
 

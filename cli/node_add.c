@@ -1,6 +1,6 @@
 /*
  * `keyway-cli node add`. Happy path: the checks; every node of the cluster is told to meet the new one; the new one is
- * told whose replica it is; it copies the data; the metadata service has seen it.
+ * told whose replica it is; it copies the data; the metadata service has seen it. A new shard's primary is only met.
  *
  * Each step looks first whether it was done already, so the command goes on from wherever it was interrupted. What can
  * fail is reported where it happens, with what to do.
@@ -23,11 +23,11 @@ enum { SAY_MS = 5000, MEGABYTE = 1024 * 1024 };
 struct addition {
     const struct kw_cli_node_options *options;
     struct kw_cli_cluster cluster;  /* own */
-    const redisReply *primary;      /* in `cluster` */
+    const redisReply *primary;      /* in `cluster`; NULL: it is to be one itself */
     struct kw_cli_redis_node fresh; /* own */
     char id[KW_TOPO_ID_LEN + 1];
     unsigned bus_port;
-    bool is_replica; /* of the right primary already */
+    bool is_there; /* a replica of the right primary already, or a shard that has slots */
     uint64_t deadline_ms;
 };
 
@@ -123,30 +123,31 @@ static bool pair_check(const struct addition *add, const char *info) {
     return good;
 }
 
-/* What the new node says of itself. Sets is_replica. */
+/* What the new node says of itself. Sets is_there. */
 static bool role_check(struct addition *add, const struct kw_topology *view, unsigned self) {
     const struct kw_topo_node *node = &view->nodes[self];
     const char *name = add->fresh.name;
-    if (strcmp(node->id, kw_cli_map_text(add->primary, "id")) == 0) {
+    if (add->primary == NULL && !node->primary) {
+        kw_report_error("%s is a replica: `keyway-cli node remove %s` first", name, name);
+    } else if (strcmp(node->id, kw_cli_map_text(add->primary, "id")) == 0) {
         kw_report_error("%s is the primary of that shard itself: name another, new node", name);
     } else if (view->node_count > 1 && !kw_cli_cluster_is_seen(&add->cluster, view, self)) {
         kw_report_error("%s belongs to another cluster: `CLUSTER RESET HARD` takes it out, and a replica's keys away",
                         name);
-    } else if (node->slot_count > 0) {
+    } else if (node->slot_count > 0 && add->primary != NULL) {
         kw_report_error("%s owns %u slots: it is a shard of its own, not a new node", name, node->slot_count);
     } else if (!node->primary && node->primary_index >= 0 &&
                strcmp(view->nodes[node->primary_index].id, kw_cli_map_text(add->primary, "id")) != 0) {
         kw_report_error("%s is a replica of %s: `keyway-cli node remove %s` first", name,
                         view->nodes[node->primary_index].addr, name);
     } else {
-        add->is_replica = !node->primary;
+        add->is_there = !node->primary || node->slot_count > 0;
         return true;
     }
     return false;
 }
 
-/* The port of the cluster bus, of "id host:port@bus,..." in the node's own line. */
-static unsigned bus_port_of(const char *text, const char *id) {
+unsigned kw_cli_node_bus_port(const char *text, const char *id) {
     const char *line = strstr(text, id);
     const char *at = line != NULL ? strchr(line, '@') : NULL;
     return at != NULL ? (unsigned)strtoul(at + 1, NULL, 10) : 0;
@@ -160,17 +161,17 @@ static bool fresh_check(struct addition *add) {
     if (view == NULL) return false;
     bool good = role_check(add, view, self);
     (void)snprintf(add->id, sizeof(add->id), "%s", view->nodes[self].id);
-    add->bus_port = bus_port_of(text.data, add->id);
+    add->bus_port = kw_cli_node_bus_port(text.data, add->id);
     kw_topology_unref(view);
     kw_str_deinit(&text);
-    if (!good || add->is_replica) return good;
+    if (!good || add->is_there) return good;
     redisReply *info = kw_cli_redis_node_text(&add->fresh, "INFO");
     if (info == NULL) return false;
     if (strstr(info->str, "\ndb0:") != NULL) {
-        kw_report_error("%s holds keys, and a replica loses its own: FLUSHALL there if they may go", add->fresh.name);
+        kw_report_error("%s holds keys, and a new node must have none: FLUSHALL there if they may go", add->fresh.name);
         good = false;
     }
-    good = good && pair_check(add, info->str);
+    good = good && (add->primary == NULL || pair_check(add, info->str));
     freeReplyObject(info);
     return good;
 }
@@ -250,6 +251,31 @@ static bool copy(const struct addition *add) {
     }
 }
 
+/*
+ * A primary that has just met others refuses its clients for as long as `cluster-node-timeout`, 5 s at most: if it had
+ * been away, its slots could be another's by now. A new one never had any. So that setting is low for a moment. The
+ * node itself puts it back, even if this process dies: the last command waits there for the end of the pause.
+ */
+static void open_early(const struct addition *add) {
+    enum { ROUNDS = 20, PAUSE_MS = 150 };
+    redisReply *timeout = setting_get(add, "cluster-node-timeout");
+    for (int round = 0; timeout != NULL && round < ROUNDS; round++) {
+        redisReply *info = kw_cli_redis_node_text(&add->fresh, "CLUSTER INFO");
+        bool done = info == NULL || strstr(info->str, "cluster_state:ok") != NULL;
+        if (info != NULL) freeReplyObject(info);
+        if (done) break;
+        redisContext *link = add->fresh.link;
+        redisAppendCommand(link, "CONFIG SET cluster-node-timeout 500");
+        redisAppendCommand(link, "CLIENT PAUSE %d ALL", PAUSE_MS);
+        redisAppendCommand(link, "CONFIG SET cluster-node-timeout %s", timeout->element[1]->str);
+        for (int i = 0; i < 3; i++) {
+            void *reply = NULL;
+            if (redisGetReply(link, &reply) == REDIS_OK) freeReplyObject(reply);
+        }
+    }
+    if (timeout != NULL) freeReplyObject(timeout);
+}
+
 /* The metadata service finds it by itself: its leader watches the nodes. */
 static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
     struct kw_cli_cluster now = {0};
@@ -257,7 +283,7 @@ static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
     while (!seen) {
         if (!kw_cli_cluster_read(&now, link, &add->options->target, "node add")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
-        seen = node != NULL && !kw_cli_cluster_is_primary(node);
+        seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
         if (!seen && !kw_cli_node_wait(add->deadline_ms, add->fresh.name, "the metadata service takes note of it"))
             break;
     }
@@ -265,11 +291,20 @@ static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
     return seen;
 }
 
+/* A shard without slots; where a metadata node has not heard of it yet, nothing can be moved there. */
+static bool work_alone(struct addition *add, struct kw_cli_meta_link *link) {
+    if (!fresh_check(add) || !join(add)) return false;
+    open_early(add);
+    if (!be_seen(add, link)) return false;
+    (void)printf("%s belongs to the cluster now.\n", add->fresh.name);
+    return true;
+}
+
 static bool work(struct addition *add, struct kw_cli_meta_link *link) {
     if (!fresh_check(add)) return false;
     (void)printf("%s joins the cluster and copies %s ...\n", add->fresh.name, primary_address(add));
     (void)fflush(stdout);
-    if (!join(add) || (!add->is_replica && !follow(add)) || !copy(add) || !be_seen(add, link)) return false;
+    if (!join(add) || (!add->is_there && !follow(add)) || !copy(add) || !be_seen(add, link)) return false;
     (void)printf("%s is a replica of %s now, and has all data.\n", add->fresh.name, primary_address(add));
     return true;
 }
@@ -278,11 +313,13 @@ int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_opti
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
     bool good = false;
     if (!kw_cli_cluster_read(&add.cluster, link, &options->target, "node add")) goto out;
-    const redisReply *node = kw_cli_cluster_need(&add.cluster, options->replica_of);
-    add.primary = node != NULL ? kw_cli_cluster_primary(&add.cluster, node) : NULL;
-    if (add.primary == NULL) goto out;
+    if (options->replica_of != NULL) {
+        const redisReply *node = kw_cli_cluster_need(&add.cluster, options->replica_of);
+        add.primary = node != NULL ? kw_cli_cluster_primary(&add.cluster, node) : NULL;
+        if (add.primary == NULL) goto out;
+    }
     if (kw_cli_redis_node_open_at(&add.fresh, options->address, &options->login, KW_CLI_NODE_ANSWER_MS) != 0) goto out;
-    good = work(&add, link);
+    good = add.primary != NULL ? work(&add, link) : work_alone(&add, link);
     kw_cli_redis_node_close(&add.fresh);
 out:
     kw_cli_cluster_deinit(&add.cluster);

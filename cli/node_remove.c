@@ -15,6 +15,8 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 
+enum { AGAIN_MS = 3000 };
+
 /* ---- checks */
 
 /* Replicas of the shard, beside this one, that answer. */
@@ -104,14 +106,35 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     return KW_EXIT_FAILED;
 }
 
-/* Waits until the metadata service has seen that it is gone. */
-static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options, const char *id) {
+/* Whoever has heard of it again meanwhile, or did not answer before. */
+static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
+    for (size_t i = 0; i < kw_cli_list_len(now->nodes); i++) {
+        const redisReply *at = kw_cli_list_at(now->nodes, i);
+        if (kw_cli_map_int(at, "reachable", 0) == 1 && strcmp(kw_cli_map_text(at, "id"), id) != 0)
+            (void)forget_at(at, login, id);
+    }
+}
+
+/*
+ * Waits until the metadata service has seen that it is gone. A node that did not answer and is back meanwhile thinks
+ * that it belongs to the cluster still: it is emptied then. If it came back while the others forgot it, one of them may
+ * know it still: so they are asked again after a while.
+ */
+static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options, const char *id,
+                      bool *emptied) {
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
-    while (!gone) {
+    for (uint64_t again_ms = kw_clock_ms() + AGAIN_MS; !gone;) {
         if (!kw_cli_cluster_read(&now, link, &options->target, "node remove")) break;
-        gone = kw_cli_cluster_by_id(&now, id) == NULL;
+        const redisReply *node = kw_cli_cluster_by_id(&now, id);
+        gone = node == NULL;
+        if (!gone && !*emptied && kw_cli_map_int(node, "reachable", 0) == 1)
+            *emptied = reset(options->address, &options->login);
+        if (!gone && kw_clock_ms() >= again_ms) {
+            forget_again(&now, &options->login, id);
+            again_ms = kw_clock_ms() + AGAIN_MS;
+        }
         if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "the metadata service takes note")) break;
     }
     kw_cli_cluster_deinit(&now);
@@ -124,7 +147,7 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     const char *id = kw_cli_map_text(node, "id");
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     bool emptied = reset(address, &options->login);
-    if (!be_missed(link, options, id)) return KW_EXIT_FAILED;
+    if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied)
         (void)printf("%s is out of the cluster, and empty: its process can be ended.\n", address);
     else

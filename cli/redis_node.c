@@ -77,7 +77,7 @@ int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
     return node->link->err ? KW_EUNREACHABLE : KW_EPROTOCOL;
 }
 
-int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
+int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
     redisReply *info = kw_cli_redis_node_text(node, "INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
     bool cluster = kw_cli_info_is(info->str, "cluster_enabled", "1");
@@ -87,12 +87,20 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     if (info == NULL) return kw_cli_redis_node_failure(node);
     keyway = keyway || strstr(info->str, "\nproxy_id:") != NULL;
     freeReplyObject(info);
-    if (keyway) {
-        kw_report_error("%s is a process of Keyway, not a Redis node: name a node of the Redis Cluster itself",
-                        node->name);
-        return KW_EINVALID;
-    }
-    if (cluster) return 0;
+    *kind = keyway ? KW_CLI_REDIS_KEYWAY : cluster ? KW_CLI_REDIS_CLUSTERED : KW_CLI_REDIS_SINGLE;
+    return 0;
+}
+
+int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node) {
+    kw_report_error("%s is a process of Keyway, not a Redis node: name a node of the Redis Cluster itself", node->name);
+    return KW_EINVALID;
+}
+
+int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
+    enum kw_cli_redis_kind kind;
+    int rc = kw_cli_redis_node_kind(node, &kind);
+    if (rc != 0 || kind == KW_CLI_REDIS_CLUSTERED) return rc;
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(node);
     kw_report_error("%s is no node of a Redis Cluster: it was started without `cluster-enabled yes`", node->name);
     return KW_EINVALID;
 }

@@ -48,8 +48,15 @@ redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const c
 /* The error after that. A node that hangs counts as one that cannot be reached: the next may answer. */
 int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
 
-/* Whether it is a node of a Redis Cluster, and no process of Keyway. 0 or an error. */
+enum kw_cli_redis_kind { KW_CLI_REDIS_CLUSTERED, KW_CLI_REDIS_SINGLE, KW_CLI_REDIS_KEYWAY };
+
+/* What answers there: a node of a Redis Cluster, a Redis without cluster mode, or a process of Keyway. 0 or an error.
+ */
+int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind);
+/* Whether it is a node of a Redis Cluster. 0 or an error. */
 int kw_cli_redis_node_check(const struct kw_cli_redis_node *node);
+/* Reports that a process of Keyway was named in place of a Redis node. */
+int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
 
 /*
  * What the node says of its cluster, and its own index there. The caller gets the only reference; NULL when it says

@@ -10,7 +10,8 @@ enum kw_exit {
     KW_EXIT_FAILED = 1,      /* the work failed; for `local status`: degraded */
     KW_EXIT_USAGE = 2,       /* the command line makes no sense */
     KW_EXIT_NOT_RUNNING = 3, /* only `local status` */
-    KW_EXIT_DEGRADED = 3     /* only `status` */
+    KW_EXIT_DEGRADED = 3,    /* only `status` */
+    KW_EXIT_LEFT = 130       /* Ctrl-C ended the looking on; the work goes on, as the shell says it of others */
 };
 
 /* "keyway-cli: text" and a line end. */

@@ -7,18 +7,15 @@
  */
 #include "cli/status.h"
 
-#include <errno.h>
-#include <signal.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
-#include "cli/process.h"
 #include "cli/report.h"
+#include "cli/screen.h"
 
-enum { OPT_WATCH = KW_CLI_META_OPT_LAST + 1, OPT_JSON, WATCH_MS = 1000, WATCH_STEP_MS = 50 };
+enum { OPT_WATCH = KW_CLI_META_OPT_LAST + 1, OPT_JSON, WATCH_MS = 1000 };
 
 static const struct kw_cli_option options[] = {
     KW_CLI_META_OPTIONS,
@@ -38,32 +35,6 @@ static void usage_print(void) {
                 stdout);
 }
 
-static volatile sig_atomic_t ended;
-
-static void end_note(int sig) {
-    (void)sig;
-    ended = 1;
-}
-
-/* Draws over the last screen; what does not fit is counted. */
-static void screen_draw(const char *text, unsigned rows) {
-    unsigned line = 0;
-    unsigned hidden = 0;
-    (void)fputs("\033[H", stdout);
-    for (const char *at = text; *at != '\0';) {
-        int len = (int)strcspn(at, "\n");
-        if (rows == 0 || line + 2 < rows)
-            (void)printf("%.*s\033[K\n", len, at);
-        else
-            hidden++;
-        line++;
-        at += len + (at[len] == '\n');
-    }
-    if (hidden > 0) (void)printf("(%u more lines: make the window higher)\033[K", hidden);
-    (void)fputs("\033[J", stdout);
-    (void)fflush(stdout);
-}
-
 static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json, bool watch) {
     struct kw_cli_status status;
     struct kw_str out = {0};
@@ -75,11 +46,10 @@ static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *
         kw_cli_status_json(&status, &out);
     else
         kw_cli_status_print(&status, columns, &out);
-    if (watch && columns > 0 && !json) {
-        screen_draw(out.data, rows);
-    } else if (json || status.reached || watch) {
+    if (watch && !json) {
+        kw_cli_screen_draw(out.data, columns, rows);
+    } else if (json || status.reached) {
         (void)fputs(out.data, stdout);
-        if (watch && !json) (void)fputc('\n', stdout);
         (void)fflush(stdout);
     }
     if (!status.reached && !watch && !json)
@@ -91,19 +61,11 @@ static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *
 }
 
 static int watch_run(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
-    struct sigaction action = {.sa_handler = end_note};
-    (void)sigaction(SIGINT, &action, NULL);
-    (void)sigaction(SIGTERM, &action, NULL);
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_terminal(&columns, &rows);
-    if (columns > 0 && !json) (void)fputs("\033[2J", stdout);
     int code = KW_EXIT_OK;
-    while (!ended && ferror(stdout) == 0) {
+    kw_cli_screen_watch();
+    while (!kw_cli_screen_ended()) {
         code = look(link, target, json, true);
-        for (unsigned waited = 0; !ended && waited < WATCH_MS; waited += WATCH_STEP_MS) {
-            kw_process_pause_ms(WATCH_STEP_MS);
-        }
+        kw_cli_screen_wait(WATCH_MS);
     }
     return code;
 }

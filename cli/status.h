@@ -48,6 +48,10 @@ void kw_cli_status_deinit(struct kw_cli_status *status);
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link,
                                 const struct kw_cli_meta_target *target);
 
+/* The same, and the proxies: all that is not a Redis node. */
+void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link,
+                                const struct kw_cli_meta_target *target);
+
 /* An enum kw_exit. */
 int kw_cli_status_code(const struct kw_cli_status *status);
 

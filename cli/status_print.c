@@ -7,11 +7,12 @@
 #include "base/base.h"
 #include "cli/grid.h"
 #include "cli/json.h"
+#include "cli/paragraph.h"
 #include "cli/reply.h"
 #include "cli/status.h"
 #include "cluster/slot.h"
 
-enum { INDENT = 4 }; /* of a reason */
+#define REASON_MARK "  ! "
 
 static const char *verdict_word(const struct kw_cli_status *status) {
     return !status->reached ? "unreachable" : status->reason_count > 0 ? "degraded" : "healthy";
@@ -197,29 +198,11 @@ static void section(struct kw_str *out, const char *title) {
     kw_str_printf(out, "\n%s\n", title);
 }
 
-/* Where the line has to end for `width` columns (0: any): at its last blank there, if it is too long. */
-static int fitting(const char *line, int len, unsigned width) {
-    int end = (int)width - INDENT;
-    if (width <= INDENT || len <= end) return len;
-    while (end > 0 && line[end] != ' ') end--;
-    return end > 0 ? end : len;
-}
-
-static void reason_print(const char *line, int len, unsigned width, struct kw_str *out) {
-    const char *mark = "  ! ";
-    for (int part; len > 0; line += part, len -= part) {
-        while (*line == ' ' && len > 1) line++, len--;
-        part = fitting(line, len, width);
-        kw_str_printf(out, "%s%.*s\n", mark, part, line);
-        mark = "    ";
-    }
-}
-
 static void reasons_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const char *at = status->reasons.len > 0 ? status->reasons.data : "";
     while (*at != '\0') {
         int len = (int)strcspn(at, "\n");
-        reason_print(at, len, width, out);
+        kw_cli_paragraph_print(out, REASON_MARK, at, (size_t)len, width);
         at += len + (at[len] == '\n');
     }
 }
@@ -232,7 +215,7 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
     if (kw_cli_list_len(warnings) > 0) kw_str_append_text(out, "\nWARNINGS\n");
     for (size_t i = 0; i < kw_cli_list_len(warnings); i++) {
         const char *text = kw_cli_reply_text(kw_cli_list_at(warnings, i));
-        reason_print(text, (int)strlen(text), width, out);
+        kw_cli_paragraph_print(out, REASON_MARK, text, strlen(text), width);
     }
     long long leader = kw_cli_map_int(map, "leader", 0);
     if (leader != 0)

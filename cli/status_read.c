@@ -127,6 +127,14 @@ void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta
     if (status->reached) members_judge(status, target);
 }
 
+void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link,
+                                const struct kw_cli_meta_target *target) {
+    kw_cli_status_read_members(status, link, target);
+    if (!status->reached) return;
+    status->proxies = list_ask(status, link, "PROXIES");
+    proxies_judge(status);
+}
+
 void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *link,
                         const struct kw_cli_meta_target *target) {
     kw_cli_status_read_members(status, link, target);

@@ -1,0 +1,138 @@
+/*
+ * `keyway-cli doctor`: one look at the whole, and what is wrong with it.
+ *
+ * Happy path: find the cluster, ask every node for INFO, let the checks judge (doctor_*.c), print. It only reads, and
+ * takes a few seconds at most. What does not answer is a finding, not an error.
+ */
+#include "cli/doctor.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/command.h"
+#include "cli/grid.h"
+#include "cli/reply.h"
+#include "cli/report.h"
+#include "cli/status.h"
+
+static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS};
+
+static int help(void) {
+    (void)fputs("usage: keyway-cli doctor [HOST:PORT] [OPTION ...]\n"
+                "\n"
+                "Looks at nodes, shards, slots, a sample of the keys, proxies and metadata nodes, and says what is\n"
+                "wrong, why it matters, and what to type. It only reads, for a few seconds. HOST:PORT is any Redis\n"
+                "node, for when there is no metadata service.\n"
+                "\n",
+                stdout);
+    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
+    (void)fputs(
+        "\nWhat CONFIG SET changes lasts until the node is restarted, unless CONFIG REWRITE follows.\n"
+        "Exit code: 0 nothing has to be mended (there may be advice), 3 something has (!), 1 nobody can be asked.\n",
+        stdout);
+    return KW_EXIT_OK;
+}
+
+const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
+    return kw_cli_reply_text(doctor->infos[node]);
+}
+
+static void proxies_look(struct kw_cli_doctor *doctor, const redisReply *proxies) {
+    doctor->proxies = (unsigned)kw_cli_list_len(proxies);
+    for (size_t i = 0; i < kw_cli_list_len(proxies); i++) {
+        const redisReply *proxy = kw_cli_list_at(proxies, i);
+        const char *version = kw_cli_map_text(proxy, "version");
+        if (strcmp(version, KW_VERSION) != 0)
+            kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_cli_map_text(proxy, "address"), version, NULL);
+    }
+}
+
+/* The metadata nodes and the proxies. */
+static void service_look(struct kw_cli_doctor *doctor) {
+    struct kw_cli_status status;
+    struct kw_str line = {0};
+    if (doctor->fleet.meta == NULL) {
+        kw_cli_doctor_unseen(doctor, "metadata nodes and proxies: a Redis node was named, which knows of none");
+        return;
+    }
+    kw_cli_status_read_service(&status, doctor->fleet.meta, &doctor->fleet.target->meta);
+    for (const char *at = status.reasons.len > 0 ? status.reasons.data : ""; *at != '\0'; at += *at == '\n') {
+        kw_str_clear(&line);
+        kw_str_append(&line, at, strcspn(at, "\n"));
+        kw_cli_doctor_add(doctor, KW_FAULT_METADATA, line.data, NULL, "keyway-cli status");
+        at += line.len;
+    }
+    proxies_look(doctor, status.proxies);
+    kw_str_deinit(&line);
+    kw_cli_status_deinit(&status);
+}
+
+static void silent_look(struct kw_cli_doctor *doctor) {
+    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+        const struct kw_cli_fleet_node *node = &doctor->fleet.nodes[i];
+        const redisReply *info = doctor->infos[i];
+        const char *why = info != NULL && info->type == REDIS_REPLY_ERROR ? info->str : node->error;
+        if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
+        kw_cli_doctor_add(doctor, KW_FAULT_NO_ANSWER, node->at->addr, why, NULL);
+    }
+}
+
+static void look(struct kw_cli_doctor *doctor) {
+    struct kw_cli_fleet *fleet = &doctor->fleet;
+    doctor->infos = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*doctor->infos));
+    doctor->samples = kw_calloc(fleet->count + 1, sizeof(*doctor->samples));
+    kw_cli_fleet_ask(fleet, "INFO", doctor->infos);
+    silent_look(doctor);
+    service_look(doctor);
+    kw_cli_doctor_look_at_keys(doctor);
+    kw_cli_doctor_look_at_nodes(doctor);
+    kw_cli_doctor_look_at_shards(doctor);
+    kw_cli_doctor_sort(doctor);
+}
+
+static void tell(const struct kw_cli_doctor *doctor) {
+    struct kw_str out = {0};
+    unsigned columns;
+    unsigned rows;
+    kw_cli_grid_terminal(&columns, &rows);
+    if (doctor->fleet.target->json)
+        kw_cli_doctor_json(doctor, &out);
+    else
+        kw_cli_doctor_print(doctor, columns, &out);
+    (void)fputs(out.data, stdout);
+    kw_str_deinit(&out);
+}
+
+static void doctor_free(struct kw_cli_doctor *doctor) {
+    if (doctor->infos != NULL) kw_cli_fleet_free(&doctor->fleet, doctor->infos);
+    for (size_t i = 0; i < doctor->count; i++) {
+        kw_free(doctor->list[i].subject);
+        kw_free(doctor->list[i].detail);
+        kw_free(doctor->list[i].command);
+    }
+    kw_free((void *)doctor->infos);
+    kw_free(doctor->samples);
+    kw_free(doctor->list);
+    kw_str_deinit(&doctor->unseen);
+    kw_cli_fleet_close(&doctor->fleet);
+}
+
+int kw_cli_command_doctor(int argc, char **argv) {
+    struct kw_cli_fleet_target target = {0};
+    struct kw_cli_doctor doctor = {0};
+    struct kw_cli_args args = {
+        .argc = argc, .argv = argv, .command = "doctor", .options = options, .option_count = KW_ARRAY_LEN(options)};
+    int id, code = KW_EXIT_FAILED;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (id == KW_CLI_ARGS_HELP) return help();
+        if (!kw_cli_fleet_target_take(&target, id, args.value)) return KW_EXIT_USAGE;
+    }
+    if (kw_cli_fleet_open(&doctor.fleet, &target, "doctor")) {
+        look(&doctor);
+        tell(&doctor);
+        code = kw_cli_doctor_grave(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    }
+    doctor_free(&doctor);
+    return code;
+}

@@ -1,0 +1,280 @@
+/*
+ * Copies keys, and compares them. Pages are divided so that no more than a few megabytes are under way, however large
+ * the values are: the source says first how large they are.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cli/import.h"
+#include "cli/keys.h"
+#include "cli/reply.h"
+
+enum { BATCH_BYTES = 4 * 1024 * 1024, UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000, GONE = -2 };
+
+/* ---- sets */
+
+struct kw_import_key *kw_import_key_new(const char *name, size_t len) {
+    struct kw_import_key *key = kw_calloc(1, sizeof(*key) + len + 1);
+    memcpy(key->name, name, len);
+    key->len = len;
+    return key;
+}
+
+void kw_import_set_add(struct kw_import_set *set, const char *name, size_t len) {
+    if (kw_table_find(&set->table, name, len) != NULL) return;
+    struct kw_import_key *key = kw_import_key_new(name, len);
+    kw_table_add(&set->table, &key->node, key->name, len);
+    if (set->last != NULL)
+        set->last->next = key;
+    else
+        set->first = key;
+    set->last = key;
+}
+
+unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]) {
+    unsigned count = 0;
+    for (; set->first != NULL && count < KW_IMPORT_PAGE; count++) {
+        page[count] = set->first;
+        set->first = page[count]->next;
+        kw_table_remove(&set->table, &page[count]->node);
+    }
+    if (set->first == NULL) set->last = NULL;
+    return count;
+}
+
+void kw_import_set_clear(struct kw_import_set *set) {
+    for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
+        next = key->next;
+        kw_free(key);
+    }
+    kw_table_deinit(&set->table);
+    *set = (struct kw_import_set){0};
+}
+
+void kw_import_owe(struct kw_import *import, const struct kw_import_key *key) {
+    kw_import_set_add(&import->changed, key->name, key->len);
+    import->owes = true;
+}
+
+const char *kw_import_key_show(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]) {
+    struct kw_str text = {0};
+    kw_cli_keys_show(&text, key->name, key->len, KW_IMPORT_SHOWN / 5);
+    (void)snprintf(out, KW_IMPORT_SHOWN, "%s", text.len > 0 ? text.data : "''");
+    kw_str_deinit(&text);
+    return out;
+}
+
+/* ---- pipelines */
+
+static void append(redisContext *link, const char *command, const struct kw_import_key *key) {
+    (void)redisAppendCommand(link, command, key->name, key->len);
+}
+
+/* The next reply; NULL when the connection is lost, which is `trouble`. */
+static redisReply *reply_of(struct kw_import *import, redisContext *link) {
+    void *reply = NULL;
+    if (link->err == 0 && redisGetReply(link, &reply) == REDIS_OK && reply != NULL) return reply;
+    if (import->trouble[0] == '\0')
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "%s does not answer: %.128s. The same command goes on from here",
+                       link == import->source ? import->options->source : import->options->proxy, link->errstr);
+    return NULL;
+}
+
+static void reply_free(redisReply *reply) {
+    if (reply != NULL) freeReplyObject(reply);
+}
+
+static bool is_type(const redisReply *reply, int type) {
+    return reply != NULL && reply->type == type;
+}
+
+/*
+ * Whether the key is another primary's of the source cluster, because its slot has moved: that one's stream names it,
+ * too. A primary that is none of the sources is `trouble`: with the same command it becomes one.
+ */
+static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
+    if (!is_type(reply, REDIS_REPLY_ERROR)) return false;
+    if (strncmp(reply->str, "MOVED ", 6) != 0 && strncmp(reply->str, "ASK ", 4) != 0) return false;
+    const char *address = strrchr(reply->str, ' ') + 1;
+    for (unsigned i = 0; i < import->options->source_count; i++) {
+        if (strcmp(import->options->sources[i], address) == 0) return true;
+    }
+    if (import->trouble[0] == '\0')
+        (void)snprintf(
+            import->trouble, sizeof(import->trouble),
+            "%.100s is a primary of the source now, in place of %.100s or beside it. The same command goes on", address,
+            import->options->source);
+    return true;
+}
+
+/* ---- copying */
+
+/* A failover, a slot that moves or a script in the way: later it works. */
+static bool passes(const char *error) {
+    static const char *const list[] = {"CLUSTERDOWN", "TRYAGAIN",   "LOADING", "INDOUBT", "BUSY",
+                                       "MASTERDOWN",  "NOREPLICAS", "TIMEOUT", "MOVED",   "ASK"};
+    size_t len = strcspn(error, " ");
+    for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
+        if (strlen(list[i]) == len && strncmp(error, list[i], len) == 0) return true;
+    }
+    return false;
+}
+
+static void result_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *reply) {
+    const char *error = is_type(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
+    if (is_type(reply, REDIS_REPLY_STATUS) && strcmp(reply->str, "PONG") == 0) return; /* nothing was copied */
+    if (error == NULL && import->trouble[0] == '\0') {
+        import->copied++;
+    } else if (error == NULL || passes(error)) {
+        kw_import_owe(import, key);
+    } else if (strstr(error, "payload version") != NULL) {
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "the servers of the cluster are older than %s, and cannot read its values",
+                       import->options->source);
+    } else if (strncmp(error, "OOM", 3) == 0 || strncmp(error, "NO", 2) == 0) {
+        (void)snprintf(import->trouble, sizeof(import->trouble), "the cluster takes no more keys: %.200s", error);
+    } else if (import->refused++ == 0) {
+        char shown[KW_IMPORT_SHOWN];
+        (void)snprintf(import->refusal, sizeof(import->refusal), "%s: %.128s", kw_import_key_show(key, shown), error);
+    }
+}
+
+/* RESTORE with the time at which the key expires; a source before Redis 7 only tells how long it still has. */
+static void restore_append(const struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
+                           long long ttl_ms) {
+    char ttl[24];
+    (void)snprintf(ttl, sizeof(ttl), "%lld", ttl_ms > 0 ? ttl_ms : 0);
+    const char *words[] = {"RESTORE", key->name, ttl, value->str, "REPLACE", "ABSTTL"};
+    const size_t lens[] = {7, key->len, strlen(ttl), value->len, 7, 6};
+    (void)redisAppendCommandArgv(import->proxy, import->expires_at && ttl_ms > 0 ? 6 : 5, words, lens);
+}
+
+/* What the source has under the key goes to the cluster, or the key is removed there. An error says nothing of the key:
+ * it stays as it is. */
+static void value_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
+                       const redisReply *ttl) {
+    bool told =
+        is_type(ttl, REDIS_REPLY_INTEGER) && (is_type(value, REDIS_REPLY_STRING) || is_type(value, REDIS_REPLY_NIL));
+    bool elsewhere = !told && is_elsewhere(import, value);
+    if (!told && !elsewhere && import->trouble[0] == '\0')
+        (void)snprintf(import->trouble, sizeof(import->trouble), "%s does not give its keys away: %.150s",
+                       import->options->source, is_type(value, REDIS_REPLY_ERROR) ? value->str : ttl->str);
+    if (!told)
+        (void)redisAppendCommand(import->proxy, "PING");
+    else if (value->type == REDIS_REPLY_STRING && ttl->integer != GONE)
+        restore_append(import, key, value, ttl->integer);
+    else
+        append(import->proxy, "UNLINK %b", key);
+}
+
+static void batch_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned i = 0; i < count; i++) {
+        append(import->source, "DUMP %b", keys[i]);
+        append(import->source, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", keys[i]);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *value = reply_of(import, import->source);
+        redisReply *ttl = reply_of(import, import->source);
+        value_take(import, keys[i], value, ttl);
+        reply_free(value);
+        reply_free(ttl);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *reply = reply_of(import, import->proxy);
+        result_take(import, keys[i], reply);
+        reply_free(reply);
+    }
+}
+
+bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+    long long sizes[KW_IMPORT_PAGE];
+    for (unsigned i = 0; i < count; i++) append(import->source, "MEMORY USAGE %b", keys[i]);
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *reply = reply_of(import, import->source);
+        sizes[i] = kw_cli_reply_int(reply, is_type(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
+        reply_free(reply);
+    }
+    for (unsigned from = 0, to; from < count && import->trouble[0] == '\0'; from = to) {
+        long long bytes = sizes[from];
+        for (to = from + 1; to < count && bytes + sizes[to] <= BATCH_BYTES; to++) bytes += sizes[to];
+        batch_copy(import, keys + from, to - from);
+    }
+    return import->trouble[0] == '\0';
+}
+
+/* ---- comparing */
+
+static const struct type_row {
+    const char *type, *length;
+} types[] = {
+    {"string", "STRLEN %b"}, {"list", "LLEN %b"},  {"hash", "HLEN %b"},
+    {"set", "SCARD %b"},     {"zset", "ZCARD %b"}, {"stream", "XINFO GROUPS %b"},
+};
+
+static const char *length_of(const redisReply *type) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
+        if (strcmp(kw_cli_reply_text(type), types[i].type) == 0) return types[i].length;
+    }
+    return "EXISTS %b";
+}
+
+static bool equal(const redisReply *a, const redisReply *b) {
+    if (a == NULL || b == NULL) return false;
+    if (a->type != b->type || a->integer != b->integer || a->len != b->len || a->elements != b->elements) return false;
+    if (a->str != NULL && memcmp(a->str, b->str, a->len) != 0) return false;
+    for (size_t i = 0; i < a->elements; i++) {
+        if (!equal(a->element[i], b->element[i])) return false;
+    }
+    return true;
+}
+
+/* A source before Redis 7 is asked for the rest, which is shorter when the second one is asked. */
+static bool ttl_equal(const struct kw_import *import, const redisReply *a, const redisReply *b) {
+    long long one = kw_cli_reply_int(a, 0), other = kw_cli_reply_int(b, 0);
+    return one == other || (!import->expires_at && one > 0 && other > 0 && llabs(one - other) < TTL_SLACK_MS);
+}
+
+static void facts_ask(const struct kw_import *import, redisContext *link, const struct kw_import_key *key,
+                      const redisReply *type) {
+    append(link, "TYPE %b", key);
+    append(link, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", key);
+    append(link, length_of(type), key);
+    append(link, strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XLEN %b" : "EXISTS %b", key);
+}
+
+static bool facts_equal(struct kw_import *import) {
+    bool same = true;
+    for (unsigned i = 0; i < 4; i++) {
+        redisReply *one = reply_of(import, import->source), *other = reply_of(import, import->proxy);
+        bool equals = i == 1 ? ttl_equal(import, one, other) : equal(one, other);
+        same = (equals || is_elsewhere(import, one)) && same;
+        reply_free(one);
+        reply_free(other);
+    }
+    return same;
+}
+
+void kw_import_compare(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, bool *same) {
+    for (unsigned i = 0; i < count; i++) append(import->source, "TYPE %b", keys[i]);
+    redisReply *type[KW_IMPORT_PAGE];
+    for (unsigned i = 0; i < count; i++) type[i] = reply_of(import, import->source);
+    for (unsigned i = 0; i < count; i++) {
+        facts_ask(import, import->source, keys[i], type[i]);
+        facts_ask(import, import->proxy, keys[i], type[i]);
+        reply_free(type[i]);
+    }
+    for (unsigned i = 0; i < count; i++) same[i] = facts_equal(import);
+}
+
+void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned i = 0; i < count; i++) append(import->source, "EXISTS %b", keys[i]);
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *reply = reply_of(import, import->source);
+        if (kw_cli_reply_int(reply, 1) == 0) kw_import_owe(import, keys[i]);
+        reply_free(reply);
+    }
+}

@@ -1,0 +1,155 @@
+/*
+ * `keyway-cli library load|list|print`: the bundled functions. `load` and `list` speak to a proxy, which passes
+ * FUNCTION LOAD on to every shard. What `list` prints comes from the cluster: the library that is loaded there tells
+ * its own functions.
+ */
+#include "cli/library.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "cli/args.h"
+#include "cli/command.h"
+#include "cli/link.h"
+#include "cli/reply.h"
+#include "cli/report.h"
+#include "lua/library.h"
+
+#define PASSWORD_ENV "KEYWAY_REQUIREPASS"
+
+enum { TIMEOUT_MS = 10000, DEFAULT_PORT = 7379 };
+enum { OPT_HOST = KW_CLI_ARGS_LAST + 1, OPT_PORT };
+
+static const struct kw_cli_option options[] = {
+    {"host", "HOST", "of the proxy (default: 127.0.0.1)", OPT_HOST, 0},
+    {"port", "PORT", "of the proxy (default: 7379); its password: " PASSWORD_ENV "\nin the environment", OPT_PORT, 0},
+};
+
+struct request {
+    const struct action *action;
+    const char *host; /* borrowed */
+    uint64_t port;
+};
+
+bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
+    return kw_cli_link_succeeds(proxy, error, error_size, "FUNCTION LOAD REPLACE %s", kw_library_text);
+}
+
+static redisContext *proxy_open(const struct request *request) {
+    char why[256];
+    unsigned port = (unsigned)request->port;
+    redisContext *proxy =
+        kw_cli_link_open_at(request->host, port, NULL, getenv(PASSWORD_ENV), TIMEOUT_MS, why, sizeof(why));
+    if (proxy == NULL) kw_report_error("no proxy answers at %s:%u: %s", request->host, port, why);
+    return proxy;
+}
+
+/* ---- the actions; each returns an enum kw_exit */
+
+static int load(redisContext *proxy) {
+    char why[512];
+    if (!kw_cli_library_load(proxy, why, sizeof(why))) {
+        kw_report_error("the library is not loaded: %s", why);
+        return KW_EXIT_FAILED;
+    }
+    (void)puts("Every shard has the library. `keyway-cli library list` shows its functions.");
+    return KW_EXIT_OK;
+}
+
+/* One line a function, as the library itself describes them. */
+static bool functions_print(redisContext *proxy) {
+    redisReply *usages = kw_cli_link_command(proxy, "FCALL_RO kw_help 0");
+    size_t count = kw_cli_list_len(usages);
+    for (size_t i = 0; i < count; i++) (void)puts(kw_cli_reply_text(usages->element[i]));
+    if (usages != NULL) freeReplyObject(usages);
+    return count > 0;
+}
+
+static int list(redisContext *proxy) {
+    redisReply *found = kw_cli_link_command(proxy, "FUNCTION LIST LIBRARYNAME " KW_LIBRARY_NAME " WITHCODE");
+    const redisReply *library = kw_cli_list_at(found, 0);
+    bool same = strcmp(kw_cli_map_text(library, "library_code"), kw_library_text) == 0;
+    int code = KW_EXIT_FAILED;
+    if (found == NULL || found->type == REDIS_REPLY_ERROR)
+        kw_report_error("no answer: %s", found != NULL ? found->str : proxy->errstr);
+    else if (library == NULL)
+        kw_report_error("the library is not loaded; `keyway-cli library load` does it");
+    else if (functions_print(proxy))
+        code = KW_EXIT_OK;
+    if (code == KW_EXIT_OK && !same)
+        (void)puts("\nThis is another version than that of this keyway-cli; `keyway-cli library load` replaces it.");
+    if (found != NULL) freeReplyObject(found);
+    return code;
+}
+
+static const struct action {
+    const char *name;
+    int (*run)(redisContext *proxy); /* NULL: print, which needs none */
+    const char *help;
+} actions[] = {
+    {"load", load, "load the functions at every shard, or replace them by those of this version"},
+    {"list", list, "show the functions that are loaded, with their keys and arguments"},
+    {"print", NULL, "print the text of the library, as FUNCTION LOAD takes it"},
+};
+
+/* ---- the command line */
+
+static void usage_print(FILE *out) {
+    (void)fputs("usage: keyway-cli library load|list|print [OPTION ...]\n\n", out);
+    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
+        (void)fprintf(out, "  %-7s %s\n", actions[i].name, actions[i].help);
+    }
+}
+
+static int help(void) {
+    usage_print(stdout);
+    (void)fputc('\n', stdout);
+    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
+    return KW_EXIT_OK;
+}
+
+static const struct action *action_find(const char *name) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
+        if (strcmp(actions[i].name, name) == 0) return &actions[i];
+    }
+    kw_report_error("`library` knows load, list and print, not '%s'", name);
+    return NULL;
+}
+
+/* What one option or word says. False: the command ends with the exit code *code. */
+static bool take(struct request *request, int id, const char *value, int *code) {
+    switch (id) {
+    case OPT_HOST: request->host = value; return true;
+    case OPT_PORT: return kw_cli_args_number("--port", value, 1, UINT16_MAX, &request->port);
+    case KW_CLI_ARGS_HELP: *code = help(); return false;
+    case KW_CLI_ARGS_WORD:
+        if (request->action == NULL) return (request->action = action_find(value)) != NULL;
+        kw_report_error("'%s' is one word too many", value);
+        return false;
+    default: return false;
+    }
+}
+
+int kw_cli_command_library(int argc, char **argv) {
+    struct request request = {.host = "127.0.0.1", .port = DEFAULT_PORT};
+    struct kw_cli_args args = {
+        .argc = argc, .argv = argv, .command = "library", .options = options, .option_count = KW_ARRAY_LEN(options)};
+    int code = KW_EXIT_USAGE, id;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (!take(&request, id, args.value, &code)) return code;
+    }
+    if (request.action == NULL) {
+        usage_print(stderr);
+        return KW_EXIT_USAGE;
+    }
+    if (request.action->run == NULL) {
+        (void)fputs(kw_library_text, stdout);
+        return KW_EXIT_OK;
+    }
+    redisContext *proxy = proxy_open(&request);
+    if (proxy == NULL) return KW_EXIT_FAILED;
+    code = request.action->run(proxy);
+    redisFree(proxy);
+    return code;
+}

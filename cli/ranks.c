@@ -1,0 +1,330 @@
+/*
+ * `keyway-cli bigkeys` and `keyway-cli hotkeys`: the first of all keys, by size or by use.
+ *
+ * Happy path: go over the keys of all shards at once (keys.h), ask each for one number, keep the highest; then ask
+ * those few for the rest. Ctrl-C tells what was found so far. Which keys are used most only servers know that count it,
+ * which takes an LFU policy: without one it is said how to come by it.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/command.h"
+#include "cli/grid.h"
+#include "cli/info.h"
+#include "cli/json.h"
+#include "cli/keys.h"
+#include "cli/paragraph.h"
+#include "cli/reply.h"
+#include "cli/report.h"
+#include "cli/screen.h"
+
+enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE, OPT_SAMPLE, OPT_REPLICAS };
+enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
+
+static const struct kw_cli_option options[] = {
+    {"top", "N", "how many keys to show (default 20)", OPT_TOP, 0},
+    {"share", "P", "percent of a node's time that this may take (default 10)", OPT_SHARE, 0},
+    {"sample", "N", "look at so many keys of each shard (default: all)", OPT_SAMPLE, 0},
+    {"replicas", NULL, "ask replicas: where proxies read from them (hotkeys)", OPT_REPLICAS, HOT},
+    KW_CLI_FLEET_OPTIONS,
+};
+
+struct ranked {
+    char *name; /* own */
+    size_t len;
+    unsigned node;    /* index in the fleet */
+    long long number; /* bytes, or the server's counter of uses */
+    char type[16];
+    long long elements, ttl_ms; /* -1: none */
+};
+
+struct ranks {
+    struct kw_cli_fleet fleet;
+    unsigned which;       /* BIG or HOT */
+    struct ranked *first; /* own; the highest first, `top` at most */
+    uint64_t count, top, share, sample;
+    bool replicas;
+    unsigned long long keys, seen;
+    uint64_t begun_ms, told_ms;
+    bool terminal;
+};
+
+static int help(unsigned which) {
+    (void)fputs(
+        which == BIG
+            ? "usage: keyway-cli bigkeys [HOST:PORT] [OPTION ...]\n"
+              "\n"
+              "Shows the keys that take most memory. It goes over all of them, slowly enough for clients not to\n"
+              "notice, and at a replica where the shard has one. Ctrl-C shows what was found so far. HOST:PORT is\n"
+              "any Redis node, for when there is no metadata service.\n"
+              "\n"
+            : "usage: keyway-cli hotkeys [HOST:PORT] [OPTION ...]\n"
+              "\n"
+              "Shows the keys that are used most, by the counters that the Redis nodes keep under a policy such as\n"
+              "`maxmemory-policy allkeys-lfu`; without one it says how to get there. USE is a logarithm, from 0 to\n"
+              "255. HOST:PORT is any Redis node, for when there is no metadata service.\n"
+              "\n",
+        stdout);
+    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
+    return KW_EXIT_OK;
+}
+
+/* ---- going over the keys */
+
+static void see(void *ctx, const struct kw_cli_key *key) {
+    struct ranks *ranks = ctx;
+    long long number = kw_cli_reply_int(key->answers[0], -1);
+    if (number < 0 || (ranks->count == ranks->top && number <= ranks->first[ranks->top - 1].number)) return;
+    uint64_t at = ranks->count < ranks->top ? ranks->count++ : ranks->top - 1;
+    kw_free(ranks->first[at].name);
+    for (; at > 0 && ranks->first[at - 1].number < number; at--) ranks->first[at] = ranks->first[at - 1];
+    ranks->first[at] = (struct ranked){
+        .name = kw_strndup(key->name->str, key->name->len),
+        .len = key->name->len,
+        .node = key->node,
+        .number = number,
+        .elements = -1,
+        .ttl_ms = -1,
+    };
+}
+
+static void progress(void *ctx, unsigned long long seen) {
+    struct ranks *ranks = ctx;
+    uint64_t now_ms = kw_clock_ms(), took_ms = now_ms - ranks->begun_ms;
+    if (!ranks->terminal || now_ms - ranks->told_ms < PROGRESS_MS) return;
+    ranks->told_ms = now_ms;
+    (void)printf("\r%llu of %llu keys", seen, ranks->keys);
+    if (took_ms > 0) (void)printf(", %llu a second", seen * 1000 / took_ms);
+    if (seen > 0 && seen < ranks->keys)
+        (void)printf(", about %llu s left", took_ms * (ranks->keys - seen) / seen / 1000 + 1);
+    (void)fputs("\033[K", stdout);
+    (void)fflush(stdout);
+}
+
+static void walk(struct ranks *ranks, const unsigned *nodes, unsigned count) {
+    struct kw_cli_keys_walk walk = {
+        .questions = {ranks->which == BIG ? "MEMORY USAGE" : "OBJECT FREQ"},
+        .question_count = 1,
+        .share = (unsigned)ranks->share,
+        .most = ranks->sample,
+        .see = see,
+        .pause = progress,
+        .ended = kw_cli_screen_ended,
+        .ctx = ranks,
+    };
+    kw_cli_screen_watch();
+    ranks->seen = kw_cli_keys_go(&ranks->fleet, nodes, count, &walk);
+    if (ranks->terminal) (void)fputs("\r\033[K", stdout);
+}
+
+/* ---- the few that are shown */
+
+static const struct type_row {
+    const char *type, *length;
+} types[] = {
+    {"string", "STRLEN"}, {"list", "LLEN"}, {"hash", "HLEN"}, {"set", "SCARD"}, {"zset", "ZCARD"}, {"stream", "XLEN"},
+};
+
+static redisReply *ask(struct ranks *ranks, const struct ranked *key, const char *command) {
+    struct kw_cli_fleet_node *node = &ranks->fleet.nodes[key->node];
+    if (node->link == NULL) return NULL;
+    (void)redisAppendCommand(node->link, "%s %b", command, key->name, key->len);
+    return kw_cli_fleet_reply(node);
+}
+
+static long long ask_number(struct ranks *ranks, const struct ranked *key, const char *command) {
+    redisReply *reply = ask(ranks, key, command);
+    long long number = kw_cli_reply_int(reply, -1);
+    if (reply != NULL) freeReplyObject(reply);
+    return number;
+}
+
+static void detail_ask(struct ranks *ranks, struct ranked *key) {
+    redisReply *type = ask(ranks, key, "TYPE");
+    (void)snprintf(key->type, sizeof(key->type), "%s", kw_cli_reply_text(type));
+    if (type != NULL) freeReplyObject(type);
+    key->ttl_ms = ask_number(ranks, key, "PTTL");
+    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
+        if (strcmp(types[i].type, key->type) == 0) key->elements = ask_number(ranks, key, types[i].length);
+    }
+}
+
+/* ---- telling */
+
+static void ttl_cell(struct kw_cli_grid *grid, long long ttl_ms) {
+    if (ttl_ms < 0)
+        kw_cli_grid_text(grid, "");
+    else
+        kw_cli_grid_format(grid, "%lld s", ttl_ms / 1000);
+}
+
+static void print(const struct ranks *ranks, unsigned width, struct kw_str *out) {
+    const char *titles[] = {ranks->which == BIG ? ">SIZE" : ">USE", "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"};
+    char size[KW_CLI_AMOUNT_SIZE];
+    struct kw_cli_grid grid;
+    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    for (uint64_t i = 0; i < ranks->count; i++) {
+        const struct ranked *key = &ranks->first[i];
+        struct kw_str name = {0};
+        kw_cli_keys_show(&name, key->name, key->len, SIZE_MAX);
+        if (ranks->which == BIG)
+            kw_cli_grid_text(&grid, kw_cli_amount_bytes(size, (unsigned long long)key->number));
+        else
+            kw_cli_grid_number(&grid, key->number);
+        kw_cli_grid_text(&grid, key->type);
+        kw_cli_grid_format(&grid, key->elements < 0 ? "-" : "%lld", key->elements);
+        ttl_cell(&grid, key->ttl_ms);
+        kw_cli_grid_number(&grid, ranks->fleet.nodes[key->node].shard);
+        kw_cli_grid_text(&grid, name.len > 0 ? name.data : "");
+        kw_str_deinit(&name);
+    }
+    if (ranks->count > 0) kw_cli_grid_print(&grid, width, out);
+    kw_cli_grid_deinit(&grid);
+    kw_str_printf(out, "%sLooked at %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
+}
+
+static void json(const struct ranks *ranks, struct kw_str *out) {
+    kw_str_printf(out, "{\"keys\": %llu, \"seen\": %llu, \"first\": [", ranks->keys, ranks->seen);
+    for (uint64_t i = 0; i < ranks->count; i++) {
+        const struct ranked *key = &ranks->first[i];
+        const redisReply name = {.type = REDIS_REPLY_STRING, .str = key->name, .len = key->len};
+        kw_str_printf(out, "%s{\"key\": ", i > 0 ? ", " : "");
+        kw_cli_json_value(out, &name);
+        kw_str_printf(out, ", \"%s\": %lld, \"type\": ", ranks->which == BIG ? "bytes" : "use", key->number);
+        kw_cli_json_text(out, key->type);
+        kw_str_printf(out, ", \"length\": %lld, \"ttl_ms\": %lld, \"shard\": %u}", key->elements, key->ttl_ms,
+                      ranks->fleet.nodes[key->node].shard);
+    }
+    kw_str_append_text(out, "]}\n");
+}
+
+static int tell(struct ranks *ranks) {
+    struct kw_str out = {0};
+    unsigned columns;
+    unsigned rows;
+    kw_cli_grid_terminal(&columns, &rows);
+    for (uint64_t i = 0; i < ranks->count; i++) detail_ask(ranks, &ranks->first[i]);
+    if (ranks->fleet.target->json)
+        json(ranks, &out);
+    else
+        print(ranks, columns, &out);
+    (void)fputs(out.data, stdout);
+    kw_str_deinit(&out);
+    return kw_cli_fleet_complain(&ranks->fleet) ? KW_EXIT_FAILED : KW_EXIT_OK;
+}
+
+/* ---- which nodes count uses */
+
+/* `node`: one of the `count` that do not count uses. */
+static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count, bool evicts) {
+    const struct kw_topo_node *at = ranks->fleet.nodes[node].at;
+    kw_report_error("%u of %u shards do not count how often keys are used: that takes an LFU policy. %s", count,
+                    ranks->fleet.shard_count,
+                    evicts ? "A node that has reached its maxmemory then evicts keys with a TTL"
+                           : "They have no maxmemory, so that nothing is evicted");
+    (void)fprintf(stderr, "      redis-cli -h %s -p %u CONFIG SET maxmemory-policy volatile-lfu%s\n", at->host,
+                  at->port, count > 1 ? "   # and at the others" : "");
+    (void)fprintf(
+        stderr,
+        "Look again some minutes later. Until then `keyway-cli slots` shows which slots take most time (Valkey 8),\n"
+        "and SLOWLOG at a proxy the slow commands. MONITOR would tell all, and slow down the node for everybody.\n");
+}
+
+/* Leaves only those that do. */
+static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
+    redisReply **replies = (redisReply **)kw_calloc(ranks->fleet.count + 1, sizeof(*replies));
+    unsigned count = 0, others = 0, other = 0;
+    bool evicts = false;
+    kw_cli_fleet_ask(&ranks->fleet, "INFO memory", replies);
+    for (unsigned i = 0; i < ranks->fleet.shard_count; i++) {
+        const char *info = kw_cli_reply_text(replies[nodes[i]]);
+        bool counts = kw_cli_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
+                      kw_cli_info_is(info, "maxmemory_policy", "volatile-lfu");
+        if (counts) nodes[count++] = nodes[i];
+        if (counts || info[0] == '\0') continue;
+        if (others++ == 0) other = ranks->fleet.primaries[i];
+        evicts = evicts || kw_cli_info_number(info, "maxmemory") > 0;
+    }
+    if (others > 0) lfu_explain(ranks, other, others, evicts);
+    kw_cli_fleet_free(&ranks->fleet, replies);
+    kw_free((void *)replies);
+    return count;
+}
+
+/* ---- all together */
+
+static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned count) {
+    redisReply **replies = (redisReply **)kw_calloc(ranks->fleet.count + 1, sizeof(*replies));
+    kw_cli_fleet_ask(&ranks->fleet, "DBSIZE", replies);
+    for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_cli_reply_int(replies[nodes[i]], 0);
+    kw_cli_fleet_free(&ranks->fleet, replies);
+    kw_free((void *)replies);
+}
+
+static int look(struct ranks *ranks) {
+    unsigned *nodes = kw_calloc(ranks->fleet.shard_count + 1, sizeof(*nodes));
+    unsigned columns;
+    unsigned rows;
+    int code = KW_EXIT_FAILED;
+    kw_cli_grid_terminal(&columns, &rows);
+    ranks->terminal = columns > 0 && !ranks->fleet.target->json;
+    ranks->first = kw_calloc(ranks->top, sizeof(*ranks->first));
+    ranks->begun_ms = kw_clock_ms();
+    kw_cli_fleet_choose(&ranks->fleet, ranks->which == BIG || ranks->replicas, nodes);
+    unsigned count = ranks->which == BIG ? ranks->fleet.shard_count : lfu_choose(ranks, nodes);
+    if (count > 0) {
+        keys_count(ranks, nodes, count);
+        walk(ranks, nodes, count);
+        code = tell(ranks);
+    }
+    kw_free(nodes);
+    return code;
+}
+
+static void ranks_free(struct ranks *ranks) {
+    for (uint64_t i = 0; i < ranks->count; i++) kw_free(ranks->first[i].name);
+    kw_free(ranks->first);
+    kw_cli_fleet_close(&ranks->fleet);
+}
+
+static bool option_take(struct ranks *ranks, struct kw_cli_fleet_target *target, int id, const char *value) {
+    switch (id) {
+    case OPT_TOP: return kw_cli_args_number("--top", value, 1, TOP_MAX, &ranks->top);
+    case OPT_SHARE: return kw_cli_args_number("--share", value, 1, 100, &ranks->share);
+    case OPT_SAMPLE: return kw_cli_args_number("--sample", value, 1, UINT32_MAX, &ranks->sample);
+    case OPT_REPLICAS: ranks->replicas = true; return true;
+    default: return kw_cli_fleet_target_take(target, id, value);
+    }
+}
+
+static int run(unsigned which, int argc, char **argv) {
+    const char *name = which == BIG ? "bigkeys" : "hotkeys";
+    struct kw_cli_fleet_target target = {0};
+    struct ranks ranks = {.which = which, .top = DEFAULT_TOP, .share = DEFAULT_SHARE};
+    struct kw_cli_args args = {.argc = argc,
+                               .argv = argv,
+                               .command = name,
+                               .options = options,
+                               .option_count = KW_ARRAY_LEN(options),
+                               .mask = which};
+    int id;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (id == KW_CLI_ARGS_HELP) return help(which);
+        if (!option_take(&ranks, &target, id, args.value)) return KW_EXIT_USAGE;
+    }
+    int code = kw_cli_fleet_open(&ranks.fleet, &target, name) ? look(&ranks) : KW_EXIT_FAILED;
+    ranks_free(&ranks);
+    return code;
+}
+
+int kw_cli_command_bigkeys(int argc, char **argv) {
+    return run(BIG, argc, argv);
+}
+
+int kw_cli_command_hotkeys(int argc, char **argv) {
+    return run(HOT, argc, argv);
+}

@@ -1,0 +1,221 @@
+/*
+ * `keyway-cli shard add|remove|list`. A new shard's nodes join the cluster first; then slots come from all others. A
+ * shard that leaves gives its slots away first; then its nodes leave. Each part looks whether it was done already, so
+ * an interrupted command is simply repeated.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "cli/command.h"
+#include "cli/grid.h"
+#include "cli/json.h"
+#include "cli/meta.h"
+#include "cli/moves.h"
+#include "cli/node.h"
+#include "cli/reply.h"
+#include "cli/report.h"
+#include "cli/status.h"
+
+enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
+enum { OPT_REPLICA = KW_CLI_META_OPT_LAST + 1, OPT_USER, OPT_EMPTY, OPT_LARGE, OPT_DRY_RUN, OPT_JSON };
+enum { ON_ADD = 1, ON_REMOVE = 2, ON_LIST = 4 };
+
+static const struct kw_cli_option options_table[] = {
+    {"replica", "HOST:PORT", "a further new node, to replicate it; may be repeated", OPT_REPLICA, ON_ADD},
+    {"empty", NULL, "give it no slots yet; `keyway-cli rebalance` does that", OPT_EMPTY, ON_ADD},
+    {"large", NULL,
+     "also what clients notice: slots of numbered databases, and\nkeys that block a node for longer than "
+     "move-max-block-ms",
+     OPT_LARGE, ON_ADD | ON_REMOVE},
+    {"dry-run", NULL, "remove: only show where its slots would go", OPT_DRY_RUN, ON_REMOVE},
+    {"json", NULL, "for programs", OPT_JSON, ON_LIST},
+    KW_CLI_LOGIN_OPTION(OPT_USER),
+    KW_CLI_META_OPTIONS,
+};
+
+struct request {
+    struct kw_cli_node_options node;
+    const char *name; /* of the shard; borrowed from argv, as the next */
+    const char *replicas[REPLICAS_MAX];
+    unsigned replica_count;
+    bool empty, large, dry_run, json;
+};
+
+static int help(void) {
+    (void)fputs(
+        "usage: keyway-cli shard add HOST:PORT [--replica HOST:PORT] ... [OPTION ...]\n"
+        "       keyway-cli shard remove NODE [OPTION ...]\n"
+        "       keyway-cli shard list [OPTION ...]\n"
+        "\n"
+        "add makes a shard of new, empty Redis nodes (`cluster-enabled yes`), and gives it as many slots as the\n"
+        "others have. remove gives a shard's slots to the others, and takes its nodes out of the cluster; they\n"
+        "are empty afterwards. Clients are served meanwhile. Either can be interrupted: the same command goes\n"
+        "on where it was.\n"
+        "\n",
+        stdout);
+    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
+    return KW_EXIT_OK;
+}
+
+/* ---- moving slots */
+
+static int rebalance(struct kw_cli_meta_link *link, const struct request *request, const char *without) {
+    int code = request->dry_run ? KW_EXIT_OK : kw_cli_moves_settle(link, &request->node.target);
+    if (code != KW_EXIT_OK) return code;
+    struct kw_cli_moves_order order = {
+        .target = &request->node.target, .large = request->large, .dry_run = request->dry_run};
+    kw_cli_moves_word(&order, "REBALANCE");
+    if (without != NULL) kw_cli_moves_word(&order, "WITHOUT");
+    if (without != NULL) kw_cli_moves_word(&order, without);
+    return kw_cli_moves_run(link, &order);
+}
+
+static int add(struct kw_cli_meta_link *link, struct request *request) {
+    struct kw_cli_node_options options = request->node;
+    options.address = request->name;
+    if (kw_cli_node_add(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    options.replica_of = request->name;
+    for (unsigned i = 0; i < request->replica_count; i++) {
+        options.address = request->replicas[i];
+        if (kw_cli_node_add(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    }
+    return request->empty ? KW_EXIT_OK : rebalance(link, request, NULL);
+}
+
+/* ---- leaving */
+
+/* The replicas first: a primary without slots keeps nobody from anything. */
+static int take_out(struct kw_cli_meta_link *link, const struct request *request, const struct kw_cli_cluster *cluster,
+                    const redisReply *primary) {
+    struct kw_cli_node_options options = request->node;
+    options.yes = true;
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
+        if (node == primary || kw_cli_cluster_primary(cluster, node) != primary) continue;
+        options.address = kw_cli_map_text(node, "address");
+        if (kw_cli_node_remove(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    }
+    options.address = kw_cli_map_text(primary, "address");
+    return kw_cli_node_remove(link, &options);
+}
+
+static int leave(struct kw_cli_meta_link *link, struct request *request) {
+    struct kw_cli_cluster cluster = {0};
+    int code = KW_EXIT_FAILED;
+    if (!kw_cli_cluster_read(&cluster, link, &request->node.target, "shard remove")) goto out;
+    const redisReply *node = kw_cli_cluster_need(&cluster, request->name);
+    const redisReply *primary = node != NULL ? kw_cli_cluster_primary(&cluster, node) : NULL;
+    if (primary == NULL) goto out;
+    if (kw_cli_map_int(primary, "slots", 0) > 0 && kw_cli_list_len(cluster.shards) < 2) {
+        kw_report_error("%s is the only shard: nobody could take its slots", kw_cli_map_text(primary, "address"));
+        goto out;
+    }
+    code =
+        kw_cli_map_int(primary, "slots", 0) > 0 ? rebalance(link, request, kw_cli_map_text(primary, "id")) : KW_EXIT_OK;
+    if (code == KW_EXIT_OK && !request->dry_run) code = take_out(link, request, &cluster, primary);
+out:
+    kw_cli_cluster_deinit(&cluster);
+    return code;
+}
+
+/* ---- list */
+
+static int list(struct kw_cli_meta_link *link, struct request *request) {
+    struct kw_cli_cluster cluster = {0};
+    struct kw_str out = {0};
+    unsigned columns;
+    unsigned rows;
+    bool good = kw_cli_cluster_read(&cluster, link, &request->node.target, "shard list");
+    kw_cli_grid_terminal(&columns, &rows);
+    if (good && request->json) {
+        kw_cli_json_maps(&out, cluster.shards);
+        kw_str_append_text(&out, "\n");
+    } else if (good) {
+        kw_cli_status_shards_print(cluster.shards, cluster.nodes, columns, &out);
+    }
+    if (out.len > 0) (void)fputs(out.data, stdout);
+    kw_str_deinit(&out);
+    kw_cli_cluster_deinit(&cluster);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+/* ---- the command line */
+
+static const struct action {
+    const char *name; /* first: kw_cli_args_nearest */
+    const char *form;
+    unsigned mask, words;
+    int (*run)(struct kw_cli_meta_link *link, struct request *request);
+} actions[] = {
+    {"add", "add HOST:PORT", ON_ADD, 1, add},
+    {"remove", "remove NODE", ON_REMOVE, 1, leave},
+    {"list", "list", ON_LIST, 0, list},
+};
+
+static bool option_take(struct request *request, int id, const char *value) {
+    if (kw_cli_meta_target_option(&request->node.target, id, value)) return true;
+    switch (id) {
+    case OPT_REPLICA:
+        if (request->replica_count == REPLICAS_MAX) return false;
+        request->replicas[request->replica_count++] = value;
+        return true;
+    case OPT_USER: request->node.login.user = value; return true;
+    case OPT_EMPTY: request->empty = true; return true;
+    case OPT_LARGE: request->large = true; return true;
+    case OPT_DRY_RUN: request->dry_run = true; return true;
+    case OPT_JSON: request->json = true; return true;
+    default: return false;
+    }
+}
+
+static int parse(struct request *request, const struct action *action, int argc, char **argv, bool *done) {
+    char command[32];
+    (void)snprintf(command, sizeof(command), "shard %s", action->name);
+    struct kw_cli_args args = {.argc = argc,
+                               .argv = argv,
+                               .command = command,
+                               .options = options_table,
+                               .option_count = KW_ARRAY_LEN(options_table),
+                               .mask = action->mask};
+    int id;
+    unsigned words = 0;
+    *done = true;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_WORD) {
+            request->name = args.value;
+            words++;
+        } else if (!option_take(request, id, args.value)) {
+            return KW_EXIT_USAGE;
+        }
+    }
+    if (words != action->words) {
+        kw_report_error("it is `keyway-cli shard %s`", action->form);
+        return KW_EXIT_USAGE;
+    }
+    *done = !kw_cli_login_complete(&request->node.login);
+    return *done ? KW_EXIT_USAGE : KW_EXIT_OK;
+}
+
+static int run(const struct action *action, int argc, char **argv) {
+    struct request request = {.node = {.timeout_s = TIMEOUT_S}};
+    bool done;
+    int code = parse(&request, action, argc, argv, &done);
+    if (done) return code;
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&request.node.target, 0);
+    code = link != NULL ? action->run(link, &request) : KW_EXIT_FAILED;
+    kw_cli_meta_close(link, &request.node.target);
+    return code;
+}
+
+int kw_cli_command_shard(int argc, char **argv) {
+    for (size_t i = 0; argc > 1 && i < KW_ARRAY_LEN(actions); i++) {
+        if (strcmp(argv[1], actions[i].name) == 0) return run(&actions[i], argc - 1, argv + 1);
+    }
+    bool asked =
+        argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0 || strcmp(argv[1], "help") == 0);
+    if (asked) return help();
+    kw_report_error("it is `keyway-cli shard add`, `remove` or `list`; see `keyway-cli shard --help`");
+    return KW_EXIT_USAGE;
+}
