@@ -14,6 +14,8 @@ set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
 
 option(KEYWAY_WERROR "Warnings are errors" OFF)
 option(KEYWAY_TESTS "Build the unit tests" ON)
+option(KEYWAY_LTO "Optimise the programs as wholes; OFF: they are linked in a second, and slower" ON)
+option(KEYWAY_PORTABLE "For packages: carry the libraries whose versions differ between Debian's releases" OFF)
 option(KEYWAY_FUZZ "Build the fuzz targets (clang, libFuzzer)" OFF)
 set(KEYWAY_SANITIZE "" CACHE STRING "Sanitizers: '', 'address,undefined' or 'thread'")
 
@@ -31,4 +33,4 @@ if(KEYWAY_TESTS OR KEYWAY_FUZZ)
   add_subdirectory(tests)
 endif()
 
-install(TARGETS keyway-proxy keyway-meta keyway-cli RUNTIME DESTINATION bin)
+include(cmake/package.cmake)

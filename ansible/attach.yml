@@ -1,0 +1,35 @@
+# Adopts a Redis Cluster that runs already: installs the metadata service and the proxies, and leaves the Redis nodes as
+# they are. ansible-playbook attach.yml -e nodes=10.0.0.21:6379,10.0.0.22:6379
+# keyway_redis_user and keyway_redis_password are those by which one may administer the nodes.
+- name: Metadata service
+  hosts: keyway_meta
+  become: true
+  any_errors_fatal: true
+  roles:
+    - keyway_meta
+
+- name: Adopt the cluster
+  hosts: keyway_meta[0]
+  become: true
+  gather_facts: false
+  roles:
+    - role: keyway_common
+  tasks:
+    - name: Check which one
+      ansible.builtin.assert:
+        that: nodes | default('') | length > 0
+        fail_msg: Name some of its nodes (-e nodes=10.0.0.21:6379,10.0.0.22:6379)
+        quiet: true
+
+    - name: Tell the metadata service of it
+      ansible.builtin.command: >-
+        keyway-cli attach {{ (nodes | default("")).split(',') | join(' ') }}
+        --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+      environment: "{{ keyway_cli_environment }}"
+      changed_when: true
+
+- name: Proxies
+  hosts: keyway_proxies
+  become: true
+  roles:
+    - keyway_proxy

@@ -1,0 +1,57 @@
+- name: Look at the cluster
+  ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  register: keyway_status
+  changed_when: false
+  check_mode: false
+  failed_when: keyway_status.rc not in [0, 3]
+  retries: 20
+  delay: 1
+  until: keyway_status.rc in [0, 3]
+
+- name: Compare it with the inventory
+  ansible.builtin.set_fact:
+    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list }}"
+    keyway_wanted: >-
+      {%- set shards = {} -%}
+      {%- for host in groups['keyway_shards'] -%}
+      {%- set of = hostvars[host] -%}
+      {%- set address = (of.keyway_ip | default(of.ansible_host | default(host))) ~ ':' ~ keyway_redis_port -%}
+      {%- set _ = shards.setdefault(of.keyway_shard | string, []).append(address) -%}
+      {%- endfor -%}
+      {{ shards }}
+
+- name: Make the cluster
+  ansible.builtin.command: >-
+    keyway-cli create {{ keyway_wanted.values() | map('first') | join(' ') }}
+    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  changed_when: true
+  when: keyway_known | length == 0
+
+- name: Add new shards
+  ansible.builtin.command: >-
+    keyway-cli shard add {{ item | first }}
+    {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance else '--empty' }}
+    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  loop: "{{ keyway_wanted.values() | list }}"
+  changed_when: true
+  when: keyway_known | length > 0 and item | intersect(keyway_known) | length == 0
+
+- name: Add new replicas
+  ansible.builtin.command: >-
+    keyway-cli node add {{ item.1 }} --replica-of {{ (item.0.all | intersect(keyway_known) + [item.0.all | first]) | first }}
+    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  loop: "{{ keyway_members_of_shards | subelements('all') }}"
+  changed_when: true
+  vars:
+    keyway_members_of_shards: >-
+      {%- set list = [] -%}
+      {%- for shard in keyway_wanted.values() -%}{%- set _ = list.append({'all': shard}) -%}{%- endfor -%}
+      {{ list }}
+  when:
+    - item.1 not in keyway_known
+    - keyway_known | length == 0 or item.0.all | intersect(keyway_known) | length > 0
+    - item.1 != item.0.all | first or keyway_known | length > 0

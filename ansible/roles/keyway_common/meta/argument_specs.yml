@@ -1,0 +1,33 @@
+argument_specs:
+  main:
+    short_description: "What all roles share: the system is looked at, the secrets are there, keyway-cli is installed"
+    options:
+      keyway_ip:
+        type: str
+        description: Address by which the machines reach each other
+      keyway_packages:
+        type: str
+        description: Folder on the controller with the .deb packages; empty when apt has them
+      keyway_secret:
+        type: str
+        description: Secret of the metadata service, 8 characters or more
+        required: true
+      keyway_redis_password:
+        type: str
+        description: Password of keyway_redis_user at the Redis nodes
+        required: true
+      keyway_requirepass:
+        type: str
+        description: Password that clients give to a proxy; empty lets everybody in
+      keyway_redis_user:
+        type: str
+        description: User that Keyway is at the Redis nodes
+      keyway_redis_port:
+        type: int
+        description: Port of the Redis nodes
+      keyway_meta_port:
+        type: int
+        description: Port of the metadata nodes; 10000 above it they talk to each other
+      keyway_proxy_port:
+        type: int
+        description: Port of the proxies, for applications

@@ -1,0 +1,64 @@
+- name: Check the number of the node
+  ansible.builtin.assert:
+    that: keyway_meta_id | int > 0
+    fail_msg: Give each host of keyway_meta its own keyway_meta_id, 1 or more
+    quiet: true
+
+- name: Install the metadata service
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: install
+  vars:
+    keyway_package: keyway-meta
+
+# The data folder keeps who the node is, so this is written once.
+- name: See whether the node has begun
+  ansible.builtin.stat:
+    path: /etc/keyway/meta-first.conf
+  register: keyway_first
+
+- name: See whether the service is running already
+  ansible.builtin.command: keyway-cli meta list --json --timeout 3 --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  register: keyway_members
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when: not keyway_first.stat.exists
+
+- name: Say who the first members are, or that this node joins them
+  ansible.builtin.template:
+    src: meta-first.conf.j2
+    dest: /etc/keyway/meta-first.conf
+    owner: keyway
+    group: keyway
+    mode: "0640"
+  when: not keyway_first.stat.exists
+
+- name: Configure the metadata service
+  ansible.builtin.template:
+    src: meta.conf.j2
+    dest: /etc/keyway/meta.conf
+    owner: keyway
+    group: keyway
+    mode: "0640"
+  notify: Restart the metadata node
+
+- name: Start the metadata service
+  ansible.builtin.systemd:
+    name: keyway-meta
+    enabled: true
+    state: started
+  ignore_errors: "{{ ansible_check_mode }}"
+  register: keyway_started
+
+- name: Make it a member
+  ansible.builtin.command: >-
+    keyway-cli meta add {{ keyway_meta_id }} {{ keyway_ip }}:{{ keyway_meta_port }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  changed_when: true
+  throttle: 1
+  when: not keyway_first.stat.exists and keyway_members.rc == 0
+
+- name: Put changes into effect
+  ansible.builtin.meta: flush_handlers

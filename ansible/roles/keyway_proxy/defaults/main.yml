@@ -1,0 +1,10 @@
+# A proxy: where applications connect.
+
+# Addresses to listen on.
+keyway_proxy_bind: "*"
+
+# Further directives of keyway-proxy: name and value. See `man keyway-proxy`.
+keyway_proxy_settings: {}
+
+# Loads the library of functions (leaderboards, limiters, queues, ...) at every shard: see docs/library.md.
+keyway_library: true

@@ -1,0 +1,24 @@
+# Shows the whole, and what is wrong with it.
+- name: Status
+  hosts: keyway_meta[0]
+  become: true
+  gather_facts: false
+  roles:
+    - role: keyway_common
+  tasks:
+    - name: Ask the metadata service, and look at all nodes
+      ansible.builtin.command: keyway-cli {{ item }} --meta {{ keyway_meta_nodes }}
+      environment: "{{ keyway_cli_environment }}"
+      register: keyway_said
+      changed_when: false
+      failed_when: keyway_said.rc not in [0, 3]
+      loop:
+        - status
+        - doctor --username {{ keyway_redis_user }}
+
+    - name: Show it
+      ansible.builtin.debug:
+        msg: "{{ item.stdout_lines }}"
+      loop: "{{ keyway_said.results }}"
+      loop_control:
+        label: "{{ item.item | split | first }}"
