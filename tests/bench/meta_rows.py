@@ -9,15 +9,19 @@ import os
 import subprocess
 import threading
 import time
+import uuid
 
 import generator
 import harness
 import measure
+import meta_harness
 import meta_load
 import meta_services
 
 MS = 1000.0  # microseconds
 MB = 1 << 20
+HOUR_MS = 3600000
+WAITERS_A_LINK = 1000  # of the metadata API's 1,024
 
 
 class Row:
@@ -51,10 +55,85 @@ def load(workload, clients, seconds):
     return sample
 
 
+# ---- locks
+
+
+def locks(clients, seconds):
+    """Each client takes a lock of its own and gives it back; a request is the pair."""
+
+    def sample(service):
+        watched = service.pids()
+        words = meta_load.words_of(service, [service.leader()], "lock", "--clients", clients, "--seconds", seconds,
+                                   "--warmup", seconds / 5)
+        with measure.Others(watched) as others, measure.Processor({"nodes": watched}) as processor:
+            result = meta_load.run(words, seconds)
+        result["others_share"] = round(others.share, 3)
+        result["nodes_cpu"] = processor.spent["nodes"]
+        return result
+
+    return sample
+
+
+def locks_by_proxy(clients, seconds):
+    """The same through a proxy, between two halves of the direct load, so that what disturbs the machine disturbs both."""
+
+    def pairs_at(service, target, secret, part):
+        words = ["--protocol", service.protocol, "--targets", target, "--workload", "lock", "--clients", clients,
+                 "--seconds", seconds * part, "--warmup", seconds / 5]
+        return meta_load.run(words + (["--secret", secret] if secret else []), seconds)
+
+    def sample(service):
+        proxy = harness.Proxy(None, {"meta-nodes": service.cluster.addresses(), "meta-secret": service.secret, "workers": 1}, wait=False)
+        try:
+            harness.wait_until(proxy.client, 20, "the proxy").close()
+            leader = service.leader().addr
+            direct = pairs_at(service, leader, service.secret, 0.5)["requests"]
+            through = pairs_at(service, "%s:%d" % (harness.HOST, proxy.port), "", 1)
+            direct += pairs_at(service, leader, service.secret, 0.5)["requests"]
+        finally:
+            proxy.stop()
+        return {**through, "share": through["requests"] / direct}
+
+    return sample
+
+
+def handovers(leader, waiters, count):
+    """`waiters` wait for one lock; the median time, microseconds, from its release until the next one is told, `count` times."""
+    name = "queue:%d" % time.monotonic_ns()
+    links = [leader.raw(timeout=60) for _ in range(-(-waiters // WAITERS_A_LINK))]
+    times = []
+    with leader.raw(timeout=60) as c:
+        c.ok("LOCK", "ACQUIRE", name, "OWNER", "first", "PX", HOUR_MS)
+        for i in range(waiters):  # one link after the other, so that replies come in the order of the queue
+            links[i // WAITERS_A_LINK].cmd("LOCK", "ACQUIRE", name, "OWNER", i, "PX", HOUR_MS, "WAIT", HOUR_MS)
+            if (i + 1) % WAITERS_A_LINK == 0 or i + 1 == waiters:
+                harness.wait_until(lambda i=i: meta_harness.pairs(c("LOCK", "INFO", name))["waiters"] == i + 1, 60, "the queue")
+        owner = "first"
+        for i in range(count):
+            began = time.monotonic()
+            c.cmd("LOCK", "RELEASE", name, "OWNER", owner)
+            if not isinstance(links[i // WAITERS_A_LINK].read(), int):
+                raise AssertionError("the lock was not handed over")
+            times.append((time.monotonic() - began) * 1e6)
+            c.read()
+            owner = i
+    for link in links:
+        link.close()
+    return sorted(times)[len(times) // 2]
+
+
+def queue(waiters, count):
+    def sample(service):
+        leader = service.leader()
+        return {"handover_us": handovers(leader, waiters, count), "handover_short_us": handovers(leader, count + 1, count)}
+
+    return sample
+
+
 # ---- failover
 
 
-def failover(kills):
+def failover(kills, workload="failover"):
     """kill -9 of the leader, again and again; in between the killed one comes back and is level with the others."""
 
     def sample(service):
@@ -63,7 +142,7 @@ def failover(kills):
             service.wait_level()
             leader = service.leader()
             others = [node for node in service.nodes if node is not leader]
-            result = meta_load.run(meta_load.words_of(service, others, "failover", "--kill", leader.pid))
+            result = meta_load.run(meta_load.words_of(service, others, workload, "--kill", leader.pid))
             gaps.append(result["gap_us"] / MS)
             service.restart(leader)
         service.wait_level()
@@ -174,6 +253,23 @@ class Fill:
         words = meta_load.words_of(service, [service.leader()], "put", "--table", self.table, "--sequential", "--keys",
                                    self.records, "--requests", self.records, "--size", self.size, "--clients", 4, "--pipeline", 256)
         return meta_load.run(words, 600)
+
+
+class HeldLocks:
+    """As Fill, of locks that are held."""
+
+    def __init__(self, records):
+        self.records = records
+
+    def write(self, service):
+        began = time.monotonic()
+        with service.leader().raw(timeout=60) as c:
+            for first in range(0, self.records, 1000):
+                numbers = range(first, min(first + 1000, self.records))
+                for reply in c.pipeline([("LOCK", "ACQUIRE", "order:%014d" % n, "OWNER", uuid.UUID(int=n), "PX", HOUR_MS) for n in numbers]):
+                    if not isinstance(reply, int):
+                        raise AssertionError("a free lock was refused: %r" % reply)
+        return {"seconds": time.monotonic() - began}
 
 
 def number(node, section, name):
@@ -298,10 +394,11 @@ def table_of(options):
     many = 64
     count = "{:,}".format
     changes = 5 if options.quick else 20
-    scripts, locks = 100000 // part, 1000000 // part
+    scripts, records, held = 100000 // part, 1000000 // part, 100000 // part
     # Quick: enough writes for a snapshot all the same.
     stream = 4 if options.quick else 12
     kills = -(-options.kills // options.rounds)
+    waiters = 200 if options.quick else 10000
     real = 3 if options.quick else 50
     return [
         Row("put-1", "writes of 100 bytes, 1 client", load("put", 1, options.seconds), others=True),
@@ -314,5 +411,12 @@ def table_of(options):
         Row("push-proxies", "a change of the map to the last of %d real proxies" % real, proxies(real, changes)),
         Row("state-scripts", "%s scripts of 500 bytes and %s rules of 100" % (count(scripts), count(scripts)),
             state([Fill("scripts", scripts, 500), Fill("families", scripts, 100)], stream), own=True),
-        Row("state-locks", "%s locks of 100 bytes" % count(locks), state([Fill("locks", locks, 100)], stream), own=True),
+        Row("state-locks", "%s records of 100 bytes" % count(records), state([Fill("families", records, 100)], stream), own=True),
+        Row("lock-1", "a lock taken and given back, 1 client", locks(1, options.seconds), others=True),
+        Row("lock-64", "a lock taken and given back, 64 clients", locks(many, options.seconds), others=True),
+        Row("lock-proxy-1", "the same through a proxy, 1 client", locks_by_proxy(1, options.seconds)),
+        Row("lock-proxy-64", "the same through a proxy, 64 clients", locks_by_proxy(many, options.seconds)),
+        Row("lock-failover", "kill -9 of the leader to the next lock", failover(kills, "lock-failover"), others=True),
+        Row("lock-queue", "a lock handed to the next of %s that wait" % count(waiters), queue(waiters, 50)),
+        Row("lock-held", "%s locks that are held" % count(held), state([HeldLocks(held)], stream), own=True),
     ]

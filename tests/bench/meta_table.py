@@ -71,7 +71,14 @@ FIGURES = {
         Figure("the same, still empty", field("write_empty_max_us", MILLI), 1),
     ],
 }
-FIGURES["get-"] = FIGURES["put-"]
+FIGURES["get-"] = FIGURES["lock-1"] = FIGURES["lock-64"] = FIGURES["put-"]
+FIGURES["lock-proxy"] = FIGURES["put-"] + [Figure("of the direct figure", field("share"), 2)]
+FIGURES["lock-failover"] = FIGURES["failover"]
+FIGURES["lock-held"] = FIGURES["state-"]
+FIGURES["lock-queue"] = [
+    Figure("median us", field("handover_us")),
+    Figure("the same, 51 wait", field("handover_short_us")),
+]
 
 
 class Goal:
@@ -93,6 +100,14 @@ GOALS = [
     Goal("get-64", "per second", goals.AT_LEAST, 5, times=True),
     Goal("failover", "median ms", goals.AT_MOST, 100),
     Goal("failover", "worst ms", goals.AT_MOST, 350),
+    Goal("lock-1", "per second", goals.AT_LEAST, 1.5, times=True),
+    Goal("lock-1", "p99 ms", goals.AT_MOST, 1, times=True),
+    Goal("lock-64", "per second", goals.AT_LEAST, 5, times=True),
+    Goal("lock-64", "p99 ms", goals.AT_MOST, 1, times=True),
+    Goal("lock-proxy-1", "of the direct figure", goals.AT_LEAST, 0.8),
+    Goal("lock-proxy-64", "of the direct figure", goals.AT_LEAST, 0.8),
+    Goal("lock-failover", "median ms", goals.AT_MOST, 100),
+    Goal("lock-failover", "worst ms", goals.AT_MOST, 350),
     Goal("push-50", "from sending, worst ms", goals.AT_MOST, 20),
     Goal("push-50-leader", "from sending, worst ms", goals.AT_MOST, 20),
     Goal("push-proxies", "from sending, worst ms", goals.AT_MOST, 20),

@@ -170,6 +170,15 @@ class Popper(Client):
                 self.judge.popped[tag].append(reply[1].decode())
 
 
+def finish(run):
+    """Ends its clients. One that still waits for an answer has lost it."""
+    run.stop.set()
+    for client in run.clients:
+        client.join(2 * ANSWER_S)
+        if client.is_alive():
+            run.judge.fail("client %d has not come to its end" % client.number)
+
+
 class Run:
     def __init__(self, seed):
         self.seed, self.rng = seed, random.Random(seed)
@@ -218,11 +227,7 @@ class Run:
         time.sleep(self.rng.uniform(0.05, 0.8))
 
     def verdict(self):
-        self.stop.set()
-        for client in self.clients:
-            client.join(2 * ANSWER_S)
-            if client.is_alive():
-                self.judge.fail("client %d has not come to its end" % client.number)
+        finish(self)
         self.cluster.wait_ok()
         with self.proxies[0].client() as c:
             for tag in range(TAGS):

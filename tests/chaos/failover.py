@@ -1,16 +1,20 @@
 #!/usr/bin/python3
 """
-`./dev chaos failover`: clients write through two proxies while primaries, replicas, metadata nodes and proxies are killed,
-frozen and replaced, one fault after the other and some at once; then the judgement over everything that was answered:
+`./dev chaos failover`: clients write and read through two proxies while primaries, replicas, metadata nodes and proxies are
+killed, frozen, replaced and cut off from each other (cuts.py), one fault after the other and some at once; then the judgement over
+everything that was answered:
 
 * an element whose push was acknowledged is in its list, once; one that "did not run" is nowhere; one in doubt may be either;
-* no two increments of one counter were acknowledged with the same value: two primaries would have done that;
-* a counter lies between its acknowledged increments and those plus the ones in doubt;
-* when the faults end, each shard has one primary and a replica in sync, and no failover is left.
+* no two increments of one counter were acknowledged with the same value, and no node acknowledged one again after another had
+  taken its place: two primaries would have done that;
+* a counter lies between its acknowledged increments and those plus the ones in doubt; who reads it never sees less than what was
+  acknowledged before;
+* after each fault each shard has one primary and a replica in sync, no failover is left, and both proxies serve all shards soon.
 
 The proxies run with `durable 1`, so that nothing acknowledged may be lost by any single failure; with --durable 0 losses are
 counted and shown, which proves that the faults are real. The seed is printed; it fixes which faults come. Ends with
-"N passed, N failed, N skipped".
+"N passed, N failed, N skipped". Where this process may not make a network of its own the run is refused; --no-cuts does
+without.
 """
 
 import argparse
@@ -23,15 +27,24 @@ import time
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "integration")]
 
+import cuts  # noqa: E402
 import data  # noqa: E402
 import harness  # noqa: E402
+import net  # noqa: E402
 from data import DOUBT, RAN, TAGS, Judge  # noqa: E402
 from harness import ReplyError, wait_until  # noqa: E402
 from meta_harness import SECRET, MetaCluster, pairs  # noqa: E402
 
-WRITERS = 8
+WRITERS, READERS = 8, 2
+# Without `durable`, a proxy that the metadata service does not reach writes to an old primary until the nodes tell it better.
+OVERLAP_S = 0.3
+SERVED_S = 10  # after a fault: connections that were cut find that out, and are made anew
 GOSSIP_MS = 60000  # so that only the metadata service can replace a primary
 DOWN_AFTER_MS = 1000
+
+
+# Which node it was, too.
+COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'server'):match('tcp_port:(%d+)')}"
 
 
 class FailoverJudge(Judge):
@@ -39,15 +52,42 @@ class FailoverJudge(Judge):
         super().__init__()
         self.durable = durable
         self.values = {tag: {} for tag in range(TAGS)}  # of the shared counters: value -> writer
-        self.lost = 0
+        self.highest = dict.fromkeys(range(TAGS), 0)  # acknowledged
+        self.reigns = []  # since the last fault: (tag, node, when it was sent, when its answer came)
+        self.lost = self.early = 0
 
-    def incremented(self, tag, value, writer):
+    def incremented(self, tag, reply, writer, sent):
+        value, node = reply
         with self.lock:
             other = self.values[tag].setdefault(value, writer)
             twice = other is not writer
             self.values[tag][value] = writer
+            self.highest[tag] = max(self.highest[tag], value)
+            self.reigns.append((tag, node.decode(), sent, time.monotonic()))
         if twice:
             self.loses("counter %d answered %d to two clients" % (tag, value))
+
+    def judge_reigns(self):
+        """A node acknowledges, then another one does, then the first one again."""
+        overlap = 0 if self.durable else OVERLAP_S
+        with self.lock:
+            reigns, self.reigns = self.reigns, []
+        spans = {}
+        for tag, node, sent, heard in reigns:
+            first, last = spans.get((tag, node), (heard, sent))
+            spans[tag, node] = (min(first, heard), max(last, sent))
+        for tag, node, sent, heard in reigns:
+            for (other_tag, other), (first, last) in spans.items():
+                if other_tag == tag and other != node and first < sent and heard + overlap < last:
+                    self.fail("counter %d: %s wrote while %s did" % (tag, node, other))
+                    return
+
+    def read(self, tag, value, acknowledged, before):
+        """`before`: what the same connection read last."""
+        if value < acknowledged:
+            self.loses("counter %d was read as %d after %d was acknowledged" % (tag, value, acknowledged))
+        elif value < before:
+            self.early += 1
 
     def loses(self, text):
         """Something acknowledged is gone: a fault with durable, else what asynchronous replication means."""
@@ -74,6 +114,12 @@ class FailoverJudge(Judge):
             self.fail("counter %r is %d after %r" % (key, value, row))
 
 
+    def summary(self):
+        pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in (RAN, DOUBT, data.NOT_RUN)}
+        return "pushes: %s; acknowledged and lost: %d; read before they were acknowledged, and lost: %d" % (
+            ", ".join("%d %s" % (n, what) for what, n in pushes.items()), self.lost, self.early)
+
+
 class Writer(data.Writer):
     def step(self):
         self.sequence += 1
@@ -81,25 +127,55 @@ class Writer(data.Writer):
         self.rng.choice((self.push, self.push_in_transaction, self.count, self.count_together))(tag, element)
 
     def count_together(self, tag, element):
-        replies = self.ask(("INCR", "{t%d}shared" % tag))
-        if replies and isinstance(replies[0], int):
-            self.judge.incremented(tag, replies[0], element)
+        sent = time.monotonic()
+        replies = self.ask(("EVAL", COUNT, 1, "{t%d}shared" % tag))
+        if replies and isinstance(replies[0], list):
+            self.judge.incremented(tag, replies[0], element, sent)
+
+
+class Reader(data.Client):
+    seen = None  # tag -> value, by the connection that this is about
+
+    def step(self):
+        tag = self.rng.randrange(TAGS)
+        acknowledged = self.judge.highest[tag]
+        if not self.seen or self.seen[0] is not self.conn:
+            self.seen = (self.conn, {})
+        replies = self.ask(("GET", "{t%d}shared" % tag))
+        if replies and not isinstance(replies[0], ReplyError):
+            value = int(replies[0] or 0)
+            self.judge.read(tag, value, acknowledged, self.seen[1].get(tag, 0))
+            self.seen[1][tag] = value
+        time.sleep(0.002)
 
 
 class Run:
-    def __init__(self, seed, durable):
+    DIRECTIVES = {}  # of the proxies
+
+    def __init__(self, seed, durable, network=None):
+        """`network`: each process has a host of its own, and there are faults between them."""
         self.seed, self.rng = seed, random.Random(seed)
-        self.judge, self.stop = FailoverJudge(durable), threading.Event()
-        self.cluster = harness.Cluster(3, 1, node_timeout=GOSSIP_MS)
-        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS})
+        self.judge, self.stop = self.make_judge(durable), threading.Event()
+        self.net = network
+        self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
+        machines = [network.host() for _ in range(11)] if network else [harness.LOCAL] * 11
+        self.cluster = harness.Cluster(3, 1, node_timeout=GOSSIP_MS, machines=machines[:6])
+        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS}, machines=machines[6:9])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000}
+        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000, **self.DIRECTIVES}
         if durable:
             settings["durable"] = durable
-        self.proxies = [harness.Proxy(None, settings) for _ in range(2)]
-        self.clients = [Writer(self, i) for i in range(WRITERS)]
-        self.done = dict.fromkeys(FAULTS, 0)
+        self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[9:]]
+        self.clients = self.make_clients()
+        self.done = dict.fromkeys(self.faults, 0)
+        self.slowest = (0, "no fault")
         self.wait_healthy()
+
+    def make_judge(self, durable):
+        return FailoverJudge(durable)
+
+    def make_clients(self):
+        return [Writer(self, i) for i in range(WRITERS)] + [Reader(self, WRITERS + i) for i in range(READERS)]
 
     # ---- what is there
 
@@ -118,6 +194,14 @@ class Run:
 
     def wait_healthy(self):
         wait_until(self.healthy, 60, "each shard to have a primary and a replica in sync")
+
+    def served(self):
+        """Each proxy writes to each shard."""
+        for proxy in self.proxies:
+            with proxy.client(timeout=SERVED_S) as c:
+                for shard in range(3):
+                    c.ok("INCR", self.cluster.key(shard, "served"))
+        return True
 
     def node(self, role):
         port = int(self.rng.choice([n for n in self.nodes() if n["role"] == role])["address"].rsplit(":", 1)[1])
@@ -151,7 +235,7 @@ class Run:
     def planned(self):
         with self.meta.raw() as c:
             reply = c("KEYWAY", "FAILOVER", self.node("primary").addr)
-        if isinstance(reply, ReplyError) and "did not catch up" not in reply.text:
+        if isinstance(reply, ReplyError) and not any(why in reply.text for why in ("did not catch up", "leadership was lost")):
             self.judge.fail("a planned failover in a healthy cluster: %r" % reply)
 
     def kill_leader(self):
@@ -182,20 +266,20 @@ class Run:
         proxy.start()
 
     def one_fault(self):
-        name = self.rng.choice(list(FAULTS))
+        name = self.rng.choice(list(self.faults))
         print("%8.1f %s" % (time.monotonic() - self.began, name), flush=True)
-        FAULTS[name](self)
-        self.done[name] += 1
+        self.faults[name](self)
+        ended = time.monotonic()
+        wait_until(self.served, SERVED_S, "both proxies to serve all shards after " + name)
         self.wait_healthy()
+        self.slowest = max(self.slowest, (time.monotonic() - ended, name))
+        self.judge.judge_reigns()
+        self.done[name] += 1
 
     # ---- the end
 
     def verdict(self):
-        self.stop.set()
-        for client in self.clients:
-            client.join(2 * data.ANSWER_S)
-            if client.is_alive():
-                self.judge.fail("client %d has not come to its end" % client.number)
+        data.finish(self)
         with self.proxies[0].client() as c:
             for tag in range(TAGS):
                 self.judge.judge_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
@@ -219,14 +303,22 @@ FAULTS = {
 }
 
 
-def main():
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(run_of=Run, description=__doc__):
+    options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--durable", type=int, default=1)
+    options.add_argument("--no-cuts", action="store_true", help="no partitions: needs no rights")
+    options.add_argument("--only", help="these faults, with commas between them")
     options = options.parse_args()
     print("seed %d" % options.seed, flush=True)
-    run = Run(options.seed, options.durable)
+    try:
+        run = run_of(options.seed, options.durable, None if options.no_cuts else net.Net())
+    except net.Refused as e:
+        print("refused: %s, or leave partitions out: --no-cuts" % e)
+        return 2
+    if options.only:
+        run.faults = {name: run.faults[name] for name in options.only.split(",")}
     run.began = time.monotonic()
     judge = run.judge
     try:
@@ -240,10 +332,9 @@ def main():
         print(run.meta.tails(30))
     finally:
         run.close()
-    pushes = {what: sum(len(row[what]) for row in judge.outcomes.values()) for what in (RAN, DOUBT, data.NOT_RUN)}
-    print("%d requests; pushes: %s; acknowledged and lost: %d; faults: %s" % (
-        judge.requests, ", ".join("%d %s" % (n, what) for what, n in pushes.items()), judge.lost,
-        ", ".join("%d %s" % (n, name) for name, n in run.done.items())))
+    print("%d requests; %s" % (judge.requests, judge.summary()))
+    print("faults: %s; longest until all was well: %.1f s after %s" % (
+        ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
     print("%d passed, %d failed, 0 skipped" % (0 if judge.failures else sum(run.done.values()), len(judge.failures)))
     return 1 if judge.failures else 0
 

@@ -14,6 +14,7 @@ Prints what was done, and ends with "N passed, N failed, N skipped". The seed is
 import argparse
 import os
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -28,7 +29,7 @@ import relay as relays  # noqa: E402
 WRITERS, COUNTERS, READERS = 4, 3, 2
 ANSWER_S = 0.5  # a frozen leader does not answer: the others are asked soon
 # Errors after which nothing was done, or the same id may be sent again.
-RETRY = (b"NOTLEADER", b"NOLEADER", b"INDOUBT", b"BUSY")
+RETRY = (b"NOTLEADER", b"NOLEADER", b"NOQUORUM", b"INDOUBT", b"BUSY")
 
 
 class Judge:
@@ -51,6 +52,9 @@ class Judge:
             few = len(self.failures) <= 20
         if few:
             print("FAILED: " + text, flush=True)
+
+    def summary(self):
+        return "%d writes and %d linearizable reads acknowledged" % (self.writes, self.reads)
 
     def wrote(self):
         with self.lock:
@@ -80,12 +84,17 @@ class Follower:
     def ask(self, *words, read=False):
         """The reply to `KEYWAY words`, an error reply as a ReplyError; None only when the run ends before there is one."""
         prefix = ("KEYWAY", "LINEAR") if read else ("KEYWAY", "ID", "%032x" % self.rng.getrandbits(128))
+        return self.insist(prefix + words)
+
+    def insist(self, words, answer_s=ANSWER_S):
+        """The reply to the words, which may be sent several times."""
         first = True
         while first or not self.stop.is_set():
             try:
                 if not self.conn:
                     self._connect()
-                reply = self.conn(*prefix, *words)
+                self.conn.cmd(*words)
+                reply = self.conn.read(answer_s)
             except (OSError, harness.ConnectionClosed, harness.ReplyError):
                 self.close()
                 self.port = None
@@ -166,6 +175,7 @@ class Faults:
 
     def __init__(self, cluster, relay, disks, clocks, rng):
         self.cluster, self.relay, self.disks, self.clocks, self.rng = cluster, relay, disks, clocks, rng
+        self.guest, self.last_id = None, max(node.id for node in cluster.nodes)
         self.leader_or_any = lambda: (rng.random() < 0.6 and cluster.leader_seen()) or rng.choice(cluster.nodes)
 
     def kill(self):
@@ -180,7 +190,10 @@ class Faults:
 
     def end(self):
         node = self.leader_or_any()
-        node.end()
+        try:
+            node.end()
+        except subprocess.TimeoutExpired:
+            raise AssertionError("node %d does not end at SIGTERM:\n%s" % (node.id, node.log()[-4000:]))
         return "SIGTERM of node %d" % node.id
 
     def freeze(self):
@@ -221,7 +234,39 @@ class Faults:
         self.clocks.set(node, step)
         return "clock of node %d set %s s" % (node.id, step)
 
+    def change_members(self, done, *words):
+        """KEYWAY META words, until done(ids of the voters). An election that comes between leaves it open."""
+
+        def voters():
+            leader = self.cluster.leader_seen()
+            return [m["id"] for m in leader.status()["members"] if m["voter"]] if leader else None
+
+        def changed():
+            now = voters()
+            if now is None or done(now):
+                return now is not None
+            with self.cluster.leader().raw(timeout=60) as c:
+                c("KEYWAY", "META", *words)
+            return False
+
+        harness.wait_until(changed, 60, "META %s %s" % words[:2])
+
+    def members(self):
+        """A fourth one joins; heal() takes it out again. Ids are never used twice."""
+        self.last_id += 1
+        self.guest = self.cluster.add_node(self.last_id)
+        self.change_members(lambda voters: self.guest.id in voters, "ADD", self.guest.id, self.guest.full_addr)
+        return "node %d joins" % self.guest.id
+
+    def part(self):
+        guest, self.guest = self.guest, None
+        self.change_members(lambda voters: guest.id not in voters, "REMOVE", guest.id)
+        self.cluster.nodes.remove(guest)
+        guest.wait_end(60)
+
     def heal(self):
+        if self.guest:
+            self.part()
         self.relay.cut()
         for node in self.cluster.nodes:
             self.disks.control(node, None)
@@ -237,7 +282,7 @@ class Faults:
                 node.start(wait=False)
 
 
-NAMES = ("kill", "kill_all", "end", "freeze", "isolate", "one_way", "disk_stall", "disk_fails", "disk_full", "clock_jump")
+NAMES = ("kill", "kill_all", "end", "freeze", "isolate", "one_way", "disk_stall", "disk_fails", "disk_full", "clock_jump", "members")
 
 
 class Disks:
@@ -310,9 +355,11 @@ def start_cluster(count, disks, clocks):
 
 
 class Run:
+    judge_of, link_of = Judge, Follower
+
     def __init__(self, seed, names, disks, clocks, count=3):
         self.rng = random.Random(seed)
-        self.judge, self.stop = Judge(), threading.Event()
+        self.judge, self.stop = self.judge_of(), threading.Event()
         self.names, self.disks = names, disks
         self.cluster, self.relay = start_cluster(count, disks, clocks)
         self.faults = Faults(self.cluster, self.relay, disks, clocks, self.rng)
@@ -322,7 +369,7 @@ class Run:
 
     def _work(self, what, *args):
         rng = random.Random(self.rng.random())
-        link = Follower(self.cluster, self.judge, rng, self.stop)
+        link = self.link_of(self.cluster, self.judge, rng, self.stop)
 
         def run():
             try:
@@ -400,6 +447,13 @@ class Run:
         harness.wait_until(settled, 60, "all nodes to be back and level")
 
     def verdict(self):
+        self.judge_records()
+        self.judge_copies("config")
+        if self.relay.lost_bytes == 0 and {"isolate", "one_way"} & {n for n, count in self.done.items() if count}:
+            self.judge.fail("no partition lost a byte: the relay cuts nothing")
+        return not self.judge.failures
+
+    def judge_records(self):
         judge = self.judge
         with self.cluster.leader().raw() as c:
             for key, value in judge.acked.items():
@@ -410,16 +464,15 @@ class Run:
         # What was under way when the run ended may have come to pass: one increment a client.
         if not judge.increments <= found <= judge.increments + COUNTERS:
             judge.fail("the counter is %d after %d acknowledged increments" % (found, judge.increments))
+
+    def judge_copies(self, table):
         records = []
         for node in self.cluster.nodes:
             with node.raw() as c:
-                cursor, items = c.ok("KEYWAY", "SCAN", "config", 0, "COUNT", 100000)
+                cursor, items = c.ok("KEYWAY", "SCAN", table, 0, "COUNT", 100000)
                 records.append(sorted(zip(items[0::3], items[1::3], items[2::3])))
         if any(each != records[0] for each in records):
-            judge.fail("the nodes do not hold the same records: %r" % records)
-        if self.relay.lost_bytes == 0 and {"isolate", "one_way"} & {n for n, count in self.done.items() if count}:
-            judge.fail("no partition lost a byte: the relay cuts nothing")
-        return not judge.failures
+            self.judge.fail("the nodes do not hold the same records: %r" % records)
 
     def close(self):
         self.stop.set()
@@ -427,8 +480,8 @@ class Run:
         self.relay.close()
 
 
-def main():
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(run_of=Run, about=__doc__):
+    options = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--only", default=",".join(NAMES), help="faults: " + ", ".join(NAMES))
@@ -445,7 +498,7 @@ def main():
     if not names:
         raise SystemExit("chaos: none of these faults can be had here")
     print("seed %d, faults: %s" % (options.seed, ", ".join(names)))
-    run = Run(options.seed, names, disks, clocks)
+    run = run_of(options.seed, names, disks, clocks)
     try:
         run.start_load()
         deadline = time.monotonic() + options.seconds
@@ -456,8 +509,7 @@ def main():
     finally:
         run.close()
     judge = run.judge
-    print("%d writes and %d linearizable reads acknowledged, %d attempts repeated, %d bytes lost in partitions" % (
-        judge.writes, judge.reads, judge.retries, run.relay.lost_bytes))
+    print("%s, %d attempts repeated, %d bytes lost in partitions" % (judge.summary(), judge.retries, run.relay.lost_bytes))
     print("%d passed, %d failed, %d skipped" % (sum(run.done.values()) if good else 0, len(judge.failures), skipped))
     return 0 if good else 1
 

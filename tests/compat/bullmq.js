@@ -1,16 +1,18 @@
 'use strict';
 /*
- * BullMQ with its keys in one slot ({prefix}, as it asks for with Redis Cluster): scripts of many keys, blocking BZPOPMIN,
- * streams of events. Version 5, and 6 with each of the clients that it knows.
+ * BullMQ: scripts of many keys, blocking BZPOPMIN, streams of events. Version 5, and 6 with each of the clients that it
+ * knows. In database 0 its keys are in one slot by a {prefix}, as it asks for with Redis Cluster; bullmq_database.js runs
+ * the same in a numbered database, with an ordinary prefix.
  */
 
 const { assert, test, host, port, range, until } = require('./support');
 const nodeTest = require('node:test');
 
-const address = { host, port, maxRetriesPerRequest: null };
+const database = Number(process.env.KEYWAY_DATABASE || 0);
+const address = { host, port, db: database, maxRetriesPerRequest: null };
 
 async function nodeRedis() {
-  const client = require('redis').createClient({ socket: { host, port } });
+  const client = require('redis').createClient({ socket: { host, port }, database });
   client.on('error', () => {});
   await client.connect();
   return client;
@@ -25,7 +27,8 @@ const variants = [
 for (const { name, bull, connection } of variants) {
   const opened = [];
   nodeTest.after(() => Promise.all(opened.map((one) => one.close().catch(() => {}))));
-  const prefix = `{${name.replace(/ /g, '-')}}`;
+  const word = name.replace(/ /g, '-');
+  const prefix = database ? word : `{${word}}`;
 
   async function make(Class, queue, ...args) {
     const options = typeof args.at(-1) === 'object' ? args.pop() : {};

@@ -272,7 +272,7 @@ static void converse(const uint8_t *bytes, size_t len, unsigned flags, size_t pi
     uv_loop_init(&loop);
     struct kw_api_options options = {.cfg = cfg, .settings = &settings, .on_shutdown = on_shutdown};
     KW_ASSERT(kw_api_open(&api, &loop, &options, why, sizeof(why)) == 0);
-    kw_api_start(api, (struct kw_replica *)&world, NULL, NULL); /* never looked into */
+    kw_api_start(api, (struct kw_replica *)&world, NULL, NULL, NULL, NULL); /* never looked into */
     on_connection(listener, 0);
     for (size_t at = 0; at < len;) {
         seed = seed * 1664525 + 1013904223;
@@ -307,10 +307,12 @@ static void must_be_resp(const struct kw_str *answers) {
     KW_ASSERT(kw_reply_scan_idle(&scan));
 }
 
-/* Whether the answers may depend on the moment: they tell sizes or times, are pushed, or follow from what is under way.
+/*
+ * Whether the answers may depend on the moment: they tell sizes or times, are pushed, or follow from what is under way.
+ * The end of a wait for a lock is a record of its own: those of later requests have other numbers where it comes first.
  */
 static bool depends_on_the_moment(const uint8_t *bytes, size_t len) {
-    static const char *const words[] = {"info", "client", "prox", "watch", "tach", "restore", "id"};
+    static const char *const words[] = {"info", "client", "prox", "watch", "tach", "restore", "id", "wait", "recipe"};
     for (size_t i = 0; i < len; i++) {
         for (size_t w = 0; w < KW_ARRAY_LEN(words); w++) {
             size_t n = strlen(words[w]);

@@ -103,6 +103,18 @@ def spawn(argv, stdout, stderr, cwd=None, env=None):
     return proc
 
 
+class Machine:
+    """Where a process runs, and the address that others reach it by: here, on loopback. tests/chaos/net.py has others."""
+
+    host = HOST
+
+    def spawn(self, *args, **kw):
+        return spawn(*args, **kw)
+
+
+LOCAL = Machine()
+
+
 def end_process(proc, sig=signal.SIGKILL, timeout=20):
     """Signals a recorded process (thawed first, if need be) and reaps it; answers its exit code."""
     assert proc in _started
@@ -445,6 +457,26 @@ def worker_of(client):
     return int(re.search(rb" worker=(\d+) ", line)[1])
 
 
+def _confirmed(primary):
+    """How many replicas have a write that is made now."""
+    myself = next(line for line in primary("CLUSTER", "NODES").decode().split("\n") if "myself" in line)
+    own = [tuple(map(int, (word + "-" + word).split("-")[:2])) for word in myself.split()[8:] if word[0] != "["]
+    if not own:
+        return 0
+    key = next(key for key in map(str, range(1 << 20)) if any(first <= slot_of(key) <= last for first, last in own))
+    with primary.client() as c:
+        c.ok("EVAL", "redis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])", 1, key)
+        return c.ok("WAIT", 9, 20)
+
+
+def replicas_online(nodes):
+    """
+    How many replicas get what is written. Their word that the link is up does not tell, nor does the primary's that they are
+    online: after a copy without a file it sends nothing until the next confirmation, for up to a second.
+    """
+    return sum(_confirmed(node) for node in nodes if node.info("replication")["role"] == "master")
+
+
 def parse_info(text):
     """INFO text as a dict of strings."""
     if isinstance(text, bytes):
@@ -472,15 +504,16 @@ def slot_of(key):
 class Server:
     """One redis-server process; standalone unless a Cluster made it."""
 
-    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False):
+    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL):
         self.program = program or redis_server()
+        self.machine = machine
         self.dir = directory or temp_dir("server")
         self.cluster = cluster
         self.password = password
         self.config = {
             "save": "",
             "appendonly": "no",
-            "bind": HOST,
+            "bind": machine.host,
             "protected-mode": "no",
             "enable-debug-command": "yes",
             "repl-diskless-sync-delay": "0",
@@ -496,7 +529,7 @@ class Server:
 
     @property
     def addr(self):
-        return "%s:%d" % (HOST, self.port)
+        return "%s:%d" % (self.machine.host, self.port)
 
     @property
     def log_path(self):
@@ -516,7 +549,7 @@ class Server:
             self.port = free_port()
             self.bus_port = free_port()
         with open(self.log_path, "ab") as log:
-            self.proc = spawn(self._argv(), log, log, cwd=self.dir)
+            self.proc = self.machine.spawn(self._argv(), log, log, cwd=self.dir)
         self.frozen = False
         return self
 
@@ -524,7 +557,7 @@ class Server:
         def ready():
             if self.proc.poll() is not None:
                 raise AssertionError("%s ended: %s" % (self.program, self.log_tail()))
-            with Client(self.port, timeout=2) as c:
+            with Client(self.port, self.machine.host, timeout=2) as c:
                 if self.password:
                     c("AUTH", self.password)
                 reply = c("PING")
@@ -543,7 +576,7 @@ class Server:
         self.kill()
 
     def client(self, **kw):
-        return Client(self.port, password=self.password, **kw)
+        return Client(self.port, self.machine.host, password=self.password, **kw)
 
     def __call__(self, *args):
         """One command on a connection of its own; an error reply raises."""
@@ -617,7 +650,7 @@ class SlotMove:
 
     def move(self, *keys):
         auth = ["AUTH", self.src.password] if self.src.password else []
-        reply = self.src("MIGRATE", HOST, self.dst.port, "", 0, 10000, *auth, "KEYS", *keys)
+        reply = self.src("MIGRATE", self.dst.machine.host, self.dst.port, "", 0, 10000, *auth, "KEYS", *keys)
         assert reply in (b"OK", b"NOKEY"), reply
 
     def move_all(self):
@@ -640,7 +673,7 @@ class Cluster:
     replicas_of(primary) are theirs. Roles change in tests; owner(slot) and primary_of(shard) ask the nodes.
     """
 
-    def __init__(self, primaries=3, replicas=0, node_timeout=1000, config=None, password=None, program=None):
+    def __init__(self, primaries=3, replicas=0, node_timeout=1000, config=None, password=None, program=None, machines=None):
         self.dir = temp_dir("cluster")
         self.primaries, self.replicas = primaries, replicas
         self.nodes = []
@@ -654,7 +687,8 @@ class Cluster:
         for i in range(primaries * (1 + replicas)):
             directory = os.path.join(self.dir, str(i))
             os.mkdir(directory)
-            self.nodes.append(Server(program, directory, settings, password, cluster=True))
+            machine = machines[i] if machines else LOCAL
+            self.nodes.append(Server(program, directory, settings, password, cluster=True, machine=machine))
         for node in self.nodes:
             node.spawn()
         for node in self.nodes:
@@ -687,7 +721,7 @@ class Cluster:
         for node in self.nodes[1:]:
             # Told once, or again where the handshake took too long and was given up.
             if ":%d@" % node.port not in known:
-                self.nodes[0]("CLUSTER", "MEET", HOST, node.port, node.bus_port)
+                self.nodes[0]("CLUSTER", "MEET", node.machine.host, node.port, node.bus_port)
         for node in self.nodes:
             lines = node("CLUSTER", "NODES").decode().splitlines()
             if len(lines) != len(self.nodes) or any("handshake" in line or " disconnected" in line for line in lines):
@@ -882,12 +916,13 @@ class Proxy:
     one directive); with config_file=True they go into a file instead of the command line.
     """
 
-    def __init__(self, nodes=None, directives=None, argv=None, wait=True, port=None, env=None):
+    def __init__(self, nodes=None, directives=None, argv=None, wait=True, port=None, env=None, machine=LOCAL):
+        self.machine = machine
         self.dir = temp_dir("proxy")
         self.port = port or free_port()
         self.proc = None
         self.env = env
-        settings = {"bind": HOST, "port": self.port, "logfile": os.path.join(self.dir, "proxy.log")}
+        settings = {"bind": machine.host, "port": self.port, "logfile": os.path.join(self.dir, "proxy.log")}
         if nodes is not None:
             settings["cluster-nodes"] = nodes.addresses() if isinstance(nodes, Cluster) else nodes
         settings.update(directives or {})
@@ -899,7 +934,7 @@ class Proxy:
 
     def start(self, wait=True):
         with open(self.stderr_path, "ab") as err, open(os.path.join(self.dir, "stdout"), "ab") as out:
-            self.proc = spawn(self.argv, out, err, cwd=self.dir, env=self.env)
+            self.proc = self.machine.spawn(self.argv, out, err, cwd=self.dir, env=self.env)
         if wait:
             wait_until(self._answers, 20, "keyway-proxy on port %d" % self.port)
         return self
@@ -907,7 +942,7 @@ class Proxy:
     def _answers(self):
         if self.proc.poll() is not None:
             raise AssertionError("keyway-proxy ended with %r: %s" % (self.proc.returncode, self.log()[-3000:]))
-        with Client(self.port, timeout=5, password=self.password) as c:
+        with Client(self.port, self.machine.host, timeout=5, password=self.password) as c:
             return c("PING") == b"PONG"
 
     @property
@@ -930,12 +965,12 @@ class Proxy:
 
     def client(self, **kw):
         kw.setdefault("password", self.password)
-        return Client(self.port, **kw)
+        return Client(self.port, self.machine.host, **kw)
 
     def cluster_client(self, **kw):
         """A connection to the port for cluster clients."""
         kw.setdefault("password", self.password)
-        return Client(self.cluster_port, **kw)
+        return Client(self.cluster_port, self.machine.host, **kw)
 
     def info(self, section="everything"):
         with self.client() as c:
@@ -986,6 +1021,12 @@ class Proxy:
             raise AssertionError("keyway-proxy ended with %r: %s" % (code, self.log()[-3000:]))
 
 
+def load_library(proxy):
+    """Loads the bundled functions through a proxy, by keyway-cli."""
+    argv = [bin_path("keyway-cli"), "library", "load", "--host", proxy.machine.host, "--port", str(proxy.port)]
+    subprocess.run(argv, stdout=subprocess.DEVNULL, check=True, timeout=60)
+
+
 def directive_args(settings):
     """Directives as command line arguments."""
     argv = []
@@ -1005,6 +1046,15 @@ def directive_lines(settings):
 
 
 # ------------------------------------------------------------------------------------------------ threads in tests
+
+
+def ensure_node_packages():
+    """Installs exactly what the lock file of tests/compat names, unless that is there."""
+    folder = os.path.join(REPO, "tests", "compat")
+    lock = os.path.join(folder, "package-lock.json")
+    there = os.path.join(folder, "node_modules", ".package-lock.json")
+    if not os.path.exists(there) or os.path.getmtime(there) < os.path.getmtime(lock):
+        subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=folder, check=True)
 
 
 class Worker(threading.Thread):

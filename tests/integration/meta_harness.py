@@ -20,7 +20,7 @@ import shutil
 import signal
 
 import harness
-from harness import HOST, Client, ConnectionClosed, ReplyError, bin_path, end_process, free_port, spawn, wait_until
+from harness import LOCAL, Client, ConnectionClosed, ReplyError, bin_path, end_process, free_port, wait_until
 
 SECRET = "a secret of the tests"
 # For tests that move much data and are not about elections: a busy machine must not cost them their leader or its disk.
@@ -57,7 +57,8 @@ def _plain_entry(entry):
 class MetaNode:
     """One keyway-meta process with its folder."""
 
-    def __init__(self, node_id, directory, secret=SECRET, directives=None, env=None):
+    def __init__(self, node_id, directory, secret=SECRET, directives=None, env=None, machine=LOCAL):
+        self.machine = machine
         self.id = node_id
         self.dir = directory
         self.secret = secret
@@ -72,12 +73,12 @@ class MetaNode:
 
     @property
     def addr(self):
-        return "%s:%d" % (HOST, self.port)
+        return "%s:%d" % (self.machine.host, self.port)
 
     @property
     def full_addr(self):
         """With the raft port, as `peers` and META ADD take it."""
-        return "%s:%d:%d" % (HOST, self.port, self.raft_port)
+        return "%s:%d:%d" % (self.machine.host, self.port, self.raft_port)
 
     @property
     def pid(self):
@@ -90,7 +91,7 @@ class MetaNode:
     def argv(self):
         settings = {
             "id": self.id,
-            "bind": HOST,
+            "bind": self.machine.host,
             "port": self.port,
             "raft-port": self.raft_port,
             "dir": self.data,
@@ -105,7 +106,7 @@ class MetaNode:
         """Starts the process; with `wait` until it answers."""
         assert not self.alive()
         with open(os.path.join(self.dir, "stderr"), "ab") as err:
-            self.proc = spawn(self.argv(), err, err, cwd=self.dir, env=self.env)
+            self.proc = self.machine.spawn(self.argv(), err, err, cwd=self.dir, env=self.env)
         self.frozen = False
         if wait:
             self.wait_ready()
@@ -167,7 +168,7 @@ class MetaNode:
     def raw(self, timeout=30.0, **kw):
         """The raw RESP client of harness.py, logged in."""
         kw.setdefault("password", self.secret or None)
-        return Client(self.port, timeout=timeout, **kw)
+        return Client(self.port, self.machine.host, timeout=timeout, **kw)
 
     def client(self, **kw):
         """A redis-py connection."""
@@ -175,7 +176,7 @@ class MetaNode:
 
         kw.setdefault("password", self.secret or None)
         kw.setdefault("socket_timeout", 30 * harness.TIME_SCALE)
-        return redis.Redis(host=HOST, port=self.port, **kw)
+        return redis.Redis(host=self.machine.host, port=self.port, **kw)
 
     def __call__(self, *args):
         """One command on a connection of its own; an error reply raises."""
@@ -211,7 +212,7 @@ class MetaNode:
 class MetaCluster:
     """`n` nodes with ids 1..n, started as each other's first members."""
 
-    def __init__(self, n=3, directives=None, secret=SECRET, start=True, env=None):
+    def __init__(self, n=3, directives=None, secret=SECRET, start=True, env=None, machines=None):
         self.dir = harness.temp_dir("meta")
         self.secret = secret
         self.directives = dict(directives or {})
@@ -219,7 +220,7 @@ class MetaCluster:
         self.directives.setdefault("election-timeout", int(max(1500, 300 * harness.TIME_SCALE)))
         if harness.TIME_SCALE > 1:
             self.directives.setdefault("disk-timeout", int(2000 * harness.TIME_SCALE))
-        self.nodes = [self._node(i, env) for i in range(1, n + 1)]
+        self.nodes = [self._node(i, env, machines[i - 1] if machines else LOCAL) for i in range(1, n + 1)]
         self.directives["peers"] = " ".join("%d=%s" % (node.id, node.full_addr) for node in self.nodes)
         for node in self.nodes:
             node.directives.update(self.directives)
@@ -230,8 +231,8 @@ class MetaCluster:
                 self.close(check=False)
                 raise
 
-    def _node(self, node_id, env=None):
-        return MetaNode(node_id, os.path.join(self.dir, str(node_id)), self.secret, self.directives, env)
+    def _node(self, node_id, env=None, machine=LOCAL):
+        return MetaNode(node_id, os.path.join(self.dir, str(node_id)), self.secret, self.directives, env, machine)
 
     def start(self):
         for node in self.nodes:

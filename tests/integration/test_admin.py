@@ -33,7 +33,6 @@ class Small(Admin):
     def test_ping_echo_select(self):
         self.same(["PING"], ["PING", "hello"], ["PING", "a", "b"], ["ECHO", "x"], ["ECHO", ""], ["ECHO"], ["ECHO", "a", "b"])
         self.same(["SELECT", "0"], ["SELECT"], ["SELECT", "x"], ["SELECT", "99999"], ["SELECT", "-1"], ["ping"], ["pInG"])
-        self.assertError(self.c("SELECT", "1"), "ERR")
 
     def test_unknown_subcommands(self):
         self.same(["CLIENT", "NOSUCH"], ["CONFIG", "NOSUCH"], ["COMMAND", "NOSUCH"], ["SLOWLOG", "NOSUCH"], ["OBJECT", "NOSUCH", "k"])

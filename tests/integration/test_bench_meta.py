@@ -52,7 +52,7 @@ class BenchMeta(unittest.TestCase):
                 pass
 
     def test_a_run(self):
-        done = self.bench("--rounds", "2", "--seconds", "0.2", "--kills", "2")
+        done = self.bench("--rounds", "2", "--seconds", "0.2", "--kills", "2", "--only", "put*,get*,failover,push*,lock-1,lock-64,lock-p*,lock-f*,lock-q*")
         self.assertNothingLeft()
         with open(self.json) as f:
             run = json.load(f)
@@ -61,14 +61,14 @@ class BenchMeta(unittest.TestCase):
         self.assertEqual(list(run["targets"]), services)
         self.assertEqual("there is no etcd" in done.stderr, not ETCD)
         for row, by_service in run["samples"].items():
-            shared = row.startswith(("put", "get")) or row == "failover"
+            shared = row.startswith(("put", "get", "lock-1", "lock-64")) or row.endswith("failover")
             self.assertEqual(set(by_service), set(services if shared else ["keyway"]), row)
             for service, samples in by_service.items():
                 self.assertEqual(len(samples), 2)
                 for sample in samples:
                     self.assertNotIn("refused", sample, (row, service))
                     self.check_sample(row, sample)
-                if row.startswith(("put", "get")):  # one run may fall wholly into a moment when the machine stands still
+                if row.startswith(("put", "get", "lock-1", "lock-64")):  # one run may fall wholly into a moment when the machine stands still
                     self.assertGreater(sum(sample["requests"] for sample in samples), 0, (row, service))
         rows = [line.split(" | ") for line in done.stdout.splitlines() if line.startswith("| ")]
         named = {row[1].strip("`") for row in rows}
@@ -80,11 +80,19 @@ class BenchMeta(unittest.TestCase):
         again = subprocess.run([RUN, "table", self.json], capture_output=True, text=True, timeout=20)
         self.assertEqual(again.stdout, done.stdout)
 
+    def test_a_large_state(self):
+        """These rows have a service of their own, and wait for a snapshot."""
+        done = self.bench("--rounds", "1", "--only", "lock-held")
+        self.assertNothingLeft()
+        self.assertIn("| `lock-held` | snapshot s |", done.stdout)
+        with open(self.json) as f:
+            self.check_sample("state", json.load(f)["samples"]["lock-held"]["keyway"][0])
+
     def check_sample(self, row, sample):
         if row.startswith(("put", "get")):
             self.assertLessEqual(sample["p50_us"], sample["p999_us"])
             self.assertAlmostEqual(sample["per_second"], sample["requests"] / sample["seconds"], delta=1)
-        elif row == "failover":
+        elif row.endswith("failover"):
             self.assertEqual(len(sample["gaps_ms"]), 1)
             self.assertGreater(sample["gaps_ms"][0], 1)
         elif row.startswith("state"):
@@ -122,12 +130,12 @@ class Load(unittest.TestCase):
 
     def test_what_was_written(self):
         node = self.meta.nodes[0]
-        result = self.result("--workload", "put", "--table", "locks", "--sequential", "--keys", 300, "--requests", 300,
+        result = self.result("--workload", "put", "--table", "families", "--sequential", "--keys", 300, "--requests", 300,
                              "--size", 77, "--clients", 3, "--pipeline", 7)
         self.assertEqual((result["requests"], result["missing"]), (300, 0))
-        self.assertEqual(node.keyway("COUNT", "locks"), 300)
-        self.assertEqual(len(node.keyway("GET", "locks", "key:%016d" % 299)), 77)
-        result = self.result("--workload", "get", "--table", "locks", "--keys", 600, "--sequential", "--requests", 600)
+        self.assertEqual(node.keyway("COUNT", "families"), 300)
+        self.assertEqual(len(node.keyway("GET", "families", "key:%016d" % 299)), 77)
+        result = self.result("--workload", "get", "--table", "families", "--keys", 600, "--sequential", "--requests", 600)
         self.assertEqual((result["requests"], result["missing"]), (600, 300))
 
     def test_rate(self):

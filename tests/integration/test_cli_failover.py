@@ -12,19 +12,11 @@ import signal
 import harness
 from harness import Cluster, Server, free_port, wait_until
 from meta_harness import pairs
-from test_meta_cli import DEGRADED, FAILED, HEALTHY, USAGE, CliTest
+from test_meta_cli import DEGRADED, FAILED, HEALTHY, USAGE, AttachedTest
 
 
-class FailoverTest(CliTest):
-    """The attached cluster, whole at the start of each test."""
-
-    meta_nodes = 1
-    shards = {"primaries": 2, "replicas": 1}
-
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+class FailoverTest(AttachedTest):
+    """The cluster is whole at the start of each test."""
 
     def setUp(self):
         for node in self.cluster.nodes:

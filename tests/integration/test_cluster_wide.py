@@ -300,7 +300,6 @@ class Server(Wide):
             ["REPLCONF", "ACK", "0"],
             ["FAILOVER"],
             ["SWAPDB", "0", "1"],
-            ["MOVE", "k", "1"],
             ["MODULE", "LOAD", "/nosuch.so"],
             ["MODULE", "UNLOAD", "x"],
             ["ACL", "SETUSER", "ann", "on"],
@@ -308,7 +307,6 @@ class Server(Wide):
             ["ACL", "LOAD"],
             ["ACL", "SAVE"],
         )
-        self.assertError(self.c[2]("SELECT", "1"), "ERR DB index is out of range")
         self.assertTrue(self.proxy.alive())
 
     def test_slowlog(self):

@@ -97,13 +97,12 @@ class Differences(harness.ProxyTest):
 
     DIRECTIVES = {"workers": 2}
 
-    def test_one_database(self):
+    def test_databases(self):
+        """The rest is in test_databases.py."""
         c = self.client()
-        c.ok("RPUSH", "{t}a", 1)
-        self.assertEqual(c("SELECT", 0), b"OK")
-        for command in (["SELECT", 1], ["COPY", "{t}a", "{t}b", "DB", 1], ["MOVE", "{t}a", 1], ["SWAPDB", 0, 1]):
-            with self.subTest(command):
-                self.assertError(c(*command), "ERR")
+        self.assertError(c("SWAPDB", 0, 1), "ERR")
+        c.ok("MULTI")
+        self.assertError(c("SELECT", 1), "ERR SELECT of another database")
 
     def test_sort(self):
         c = self.client()
@@ -171,7 +170,7 @@ class Differences(harness.ProxyTest):
     def test_fixed_settings(self):
         """As a client of the ordinary port sees them; the cluster port: test_cluster_emulation.py."""
         c = self.client()
-        self.assertEqual(c("CONFIG", "GET", "databases"), [b"databases", b"1"])
+        self.assertEqual(c("CONFIG", "GET", "databases"), [b"databases", b"16"])
         self.assertEqual(c("CONFIG", "GET", "cluster-enabled"), [b"cluster-enabled", b"no"])
 
     def test_a_cursor_names_a_shard(self):

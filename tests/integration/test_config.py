@@ -292,7 +292,6 @@ class NodeSettings(harness.JudgedTest):
         self.same(
             ["CONFIG", "SET", "maxmemory", "x"],
             ["CONFIG", "SET", "maxmemory-policy", "nosuch"],
-            ["CONFIG", "SET", "databases", "3"],
             ["CONFIG", "SET", "cluster-enabled", "yes"],
             ["CONFIG", "SET", "nosuch", "1"],
             ["CONFIG", "SET", "maxmemory", "1", "maxmemory", "2"],
@@ -311,7 +310,7 @@ class NodeSettings(harness.JudgedTest):
     def test_get_is_a_union(self):
         for resp in (2, 3):
             some = self.get(resp, "slowlog-*", "maxmemory", "databases", "cluster-*", "maxmemory")
-            self.assertEqual(some[b"databases"], b"1")
+            self.assertEqual(some[b"databases"], b"16")
             self.assertEqual(some[b"cluster-enabled"], b"no")
             self.assertEqual(some[b"maxmemory"], b"0")
             self.assertIn(b"cluster-nodes", some)
@@ -324,7 +323,7 @@ class NodeSettings(harness.JudgedTest):
             judged = self.j[2].ok("CONFIG", "GET", "*")[::2]
             self.assertEqual((set(judged) | ours) - set(everything), set())
             self.assertEqual(self.get(resp, "maxclient?"), {b"maxclients": b"10000"})
-            self.assertEqual(self.get(resp, "maxclients", "DATABASES"), {b"maxclients": b"10000", b"databases": b"1"})
+            self.assertEqual(self.get(resp, "maxclients", "DATABASES"), {b"maxclients": b"10000", b"databases": b"16"})
 
     def test_of_both_kinds(self):
         c = self.c[2]

@@ -54,6 +54,19 @@ class Acknowledged(Base):
             self.assertEqual(c("SET", other, value), b"OK")
             self.assertEqual(replica("STRLEN", other), len(value))
 
+    def test_each_family_waits_for_as_many_as_it_wants(self):
+        """There is one replica: what needs two is refused, and disturbs nobody else."""
+        families = "one one:{*}:* durable 1 --family two two:{*}:* durable 2 --family none none:{*}:*".split()
+        proxy = self.start_proxy({"workers": 1, "family": families, "request-timeout": self.TIMEOUT_MS})
+        one, two, none = ["%s:%s:a" % (name, self.key("k")) for name in ("one", "two", "none")]
+        with proxy.client() as c:
+            harness.wait_until(lambda: getattr(c("SET", two, 1), "code", "") == "NOREPLICAS", 10, "the lack of a replica to be known")
+            for _ in range(20):
+                replies = c.pipeline([("SET", one, 1), ("SET", two, 1), ("SET", none, 1), ("MULTI",), ("INCR", one), ("EXEC",)])
+                self.assertError(replies[1], "NOREPLICAS")
+                self.assertIn("has 1 of the 2 replicas", replies[1].text)
+                self.assertEqual(replies[:1] + replies[2:], [b"OK", b"OK", b"OK", b"QUEUED", [2]])
+
     def test_a_pop_that_had_to_wait(self):
         key = self.key("queue")
         waiting, pushing = self.client(), self.client()

@@ -224,8 +224,6 @@ class Rules(unittest.TestCase):
 
 # Forms of served commands that Keyway refuses by design: the call, how the error begins, why.
 REFUSED_FORMS = [
-    (["SELECT", 1], "ERR DB index is out of range", "there is one database only"),
-    (["COPY", "{t}a", "{t}b", "DB", 1], "ERR Copying to another database is not allowed in cluster mode", "one database"),
     (["SORT", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["SORT", "{t}a", "GET", "{t}w_*"], "ERR GET option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["SORT_RO", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),

@@ -88,7 +88,8 @@ class LinkState(harness.ProxyTest):
         c = self.client()
         self.assertEqual(c("SELECT", 0), b"OK")
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 0), ("SET", "a", "1"), ("EXEC",)])[-1], [b"OK", b"OK"])
-        for wrong in (1, -1, 99, "x", "", "0x1"):
+        self.assertError(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", "2"), ("EXEC",)])[3], "EXECABORT")
+        for wrong in (-1, 99, "x", "", "0x1"):
             outside = c("SELECT", wrong)
             self.assertIsInstance(outside, harness.ReplyError)
             replies = c.pipeline([("MULTI",), ("SELECT", wrong), ("SET", "a", "2"), ("EXEC",)])

@@ -4,6 +4,8 @@ KEYWAY CONFIG: settings of the whole. What a proxy would not take is refused, wh
 that comes later, and who has it can be seen.
 """
 
+import os
+
 import harness
 from harness import wait_until
 from meta_harness import MetaCluster, pairs
@@ -85,6 +87,28 @@ class LiveSettings(harness.ProxyTest):
             m.ok("KEYWAY", "PUT", "config", "nosuch", "1")
         wait_until(lambda: "Unknown option" in str(self.known("nosuch", self.meta.nodes[0])["missing"]), 10, "the proxy's refusal")
         self.assertEqual(self.known("nosuch")["applied"], [])
+
+    def test_one_number_of_databases(self):
+        """A proxy with another number than the whole does not start; those that run go on."""
+
+        def ends(whole, **own):
+            log = os.path.join(harness.temp_dir("databases"), "log")
+            settings = dict(self.directives, port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()}, **own)
+            with open(log, "wb") as out:
+                proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
+                self.assertEqual(proc.wait(20), 1)
+            with open(log, encoding="utf-8") as text:
+                self.assertIn("`%s %s`, and that of the whole is %s" % (*list(own.items())[0], whole), text.read())
+
+        ends(16, databases=1)
+        ends('""', **{"databases-spread": "1"})
+        with self.meta.nodes[0].raw() as m:
+            m.ok("KEYWAY", "PUT", "config", "databases", "1")
+        ends(1, databases=16)
+        one = self.start_proxy(dict(self.directives, databases=1))
+        wait_until(lambda: len(self.known("databases")["applied"]) == 2, 10, "both proxies to have read it")
+        for proxy, number in ((one, "1"), (self.proxy, "16")):
+            self.assertEqual(self.value(proxy, "databases"), number)
 
 
 if __name__ == "__main__":

@@ -138,6 +138,7 @@ class Lifecycle(LocalTest):
             with Client(node["port"]) as c:
                 self.assertEqual(c("DBSIZE"), 0, "up left a key behind")
         with folder.client() as c:
+            self.assertIn(b"FCALL kw_help 0", c.ok("FCALL_RO", "kw_help", 0), "the library of functions is loaded")
             for i in range(100):
                 c.ok("SET", "key:%d" % i, "value:%d" % i)
 

@@ -281,16 +281,22 @@ class Connections(MetaTest):
 class Tables(MetaTest):
     def test_put_get_delete(self):
         c = self.raw()
-        first = c("KEYWAY", "PUT", "Locks", b"k\x00\r\n", b"v\xff\x00")
+        first = c("KEYWAY", "PUT", "Families", b"k\x00\r\n", b"v\xff\x00")
         self.assertIsInstance(first, int)
-        self.assertEqual(c("KEYWAY", "GET", "locks", b"k\x00\r\n"), b"v\xff\x00")
-        self.assertEqual(c("KEYWAY", "VERSION", "locks", b"k\x00\r\n"), first)
-        self.assertEqual(c("KEYWAY", "COUNT", "locks"), 1)
-        self.assertEqual(c("KEYWAY", "SCAN", "locks", 0), [b"0", [b"k\x00\r\n", b"v\xff\x00", first]])
-        self.assertEqual(c("KEYWAY", "DELETE", "locks", b"k\x00\r\n"), 1)
-        self.assertEqual(c("KEYWAY", "DELETE", "locks", b"k\x00\r\n"), 0)
-        self.assertIsNone(c("KEYWAY", "GET", "locks", b"k\x00\r\n"))
-        self.assertEqual(c("KEYWAY", "VERSION", "locks", b"k\x00\r\n"), 0)
+        self.assertEqual(c("KEYWAY", "GET", "families", b"k\x00\r\n"), b"v\xff\x00")
+        self.assertEqual(c("KEYWAY", "VERSION", "families", b"k\x00\r\n"), first)
+        self.assertEqual(c("KEYWAY", "COUNT", "families"), 1)
+        self.assertEqual(c("KEYWAY", "SCAN", "families", 0), [b"0", [b"k\x00\r\n", b"v\xff\x00", first]])
+        self.assertEqual(c("KEYWAY", "DELETE", "families", b"k\x00\r\n"), 1)
+        self.assertEqual(c("KEYWAY", "DELETE", "families", b"k\x00\r\n"), 0)
+        self.assertIsNone(c("KEYWAY", "GET", "families", b"k\x00\r\n"))
+        self.assertEqual(c("KEYWAY", "VERSION", "families", b"k\x00\r\n"), 0)
+
+    def test_tables_of_locks_are_not_written_by_hand(self):
+        c = self.raw()
+        for table in ("locks", "claims", "sessions"):
+            for words in (("PUT", table, "k", "v"), ("DELETE", table, "k"), ("GROUP", 4, "PUT", table, "k", "v")):
+                self.assertError(c("KEYWAY", *words), "ERR '%s' is written by LOCK and SESSION alone" % table)
 
     def test_expect(self):
         c = self.raw()
@@ -305,11 +311,11 @@ class Tables(MetaTest):
 
     def test_request_id(self):
         c = self.raw()
-        put = ("KEYWAY", "ID", "00112233445566778899aAbBcCdDeEfF", "PUT", "sessions", "s", "1")
+        put = ("KEYWAY", "ID", "00112233445566778899aAbBcCdDeEfF", "PUT", "families", "s", "1")
         first = c(*put)
-        self.assertEqual(c("KEYWAY", "DELETE", "sessions", "s"), 1)
+        self.assertEqual(c("KEYWAY", "DELETE", "families", "s"), 1)
         self.assertEqual(c(*put), first)
-        self.assertEqual(c("KEYWAY", "COUNT", "sessions"), 0)
+        self.assertEqual(c("KEYWAY", "COUNT", "families"), 0)
         c.ok("KEYWAY", "CONFIG", "SET", "a", "1", "CHECKED")
         c.ok("KEYWAY", "CONFIG", "SET", "b", "1", "CHECKED")
         delete = ("KEYWAY", "ID", "f" * 32, "CONFIG", "DEL", "a", "b", "c")
@@ -451,7 +457,7 @@ class Watching(MetaTest):
                 self.assertEqual(push[4], c_map(node))
                 alive = c.read(5)
                 leader = self.meta.leader()
-                self.assertEqual(alive[:2] + alive[3:], [b"keyway", b"alive", leader.id, leader.addr.encode()])
+                self.assertEqual(alive[:2] + alive[3:5], [b"keyway", b"alive", leader.id, leader.addr.encode()])
                 self.assertEqual(self.next_push(c, b"alive")[1], b"alive")
 
     def test_other_commands_beside(self):
@@ -478,7 +484,7 @@ class Watching(MetaTest):
         old = self.meta.leader()
         old.kill()
         new = self.meta.wait_leader(old)
-        while self.next_push(c, b"alive")[3:] != [new.id, new.addr.encode()]:
+        while self.next_push(c, b"alive")[3:5] != [new.id, new.addr.encode()]:
             pass
         old.restart()
 

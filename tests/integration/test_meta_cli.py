@@ -17,6 +17,7 @@ import signal
 import struct
 import subprocess
 import termios
+import threading
 import unittest
 
 import harness
@@ -275,6 +276,290 @@ class Status(CliTest):
         self.gives(self.cli("status", "--dir", where), FAILED, "--meta and --dir")
 
 
+class Create(CliTest):
+    """A cluster of new nodes."""
+
+    def test_create(self):
+        nodes = [harness.Server(cluster=True) for _ in range(3)]
+        for node in nodes:
+            self.addCleanup(node.kill)
+            node.start()
+        addresses = [node.addr for node in nodes]
+        self.good(self.cli("create", *addresses), "Attached: 3 shards, 3 nodes")
+        shards = self.status()["shards"]
+        self.assertEqual(sorted(s["address"] for s in shards), sorted(addresses))
+        self.assertEqual(sorted(s["slots"] for s in shards), [[[0, 5460]], [[5461, 10921]], [[10922, 16383]]])
+        for node in nodes:
+            self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
+        self.good(self.cli("create", *addresses), "Attached: 3 shards, 3 nodes")  # again: nothing to do
+        self.gives(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
+        with harness.Server() as single:
+            self.gives(self.cli("create", single.addr), FAILED, single.addr)
+
+
+class AttachedTest(CliTest):
+    """With a cluster that is attached."""
+
+    meta_nodes = 1
+    shards = {"primaries": 2, "replicas": 1}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+
+
+class Tools(AttachedTest):
+    """What people look into a cluster with at night: doctor, slots, bigkeys, hotkeys, top."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.first, cls.second = (cls.cluster.primary_of(shard) for shard in range(2))
+
+    def doctor(self, *args, **kw):
+        """{code: finding} and the exit code."""
+        result = self.cli("doctor", "--json", *args, **kw)
+        return {f["code"]: f for f in json.loads(result.stdout)["findings"]}, result.returncode
+
+    def is_well(self):
+        found, code = self.doctor()
+        return set(found) <= {"slow-fork"} and code == HEALTHY  # a busy machine forks slowly
+
+    def configure(self, **settings):
+        for node in self.cluster.nodes:
+            for name, value in settings.items():
+                node.client().ok("CONFIG", "SET", name.replace("_", "-"), value)
+
+    def test_doctor_of_a_healthy_cluster(self):
+        self.configure(appendonly="yes", maxmemory="1gb")
+        try:
+            wait_until(self.is_well, what="nothing to be wrong")
+            self.good(self.cli("doctor"), "Nothing has to be mended", "Looked at 2 shards, 4 nodes, 0 proxies, and ")
+            self.good(self.cli("doctor", self.second.addr, meta=False), "Not looked at", "a Redis node was named")
+        finally:
+            self.configure(appendonly="no", maxmemory="0")
+
+    def test_doctor_finds_what_is_wrong(self):
+        first, second = self.first, self.second
+        keys = {name: self.cluster.key(0, name) for name in ("queue", "lock", "limiter", "large")}
+        with first.client() as c:
+            c.ok("LPUSH", keys["queue"], "job")
+            c.ok("SET", keys["lock"], "holder")
+            c.ok("SET", keys["limiter"], 7)
+            c.ok("SETRANGE", keys["large"], 9000000, "x")
+            c.ok("CONFIG", "SET", "maxmemory", "64mb", "maxmemory-policy", "allkeys-lru")
+        second.client().ok("CONFIG", "SET", "appendonly", "yes")
+        try:
+            found, code = self.doctor()
+            self.assertEqual(code, DEGRADED)
+            self.assertEqual([f["subject"] for f in found["not-saved"]["where"]], [first.addr])
+            self.assertEqual([f["subject"] for f in found["evicts-work"]["where"]], [first.addr])
+            self.assertIn("allkeys-lru", found["evicts-work"]["text"])
+            self.assertIn(keys["large"], found["big-key"]["text"])
+            self.assertIn(keys["lock"], found["lock-without-ttl"]["text"])
+            self.assertIn(keys["limiter"], found["limiter-without-ttl"]["text"])
+            self.assertEqual(found["no-maxmemory"]["level"], "advice")
+            self.assertEqual(len(found["no-maxmemory"]["where"]), 3)
+            self.gives(self.cli("doctor"), DEGRADED, "  ! %s writes nothing to its disk" % first.addr, "CONFIG SET appendonly yes")
+
+            # What it says to type helps.
+            for code in ("not-saved", "lock-without-ttl", "limiter-without-ttl", "evicts-work"):
+                subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL)
+            after, _ = self.doctor()
+            self.assertLessEqual({"not-saved", "evicts-work", "lock-without-ttl", "limiter-without-ttl"}, set(found) - set(after))
+        finally:
+            self.configure(appendonly="no", maxmemory="0", maxmemory_policy="noeviction")
+            self.cluster.flush()
+
+    def test_doctor_of_slots_and_nodes(self):
+        slot = self.cluster.shard_slot(0)
+        with self.first.client() as c:
+            c.ok("CLUSTER", "SETSLOT", slot, "MIGRATING", self.second.id)
+        replica = next(n for n in self.cluster.nodes if n not in (self.first, self.second))
+        replica.freeze()
+        try:
+            found, code = self.doctor()
+            self.assertEqual(code, DEGRADED)
+            self.assertIn("slot %d " % slot, found["slot-open"]["text"])
+            self.assertIn(replica.addr, found["no-answer"]["text"])
+        finally:
+            replica.thaw()
+            self.first.client().ok("CLUSTER", "SETSLOT", slot, "STABLE")
+            self.cluster.heal()
+
+
+    def fill(self):
+        """A hundred keys in one slot of the first shard, a few in others, one of them large."""
+        with self.first.client() as c:
+            for i in range(100):
+                c.ok("RPUSH", self.cluster.key(0, "job:%d" % i), *range(3))
+        with self.second.client() as c:
+            c.ok("SETRANGE", self.cluster.key(1, "large"), 5000000, "x")
+            c.ok("SET", self.cluster.key(1, "used"), 1, "PX", 3600000)
+
+    def test_slots_and_bigkeys(self):
+        self.fill()
+        try:
+            shown = json.loads(self.cli("slots", "--json").stdout)
+            self.assertEqual([(s["primary"], s["slots"], s["keys"]) for s in shown["shards"]], [(self.first.addr, 8192, 100), (self.second.addr, 8192, 2)])
+            fullest = shown["slots"][0]
+            self.assertEqual((fullest["slot"], fullest["keys"], fullest["shard"]), (harness.slot_of(self.cluster.key(0)), 100, 1))
+            self.assertIn(self.cluster.tag(0), fullest["key"])
+            self.assertRegex(self.cli("slots").stdout, r"(?m)^1 +%s +8192 +50.0 %% +100 +98.0 %% .* 0-8191$" % re.escape(self.first.addr))
+
+            self.second.client().ok("WAIT", 1, 5000)
+            big = json.loads(self.cli("bigkeys", "--top", 1, "--share", 100, "--json").stdout)
+            self.assertEqual((big["keys"], big["seen"], len(big["first"])), (102, 102, 1))
+            first = big["first"][0]
+            self.assertEqual((first["key"], first["type"], first["length"], first["shard"]), (self.cluster.key(1, "large"), "string", 5000001, 2))
+            self.good(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Looked at 12 of 102 keys")
+            self.gives(self.cli("slots", "--top", 0), USAGE, "--top takes a number")
+        finally:
+            self.cluster.flush()
+
+    def test_names_are_those_of_clients(self):
+        with self.meta.raw() as c:
+            c.ok("KEYWAY", "PUT", "families", "of-all-proxies", "cart cart:{*}:*")
+        stored = "cart:{%s}:lines" % self.cluster.tag(0)
+        self.first.client().ok("SET", stored, 1)
+        try:
+            shown = self.cli("slots")
+            self.good(shown, "cart:%s:lines" % self.cluster.tag(0))
+            self.assertNotIn(stored, shown.stdout)
+        finally:
+            with self.meta.raw() as c:
+                c.ok("KEYWAY", "DELETE", "families", "of-all-proxies")
+            self.cluster.flush()
+
+    def test_hotkeys(self):
+        self.fill()
+        try:
+            self.gives(self.cli("hotkeys"), FAILED, "CONFIG SET maxmemory-policy volatile-lfu")
+            self.configure(maxmemory_policy="volatile-lfu")
+            used = self.cluster.key(1, "used")
+            with self.second.client() as c:
+                c.pipeline([("GET", used)] * 3000)
+            hot = json.loads(self.cli("hotkeys", "--top", 1, "--share", 100, "--json").stdout)["first"][0]
+            self.assertEqual(hot["key"], used)
+            self.assertGreater(hot["use"], 5)
+            self.assertGreater(hot["ttl_ms"], 3000000)
+        finally:
+            self.configure(maxmemory_policy="noeviction")
+            self.cluster.flush()
+
+    def test_top(self):
+        proxy = harness.Proxy(self.cluster.addresses())
+        self.addCleanup(proxy.stop)
+        work = harness.Worker(self.ask_all_the_time, proxy)
+        try:
+            look = json.loads(self.cli("top", "--once", "--json", "--proxy", "127.0.0.1:%d" % proxy.port).stdout)
+        finally:
+            self.asks = False
+            work.finish()
+        get = next(c for c in look["commands"] if c["command"] == "get")
+        self.assertGreater(get["ops"], 10)
+        self.assertGreater(get["average_us"], 0)
+        self.assertGreater(get["p99_us"], 0)
+        self.assertEqual([p["address"] for p in look["proxies"]], ["127.0.0.1:%d" % proxy.port])
+        self.assertGreater(look["proxies"][0]["p50_us"], 0)
+        self.assertEqual([n["address"] for n in look["nodes"] if n["primary"]], [self.first.addr, self.second.addr])
+        shown = self.cli("top", "--once", self.first.addr, meta=False)
+        self.good(shown, "commands a second", "SHARD", self.first.addr)
+
+    def ask_all_the_time(self, proxy):
+        self.asks = True
+        with proxy.client() as c:
+            while self.asks:
+                c.ok("MGET", "a")
+                c("GET", "some key")
+
+
+    def test_import_of_a_live_redis(self):
+        """Killed on the way, flushed in between, written to all the time: in the end both sides are the same."""
+        source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
+        for process in (source.kill, proxy.stop, self.cluster.flush):
+            self.addCleanup(process)
+        state = os.path.join(temp_dir("import"), "state")
+        args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
+        with source.client() as c:
+            c.ok("SET", "flushed away", 1)
+            self.good(self.cli(*args, "--no-follow", meta=False), "All keys are there")
+            self.assertEqual(proxy.client()("GET", "flushed away"), b"1")
+            c.ok("FLUSHALL")
+            for i in range(3000):
+                c.ok("SET", "key:%d" % i, i)
+            c.ok("SET", b"\xff\x00 binary", "x", "PX", 3600000)
+            c.ok("RPUSH", "long", *range(5000))
+            c.ok("XADD", "stream", "1-1", "a", 1)
+            c.ok("XGROUP", "CREATE", "stream", "group", 0)
+            c.ok("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
+
+        writer = harness.Worker(self.write_until_refused, source)
+        argv = [bin_path("keyway-cli"), *args]
+        for _ in range(3):
+            before = os.stat(state).st_mtime_ns
+            killed = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
+            wait_until(lambda before=before: os.stat(state).st_mtime_ns != before, what="the import to be on its way")
+            killed.kill()
+            killed.wait()
+        done = self.cli(*args, "--switch", meta=False)
+        self.good(done, "refuses writes now", "To go back: redis-cli")
+        self.assertGreater(writer.finish(), 0)
+        self.assertFalse(os.path.exists(state))
+
+        with source.client() as old, proxy.client() as new:
+            names = sorted(old("KEYS", "*"))
+            self.assertEqual(names, sorted(new("KEYS", "*")))
+            self.assertGreater(len(names), 3000)
+            for name in names:
+                there = self.cluster.owner(harness.slot_of(name))
+                self.assertEqual(old("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
+                self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), there("DEBUG", "DIGEST-VALUE", name), name)
+            self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
+        self.gives(self.cli(*args, meta=False), FAILED, "an import needs one that is empty")
+        self.gives(self.cli("import", self.first.addr, meta=False), FAILED, "keyway-cli attach")
+
+    def test_import_of_a_redis_cluster(self):
+        """Clients write to it, and one of its slots moves meanwhile."""
+        source, proxy = harness.Cluster(2), harness.Proxy(self.cluster.addresses())
+        before = harness.Proxy(source)
+        for end in (source.stop, before.stop, proxy.stop, self.cluster.flush):
+            self.addCleanup(end)
+        state = os.path.join(temp_dir("import"), "state")
+        args = ("import", source.nodes[1].addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
+        with before.client() as c:
+            c.pipeline([("SET", "key:%d" % i, i, "PXAT", 4000000000000 + i) for i in range(2000)])
+            c.ok("XADD", "stream", "1-1", "a", 1)
+            c.ok("XGROUP", "CREATE", "stream", "group", 0)
+        writer = harness.Worker(self.write_until_refused, before)
+        self.good(self.cli(*args, "--no-follow", meta=False), "All keys are there")
+        slot = harness.slot_of("key:77")
+        source.migrate_slot(slot, next(node for node in source.nodes if node is not source.owner(slot)))
+        done = self.cli(*args, "--switch", meta=False)
+        self.good(done, "Point the clients to the proxies", *["%s refuses writes now" % node.addr for node in source.nodes])
+        self.assertGreater(writer.finish(), 0)
+        old = {name: node for node in source.nodes for name in node("KEYS", "*")}
+        with proxy.client() as new:
+            self.assertEqual(sorted(old), sorted(new("KEYS", "*")))
+            for name, node in old.items():
+                there = self.cluster.owner(harness.slot_of(name))
+                self.assertEqual(node("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
+                self.assertEqual(node("DEBUG", "DIGEST-VALUE", name), there("DEBUG", "DIGEST-VALUE", name), name)
+            self.assertEqual(old[b"stream"]("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
+
+    def write_until_refused(self, source):
+        """Returns how many commands ran."""
+        with source.client() as c:
+            for i in range(10**9):
+                n = i % 700
+                for command in (("INCR", "key:%d" % n), ("RPUSH", "list:%d" % n, i), ("RENAME", "list:%d" % (n // 2), "other:%d" % n),
+                                ("DEL", "key:%d" % (n * 3)), ("PEXPIRE", "key:%d" % (n + 1), 3600000)):  # fmt: skip
+                    reply = c(*command)
+                    if isinstance(reply, harness.ReplyError) and reply.code == "NOREPLICAS":
+                        return i
+
+
 class Door(CliTest):
     """What stands between the tool and the service."""
 
@@ -341,7 +626,8 @@ class Door(CliTest):
         top = self.cli("help", meta=False)
         self.good(top)
         commands = re.findall(r"^  (\w+) ", top.stdout, re.M)
-        self.assertEqual(commands, ["local", "status", "attach", "detach", "failover", "node", "meta", "help"])
+        self.assertEqual((commands[0], commands[-1]), ("local", "help"))
+        self.assertLessEqual({"status", "attach", "detach", "failover", "node", "lock", "meta"}, set(commands))
         for command in commands[:-1]:
             one = self.cli(command, "--help", meta=False)
             self.good(one, "usage: keyway-cli %s" % command, "--help")
@@ -349,6 +635,22 @@ class Door(CliTest):
             self.assertNotIn("\\n", one.stdout)
             self.assertEqual([line for line in one.stdout.split("\n") if len(line) > 110], [])
         self.good(self.cli("--version", meta=False), "keyway-cli ")
+
+
+    def test_completion(self):
+        def complete(*words):
+            """What TAB offers behind these words."""
+            script = 'source <("$0" completion bash); COMP_WORDS=("$0" "$@"); COMP_CWORD=$#; _keyway_cli "$0"; echo "${COMPREPLY[@]}"'
+            return subprocess.run(["bash", "-c", script, bin_path("keyway-cli"), *words], stdout=subprocess.PIPE, text=True, check=True).stdout.split()
+
+        self.assertEqual(complete("st"), ["status"])
+        self.assertEqual(complete("status", "--w"), ["--watch"])
+        commands = complete("")
+        self.assertEqual(commands, re.findall(r"^  (\w+) ", self.cli("help", meta=False).stdout, re.M))
+        for command in commands:
+            for word in complete(command, "") if command != "help" else []:
+                self.good(self.cli(command, word, "--help", meta=False), "usage: keyway-cli %s" % command)
+        self.gives(self.cli("completion", "fish", meta=False), USAGE, "completion bash")
 
 
 class Members(CliTest):
@@ -469,6 +771,44 @@ class Backup(CliTest):
         with open(path) as f:
             self.assertEqual(f.read(), "the old one")
         self.gives(self.cli("meta", "backup", os.path.join(folder, "no", "where")), FAILED, "cannot write")
+
+
+class Snapshot(CliTest):
+    shards = {"primaries": 3, "replicas": 0}
+
+    def test_one_moment(self):
+        """A writer sets one number at all shards in turn. In the files it may be ahead of another by one at most."""
+        self.good(self.attach())
+        keys, stop = [self.cluster.key(shard, "turn") for shard in range(3)], threading.Event()
+        proxy = harness.Proxy([self.cluster.nodes[0].addr])
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+
+            def write():
+                number = 0
+                while not stop.is_set():
+                    number += 1
+                    for key in keys:
+                        c.ok("SET", key, number)
+
+            writer = harness.Worker(write)
+            try:
+                for _ in range(3):
+                    saved = json.loads(self.cli("snapshot", "--json").stdout)
+                    self.assertEqual(sum(last - first + 1 for s in saved["shards"] for first, last in s["slots"]), 16384)
+                    self.assertLess(saved["held_ms"], 1000 * harness.TIME_SCALE)
+                    found = dict(self.pair_in(shard["file"], keys) for shard in saved["shards"])
+                    values = [found[key] for key in keys]
+                    self.assertEqual(values, sorted(values, reverse=True))
+                    self.assertLessEqual(values[0] - values[-1], 1)
+            finally:
+                stop.set()
+                writer.finish()
+
+    def pair_in(self, file, keys):
+        """The one of the keys that is in a shard's file, and its value."""
+        with harness.Server(directory=os.path.dirname(file), config={"dbfilename": os.path.basename(file)}) as server:
+            return next((key, int(value)) for key, value in ((key, server("GET", key)) for key in keys) if value is not None)
 
 
 class Attach(CliTest):

@@ -7,6 +7,11 @@ Failover by the metadata service: real Redis nodes, three keyway-meta, a proxy t
 timeout is so long that gossip cannot be what replaces a primary here.
 """
 
+import glob
+import os
+import re
+import signal
+import socket
 import threading
 import time
 
@@ -57,6 +62,7 @@ class Base(harness.ProxyTest):
     PRIMARIES = 3
     REPLICAS = 1
     META_DIRECTIVES = {}
+    PROXY_DIRECTIVES = {}
 
     @classmethod
     def setUpClass(cls):
@@ -65,7 +71,11 @@ class Base(harness.ProxyTest):
         cls.meta = MetaCluster(cls.METAS, cls.META_DIRECTIVES)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
-        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2})
+        cls.proxy = cls.new_proxy()
+
+    @classmethod
+    def new_proxy(cls):
+        return harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, **cls.PROXY_DIRECTIVES})
 
     @classmethod
     def tearDownClass(cls):
@@ -85,7 +95,7 @@ class Base(harness.ProxyTest):
         nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]
         replicas = [node for node in nodes if node["role"] == "replica"]
         return (
-            len(replicas) == self.PRIMARIES * self.REPLICAS
+            len(replicas) == harness.replicas_online(self.cluster.nodes) == self.PRIMARIES * self.REPLICAS
             and all(node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
             and all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in self.cluster.nodes)
             and all(
@@ -114,6 +124,8 @@ class Base(harness.ProxyTest):
 
 
 class Death(Base):
+    META_DIRECTIVES = {"keep-lost": "yes"}
+
     def test_a_killed_primary_is_replaced(self):
         writer = self.writer(0)
         old = self.primary(0)
@@ -153,6 +165,26 @@ class Death(Base):
         self.assertEqual(values, sorted(set(values)))
         with self.proxy.client() as c:
             self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
+
+    def test_what_was_lost_is_told(self):
+        """A frozen primary runs what waits in its sockets when it wakes up, and then drops it."""
+        old, leader = self.primary(0), self.meta.leader()
+        files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
+        before = set(glob.glob(files))  # of an earlier death
+        with old.client() as c:
+            c("PING")
+            old.freeze()
+            c.cmd("SET", self.cluster.key(0, "w"), "x" * 5000)
+            wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
+            old.thaw()
+            self.assertEqual(c.read(), b"OK")
+        wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()), 20, "the report")
+        wait_until(lambda: "%s keeps its old data" % old.addr in leader.log(), 20, "its data to be kept")
+        kept = wait_until(lambda: set(glob.glob(files)) - before, 20, "the file").pop()
+        with harness.Server(config={"dbfilename": os.path.basename(kept)}, directory=os.path.dirname(kept)) as copy:
+            self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
+        warnings = pairs(leader.keyway("STATUS"))["warnings"]
+        self.assertTrue([text for text in warnings if text.startswith(b"%s had 50" % old.addr.encode())], warnings)
 
     def test_what_is_only_busy_is_left_alone(self):
         """A script of several times down-after, and the forks of a save: the node says that it lives."""
@@ -203,6 +235,29 @@ class Asked(Base):
             values = [value for _, value in writer.good]
             self.assertEqual(values, list(range(values[0], values[0] + len(values))))
 
+    def test_a_planned_failover_waits_for_durable_writes(self):
+        """What the old primary has answered, and its replica has not confirmed yet, would be in doubt for ever."""
+        self.proxy.client().ok("CONFIG", "SET", "durable", 1)
+        self.addCleanup(self.proxy.client().ok, "CONFIG", "SET", "durable", 0)
+        writers = [self.writer(0, "durable%d" % i) for i in range(8)]
+        stop = threading.Event()
+        long = harness.Worker(self.write_batches, stop)  # more than a node reads at once
+        try:
+            for _ in range(4):
+                self.assertEqual(self.failover(self.primary(0).addr), b"OK")
+                for writer in writers:
+                    writer.wait_more()
+        finally:
+            stop.set()
+            long.finish()
+        self.assertEqual([error for writer in writers for error in writer.errors], [])
+
+    def write_batches(self, stop):
+        batch = [("SET", self.cluster.key(0, "long", i), "x" * 1000) for i in range(100)]
+        with self.proxy.client() as c:
+            while not stop.is_set():
+                self.assertNoErrors(c.pipeline(batch))
+
     def test_to_a_named_replica(self):
         old = self.primary(1)
         replica = self.cluster.replicas_of(old)[0]
@@ -245,6 +300,9 @@ class Settings(Base):
 
 
 class CutOff(Base):
+    # Requests are held until the service is back, which a busy machine can delay.
+    PROXY_DIRECTIVES = {"request-timeout": 15000}
+
     def test_a_proxy_that_may_be_cut_off_holds_writes(self):
         """Without the service, and with one primary of three: that one may have been replaced on the other side."""
         with self.proxy.client() as c:
@@ -261,6 +319,52 @@ class CutOff(Base):
             self.assertEqual(self.cluster.primary_of(0)("GET", key), b"2")
             others[0].thaw()
             self.assertEqual(c.read(20), 3)
+
+    def test_without_a_leader_a_metadata_node_is_no_proof(self):
+        """The proxy follows one that is cut off as it is itself: neither of them hears what the others do."""
+        proxy = self.new_proxy()
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            key = self.cluster.key(0, "minority")
+            c.ok("SET", key, 1)
+            for node in self.meta.nodes[1:]:
+                node.stop()
+            others = [self.cluster.primary_of(shard) for shard in (1, 2)]
+            for node in others:
+                node.freeze()
+            wait_until(lambda: "may be cut off" in proxy.log(), 20, "the proxy to notice")
+            wait_until(lambda: proxy.info()["meta_node"] == self.meta.nodes[0].addr, 20, "it to follow the node that is left")
+            c.cmd("INCR", key)
+            with self.assertRaises(socket.timeout):
+                c.read(1)
+            self.assertEqual(self.cluster.primary_of(0)("GET", key), b"1")
+            others[0].thaw()
+            self.assertEqual(c.read(20), 2)
+
+    def test_a_fence_outlives_the_service(self):
+        """The next leader may go on, and promote another: what the old primary answers when it wakes up must be nobody's."""
+        old = self.primary(0)
+        silent = self.new_proxy()
+        self.addCleanup(silent.stop)
+        wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
+        with self.proxy.client() as c:
+            key = self.cluster.key(0, "fenced")
+            c.ok("SET", key, 1)
+            silent.proc.send_signal(signal.SIGSTOP)  # the leader waits for its word, too
+            self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+            old.freeze()
+            wait_until(lambda: any("fence" in str(op) for op in self.meta.leader().keyway("OPS")), 20, "the fence")
+            lost = self.proxy.log().count("no node of the service can be followed")
+            for node in self.meta.nodes:
+                node.kill()
+            wait_until(lambda: self.proxy.log().count("no node of the service can be followed") > lost, 20, "the end of the service")
+            c.cmd("INCR", key)
+            old.thaw()
+            with self.assertRaises(socket.timeout):
+                c.read(1)
+            self.assertEqual(old("GET", key), b"1")
+            self.meta.heal()
+            self.assertEqual(c.read(20), 2)
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ import meta as chaos  # noqa: E402
 
 OLD_PROGRAM = os.environ.get("KEYWAY_OLD_META")
 WRITERS, COUNTERS = 3, 2
+LEVEL = 4  # the format level that this build reads
 GROUP = ("GROUP", 6, "PUT", "config", "a", "1", "EXPECT", "ABSENT", 4, "PUT", "families", "b", "2")
 
 
@@ -131,18 +132,18 @@ class Upgrade(UpgradeTest):
         load.goes_on()
         self.assertTrue(last.alive(), last.log())
         levels = {m["id"]: m["format_level"] for m in first.status()["members"]}
-        self.assertEqual(levels, {first.id: 2, second.id: 2, last.id: 1})
+        self.assertEqual(levels, {first.id: LEVEL, second.id: LEVEL, last.id: 1})
         self.assertEqual(self.level(cluster), 1)
 
         self.replace(cluster, last, load)
-        wait_until(lambda: self.level(cluster) == 2, 10, "the level to rise")
+        wait_until(lambda: self.level(cluster) == LEVEL, 10, "the level to rise")
         self.assertIsInstance(self.keyway(cluster.leader(), *GROUP), int)
         self.assertIn("CONFLICT nothing was done: write 1 ", self.refused(cluster.leader(), *GROUP))
         load.goes_on()
         self.assertEqual(load.end(), [])
         cluster.wait_applied()
         for node in cluster.nodes:
-            self.assertEqual((node.keyway("GET", "families", "b"), node.status()["format_level"]), (b"2", 2))
+            self.assertEqual((node.keyway("GET", "families", "b"), node.status()["format_level"]), (b"2", LEVEL))
         cluster.close()
 
 
@@ -157,7 +158,7 @@ class Downgrade(UpgradeTest):
 
     def test_an_old_version_cannot_come_back(self):
         cluster = self.cluster(3)
-        wait_until(lambda: self.level(cluster) == 2, 10, "the level to rise")
+        wait_until(lambda: self.level(cluster) == LEVEL, 10, "the level to rise")
         node = cluster.followers()[0]
         self.assertEqual(node.end(), 0)
         self.ends(node)  # its log
@@ -185,7 +186,7 @@ class Downgrade(UpgradeTest):
         self.assertEqual(target.node(3).end(), 0)
         make_new(target.node(3))
         target.node(3).start()
-        wait_until(lambda: self.level(target) == 2, 10, "the level to rise")
+        wait_until(lambda: self.level(target) == LEVEL, 10, "the level to rise")
         self.assertEqual(self.keyway(target.leader(), "RESTORE", backup), b"OK")
         self.assertEqual(target.leader().keyway("GET", "config", "filler"), b"0")
 

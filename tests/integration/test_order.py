@@ -179,6 +179,26 @@ class Order(harness.ProxyTest):
         self.assertEqual(self.client().ok("MGET", a, b), [b"%d" % rounds] * 2)
         self.assertGreaterEqual(self.seen("TRYAGAIN"), MOVES)
 
+    def test_writes_with_several_keys(self):
+        """Those that wait for each other go to the node together, and are refused together while the slot moves."""
+        a, b = b"{%s}x" % TAG.encode(), b"{%s}y" % TAG.encode()
+        both = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
+
+        def check(i, replies):
+            n = 3 * i
+            self.assertEqual(replies, [[n + 1, n + 1], b"OK", [n + 2, n + 2], n + 3, [b"%d" % (n + 2), b"%d" % (n + 3)], n + 3])
+
+        def make(i):
+            return [("EVAL", both, 2, a, b), ("MSET", a, 3 * i + 1, b, 3 * i + 1), ("EVAL", both, 2, b, a), ("INCR", b),
+                    ("MGET", a, b), ("INCR", a)]
+
+        before = sum(node.calls("exec") for node in self.cluster.nodes)
+        p = Pipeline(self.client(), make, check)
+        (rounds,) = self.run_moves([a, b], [p])
+        self.assertEqual(self.client().ok("MGET", a, b), [b"%d" % (3 * rounds)] * 2)
+        self.assertGreater(self.seen("TRYAGAIN"), 0, "the test saw no TRYAGAIN")
+        self.assertGreater(sum(node.calls("exec") for node in self.cluster.nodes), before, "none went together")
+
     def test_many_clients_and_a_split_command(self):
         """Counters of four clients in the moving slot, one of whose rounds also read over all shards."""
         keys = [b"{%s}c%d" % (TAG.encode(), i) for i in range(4)]

@@ -97,7 +97,8 @@ CALLS = {
     "PING": ["PING", "PING x", "PING x y"],
     "QUIT": ["QUIT"],
     "RESET": ["RESET", ["MULTI", "RESET", "GET a"]],
-    "SELECT": ["SELECT 0", "SELECT x", "SELECT 99999"],
+    "SELECT": ["SELECT 0", "SELECT 3", "SELECT x", "SELECT 99999"],
+    "MOVE": ["MOVE none 1", "MOVE a 0", "MOVE a x", "MOVE a 99"],
     "ACL CAT": ["ACL CAT", "ACL CAT x", "ACL CAT read"],
     "ACL DRYRUN": ["ACL DRYRUN default GET a", "ACL DRYRUN nobody GET a", "ACL DRYRUN default NOSUCH", "ACL DRYRUN default GET"],
     "ACL GENPASS": ["ACL GENPASS", "ACL GENPASS 5", "ACL GENPASS x", "ACL GENPASS 99999"],
@@ -177,7 +178,9 @@ def catalog(table):
 # Learned from the nodes, not in the table of commands, and yet answered by the proxy.
 LEARNED = re.findall(r'^ANSWERED\("(commandlog\|\w+)"', catalog("serve_table.inc"), re.M)
 # Commands that no plain server has.
-NOT_REDIS = {name.upper() for name in re.findall(r'^COMMAND\(\d+, "(\w+)".*, OWN\)$', catalog("command_table.inc"), re.M)}
+OWN = re.findall(r'^COMMAND\(\d+, "([\w|]+)".*, OWN\)$', catalog("command_table.inc"), re.M)
+# A container has no row of its own.
+NOT_REDIS = {name.upper().replace("|", " ") for name in OWN if not any(other.startswith(name + "|") for other in OWN)}
 # Lists with as many elements as there happen to be, in any order: what counts is which shapes these have. Down to which
 # depth that holds.
 LISTS = {"ACL CAT": 1, "COMMAND": 9, "CONFIG GET": 9, "LATENCY HISTOGRAM": 9, "LATENCY HISTORY": 1, "LATENCY LATEST": 1}

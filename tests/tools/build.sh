@@ -11,6 +11,9 @@ build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefi
     -DCMAKE_C_FLAGS=-fsanitize=fuzzer-no-link)
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
 
+# For ./dev package.
+build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=OFF -DKEYWAY_PORTABLE=ON)
+
 # Versions of clang-format differ in small things. That of Debian 12 judges; another one neither checks nor changes.
 format_judge=14
 format_version() { clang-format --version | sed 's/.*version \([0-9]*\).*/\1/'; }

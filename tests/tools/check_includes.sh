@@ -11,7 +11,8 @@ base
 base/net
 cluster
 cluster/catalog cluster/topology
-cluster/failover
+cluster/names
+cluster/failover cluster/moves
 lua
 raft/state
 raft/store
@@ -22,12 +23,14 @@ proxy/settings
 proxy/thread
 proxy/upstream
 proxy/request
+proxy/across
 proxy/session
 proxy/pubsub proxy/tracking proxy/meta
+proxy/names
 proxy/commands
 proxy
 '
-cli='base cluster cluster/catalog cluster/topology'
+cli='base cluster cluster/catalog cluster/topology cluster/names cluster/moves lua'
 
 for room in $rooms; do
     [ -d "$room" ] || [ -f "$room.h" ] || {

@@ -32,7 +32,7 @@ def ends_of_paths():
 
 def identifiers():
     names = set()
-    for path in git_files("*.c", "*.h"):
+    for path in git_files("*.c", "*.h", "*.lua"):
         with open(path, encoding="utf-8", errors="replace") as source:
             names.update(re.findall(r"\b(?:kw|KW)_\w+", source.read()))
     return names

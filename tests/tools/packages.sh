@@ -1,16 +1,21 @@
 # shellcheck shell=bash
 #
-# Debian packages, sourced by ./dev. packages_ensure run|test|bench installs what is missing and does nothing at all, apt
+# Debian packages, sourced by ./dev. packages_ensure run|test|bench|package|ansible installs what is missing and does nothing at all, apt
 # included, when nothing is. Some packages are only in bookworm-backports; that source is added, with the address and
 # keyring of the machine's own Debian source. Servers that come with packages are neither started nor enabled, and
 # those that were there before are left as they are.
 
 packages_run=(gcc libc6-dev cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
-    libssl-dev redis-server redis-tools)
+    libssl-dev liblua5.1-0-dev redis-server redis-tools)
 packages_test=(clang clang-format clang-tidy libclang-rt-dev libcmocka-dev libnghttp2-dev netcat-openbsd python3 python3-redis python3-flask python3-flask-session nodejs npm
-    shellcheck strace valgrind)
+    python3-django-redis python3-kombu python3-rq python3-celery ruby-sidekiq php-cli php-redis php-symfony-lock php-illuminate-cache php-illuminate-redis
+    shellcheck strace valgrind lua-check)
 # What `./dev bench` compares with.
 packages_bench=(haproxy nutcracker etcd-server)
+# What `./dev package` makes the manual pages with.
+packages_package=(help2man)
+# For the playbooks and their test hosts.
+packages_ansible=(ansible-core ansible-lint mmdebstrap dpkg-dev openssh-client iproute2)
 packages_backports_run=()
 packages_backports_test=(valkey-server valkey-tools)
 # The metadata service needs a consensus library newer than the one of plain bookworm.
@@ -166,7 +171,9 @@ packages_install() {
 packages_ensure() {
     local wanted=("${packages_run[@]}")
     local late=("${packages_backports_run[@]}")
-    if [ "$1" != run ]; then
+    [ "$1" != ansible ] || wanted+=("${packages_ansible[@]}")
+    [ "$1" != package ] || wanted+=("${packages_package[@]}")
+    if [ "$1" != run ] && [ "$1" != package ]; then
         wanted+=("${packages_test[@]}")
         late+=("${packages_backports_test[@]}")
     fi

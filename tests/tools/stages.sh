@@ -22,9 +22,9 @@ root=$PWD
 . tests/tools/touched.sh
 
 logs=$root/build/test-logs
-all_stages=(build clang check lint unit sim asan tsan fuzz integration compat chaos)
-# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes.
-push_leaves_out=(clang chaos)
+all_stages=(build clang check lint unit sim asan tsan fuzz integration compat chaos ansible)
+# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes, and so do the playbooks.
+push_leaves_out=(clang chaos ansible)
 tier=push
 unsteady_most=2
 
@@ -75,6 +75,9 @@ folder_ready() {
 stage_build() { step "gcc, release, warnings are errors" build_all build "${build_gcc_options[@]}"; }
 stage_clang() { step "clang, release, warnings are errors" build_all build-clang "${build_clang_options[@]}"; }
 
+# As one text, the way it is loaded: the files share what base.lua has.
+check_library() { cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -; }
+
 stage_check() {
     step "includes point one way" tests/tools/check_includes.sh
     step "what pages name is there" tests/tools/check_pages.py
@@ -82,6 +85,12 @@ stage_check() {
         step "sources are formatted" ./dev fmt --check
     else
         echo "skipped sources are formatted: clang-format $format_judge (Debian 12) judges, not $(format_version)"
+        count 0 0 1
+    fi
+    if command -v luacheck >/dev/null; then
+        step "the library of functions" check_library
+    else
+        echo "skipped the library of functions: no luacheck"
         count 0 0 1
     fi
     if command -v shellcheck >/dev/null; then
@@ -193,12 +202,33 @@ stage_fuzz() {
     run_counted fuzz $((seconds * ${#targets[@]} + 300)) tests/tools/run_fuzz.sh "$seconds" "${targets[@]}"
 }
 
+# The playbooks, on hosts with systemd of their own.
+stage_ansible() {
+    step "ansible-lint" ansible-lint --offline --nocolor ansible
+    if [ "$(id -u)" -ne 0 ]; then
+        echo "skipped: hosts need root"
+        count 0 0 1
+        return
+    fi
+    step "packages" ./dev package || return
+    run_counted hosts 2400 tests/hosts/run
+}
+
 # Bounded runs of the failures under load; `./dev chaos` has the long ones.
 stage_chaos() {
     folder_ready build "${build_gcc_options[@]}" || return
     step "metadata nodes under failures" ./dev chaos meta --seconds 240
+    step "locks under failures" ./dev chaos locks --seconds 240
     step "data under failovers and drains" ./dev chaos data --seconds 240
-    step "data while nodes die" ./dev chaos failover --seconds 240
+    step "slots that move while nodes die" ./dev chaos moves --seconds 240
+    local cuts=()
+    if ! unshare --user --net true 2>/dev/null; then
+        echo "skipped partitions: no network namespaces may be made here"
+        count 0 0 1
+        cuts=(--no-cuts)
+    fi
+    step "data while nodes die" ./dev chaos failover --seconds 240 "${cuts[@]}"
+    step "work over several slots while nodes die" ./dev chaos transactions --seconds 240 "${cuts[@]}"
 }
 
 # A stage that passed on this very tree is known by a file that holds its row of the table.

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/failover/loss.h"
 #include "cluster/failover/operation.h"
 #include "cluster/topology/node_info.h"
 #include "raft/leader/votes.h"
@@ -34,16 +35,18 @@ static void operation_comes_back(void **state) {
             struct kw_failover_op op = {.reason = (enum kw_failover_reason)reason,
                                         .step = (enum kw_failover_step)step,
                                         .from = ID_A,
-                                        .to = ID_B};
+                                        .to = ID_B,
+                                        .before = (unsigned)reason};
             struct kw_failover_op read;
             struct kw_str text = {0};
-            if (step == KW_FAILOVER_FENCE && reason % 2) op.to[0] = '\0';
+            if (step == KW_FAILOVER_FENCE && reason % 2) op.to[0] = '\0', op.before = 0;
             kw_failover_op_print(&text, &op);
             assert_true(kw_failover_op_parse(&read, text.data, text.len));
             assert_int_equal(read.reason, op.reason);
             assert_int_equal(read.step, op.step);
             assert_string_equal(read.from, op.from);
             assert_string_equal(read.to, op.to);
+            assert_int_equal(read.before, op.before);
             kw_str_deinit(&text);
         }
     }
@@ -54,6 +57,9 @@ static void operation_of_a_newer_version(void **state) {
     struct kw_failover_op op;
     assert_true(parse(&op, "failover promote reason=dead from=" ID_A " to=" ID_B " tail=kept"));
     assert_string_equal(op.to, ID_B);
+    assert_int_equal(op.before, 0);
+    assert_true(parse(&op, "failover promote reason=dead from=" ID_A " to=" ID_B " before=2 tail=kept"));
+    assert_int_equal(op.before, 2);
 }
 
 static void garbage_is_no_operation(void **state) {
@@ -129,6 +135,55 @@ static void info_of_a_replica_in_sync(void **state) {
     assert_true(info.syncing == 1 && info.link_down_s == 12 && info.priority == 0);
 }
 
+/* ---- loss.h */
+
+#define OLD       "313bf14303e61ed8997211cada1d87204d46d46d"
+#define NEW       "f6c5d0d1a1ce1b7f4c2dfd7c5ba3c2d9a1b0c3d4"
+#define SUCCESSOR "role:master\r\nmaster_replid:" NEW "\r\nmaster_replid2:" OLD "\r\nsecond_repl_offset:6783\r\n"
+
+/* What is known when the old primary said `last` before, and says `now`. */
+static struct kw_loss loss_of(const char *last, const char *now, bool final) {
+    struct kw_node_info before = info_of(last), after = {.role = ""}, successor = info_of(SUCCESSOR);
+    struct kw_loss loss;
+    if (now) after = info_of(now);
+    assert_true(kw_loss_count(&loss, &before, &after, &successor) == final);
+    return loss;
+}
+
+#define assert_loss(wanted, kind, ...)                                                                                 \
+    do {                                                                                                               \
+        struct kw_loss loss = loss_of(__VA_ARGS__);                                                                    \
+        assert_true(loss.bytes == (wanted) && loss.how == (kind));                                                     \
+    } while (0)
+
+/* As Redis 7.0 has said in each case. */
+static void what_a_thawed_primary_had(void **state) {
+    (void)state;
+    const char *last = "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:6782\r\n";
+    assert_loss(0, KW_LOSS_AT_LEAST, last, NULL, false);
+    assert_loss(13600, KW_LOSS_EXACT, last, "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:20382\r\n",
+                false);
+    /* Its other offset is gone as soon as its successor has refused to go on from it. */
+    assert_loss(13600, KW_LOSS_EXACT, last,
+                "role:slave\r\nslave_repl_offset:1\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:20382\r\n", true);
+    assert_loss(0, KW_LOSS_EXACT, last, "role:slave\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:6796\r\n", true);
+    assert_loss(0, KW_LOSS_EXACT, last, "role:slave\r\nmaster_replid:" NEW "\r\nmaster_replid2:" OLD "\r\n", true);
+    assert_loss(0, KW_LOSS_AT_LEAST, last, "role:slave\r\nmaster_replid:" NEW "\r\n", true);
+}
+
+static void what_a_killed_primary_had(void **state) {
+    (void)state;
+    const char *last = "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:13648\r\naof_enabled:1\r\n"
+                       "aof_current_size:13600\r\naof_base_size:0\r\naof_buffer_length:48\r\n";
+    assert_loss(6866, KW_LOSS_AT_LEAST, last, NULL, false);
+    assert_loss(6866, KW_LOSS_AT_LEAST, last, "role:master\r\nmaster_replid:other\r\nloading:1\r\n", false);
+    assert_loss(13806, KW_LOSS_ABOUT, last,
+                "role:slave\r\nmaster_replid:other\r\naof_enabled:1\r\naof_current_size:20677\r\naof_base_size:89\r\n",
+                true);
+    assert_loss(6866, KW_LOSS_AT_LEAST, last, "role:slave\r\nmaster_replid:other\r\n", true);
+    assert_loss(0, KW_LOSS_UNKNOWN, "role:master\r\nmaster_replid:other\r\nmaster_repl_offset:99999\r\n", NULL, false);
+}
+
 static void info_without_a_role(void **state) {
     (void)state;
     static const char *const texts[] = {"",    "\r\n", "role", "role:", "roles:master\r\n", "role:something-long\r\n",
@@ -190,6 +245,22 @@ static void promotion_of_a_living_primarys_replica(void **state) {
 
 static void take(struct kw_votes *votes, uint64_t voter, const char *text, uint64_t now_ms) {
     kw_votes_take(votes, voter, text, strlen(text), now_ms);
+}
+
+static void who_sees_most_is_known(void **state) {
+    (void)state;
+    struct kw_votes votes = {0};
+    unsigned down = 9;
+    assert_int_equal(kw_votes_best(&votes, 5000, &down), 0);
+    take(&votes, 1, "gone " ID_A " silent " ID_B " ", 5000);
+    take(&votes, 2, "gone " ID_A " ", 5000);
+    take(&votes, 3, " ", 3000); /* too old */
+    assert_int_equal(kw_votes_best(&votes, 5000, &down), 2);
+    assert_int_equal(down, 1);
+    take(&votes, 3, " ", 5000);
+    assert_int_equal(kw_votes_best(&votes, 5000, &down), 3);
+    assert_int_equal(down, 0);
+    kw_votes_clear(&votes);
 }
 
 static void votes_are_counted(void **state) {
@@ -280,9 +351,12 @@ int main(void) {
         cmocka_unit_test(info_of_a_replica),
         cmocka_unit_test(info_of_a_replica_in_sync),
         cmocka_unit_test(info_without_a_role),
+        cmocka_unit_test(what_a_thawed_primary_had),
+        cmocka_unit_test(what_a_killed_primary_had),
         cmocka_unit_test(promotion_changes_one_shard),
         cmocka_unit_test(promotion_of_a_living_primarys_replica),
         cmocka_unit_test(votes_are_counted),
+        cmocka_unit_test(who_sees_most_is_known),
         cmocka_unit_test(garbage_is_no_vote),
         cmocka_unit_test(votes_of_many),
         cmocka_unit_test(the_majority_judges),

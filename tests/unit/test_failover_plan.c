@@ -24,7 +24,7 @@
 #include "failover_plan/sim_events.h"
 #include "raft/leader/tend.h"
 
-enum { SEEDS = 2000, MUTANT_SEEDS = 20000, HEAL_MS = 45000, RECORDS_MAX = 6 };
+enum { SEEDS = 2000, MUTANT_SEEDS = 20000, HEAL_MS = 45000, RECORDS_MAX = 6, SNAG_SEEDS = 300, SNAG_MS = 25000 };
 
 struct sim sim;
 
@@ -79,6 +79,11 @@ uint64_t __wrap_kw_trouble_end(const char *subject) {
 void __wrap_kw_tend(struct kw_prober *prober, const struct kw_probe *probe, bool ours);
 void __wrap_kw_tend(struct kw_prober *prober, const struct kw_probe *probe, bool ours) {
     (void)prober, (void)probe, (void)ours;
+}
+
+void __wrap_kw_lost_begin(void *lost, const void *from, const void *to, const void *last);
+void __wrap_kw_lost_begin(void *lost, const void *from, const void *to, const void *last) {
+    (void)lost, (void)from, (void)to, (void)last;
 }
 
 /* ---- the rules, and how to leave one out */
@@ -186,6 +191,10 @@ void judge_takeover(int nth) {
             sim_wrong("another replica had got further");
         }
     }
+    if (sim.snag == SNAG_PROMOTED) {
+        sim.snag = NO_SNAG;
+        sim_post(NOBODY, 0, on_freeze, nth, 0, 0);
+    }
     if (!sim.aimed) return;
     sim.aimed = false;
     sim.faults++;
@@ -223,6 +232,10 @@ void judge_record(void) {
     if (!sim.op_version) return;
     if (sim.steps > RECORDS_MAX) sim_wrong("an operation has too many records");
     if (sim.begun > 4 + 6 * sim.faults) sim_wrong("operations begin again and again");
+    if (sim.snag == SNAG_CHOSEN && sim.op.step == KW_FAILOVER_PROMOTE) {
+        sim.snag = NO_SNAG;
+        sim_post(NOBODY, 0, on_freeze, node_of(sim.op.to), 0, 0);
+    }
     if (sim.op.reason == KW_FAILOVER_SILENT && sim.steps == 1) judge_together();
 }
 
@@ -444,13 +457,31 @@ static void heal(void) {
 
 /* ---- worlds */
 
-static const char *live(uint64_t seed, const struct rule *without, bool told) {
+static void world_new(uint64_t seed, const struct rule *without, bool told) {
     memset(&sim, 0, offsetof(struct sim, items));
     sim.seed = seed;
     sim.random = (seed + 1) * UINT64_C(0x9e3779b97f4a7c15);
     sim.now_ms = 10000;
     sim.told = told;
     left_out = without;
+}
+
+static void world_begin(void) {
+    sim.writes = true;
+    nodes_begin();
+    service_begin();
+    clients_begin();
+    sim_run(1200);
+}
+
+static const char *world_end(void) {
+    service_end();
+    sim_forget();
+    return sim.wrong;
+}
+
+static const char *live(uint64_t seed, const struct rule *without, bool told) {
+    world_new(seed, without, told);
     sim.shards = 1 + sim_pick(SHARDS_MAX);
     sim.planned_only = sim_pick(4) == 0;
     sim.calm = sim_pick(3) == 0;
@@ -460,11 +491,7 @@ static const char *live(uint64_t seed, const struct rule *without, bool told) {
         sim.loss = sim_pick(40);
         sim.late = sim_pick(30);
     }
-    sim.writes = true;
-    nodes_begin();
-    service_begin();
-    clients_begin();
-    sim_run(1200);
+    world_begin();
     sim.faults_left = 1 + sim_pick(5);
     for (unsigned i = 1 + sim_pick(2); i > 0; i--) sim_post(NOBODY, sim_pick(1500), inject, 0, 0, 0);
     sim_run(3000 + sim_pick(5000));
@@ -478,9 +505,30 @@ static const char *live(uint64_t seed, const struct rule *without, bool told) {
     }
     if (left && !sim.wrong) sim_wrong(left);
     if (sim.planned_only && !sim.wrong) judge_losses();
-    service_end();
-    sim_forget();
-    return sim.wrong;
+    return world_end();
+}
+
+/*
+ * A primary dies, and the replica that is chosen freezes for good: before it could be promoted, or right after. Another
+ * one takes over where there is one, and other shards are helped too.
+ */
+static const char *live_with_a_snag(uint64_t seed, bool told) {
+    world_new(seed, NULL, told);
+    sim.shards = SHARDS_MAX;
+    sim.calm = true;
+    sim.snag = sim_pick(2) ? SNAG_CHOSEN : SNAG_PROMOTED;
+    world_begin();
+    node_kill(sim.primary[0]);
+    sim.faults = 2;
+    sim_run(SNAG_MS);
+    if (sim.snag) sim_wrong("nobody is chosen");
+    const char *left = shard_fault(0);
+    if (left) sim_wrong(left);
+    int other = sim.primary[1];
+    node_kill(other);
+    sim_run(1500);
+    if (sim.primary[1] == other) sim_wrong("another shard has to wait");
+    return world_end();
 }
 
 static void no_world_goes_wrong(void **state) {
@@ -493,12 +541,50 @@ static void no_world_goes_wrong(void **state) {
     }
 }
 
+static void a_silent_choice_blocks_nobody(void **state) {
+    (void)state;
+    for (uint64_t seed = 1; seed <= SNAG_SEEDS; seed++) {
+        const char *wrong = live_with_a_snag(seed, false);
+        if (!wrong) continue;
+        live_with_a_snag(seed, true);
+        fail_msg("seed %llu: %s", (unsigned long long)seed, wrong);
+    }
+}
+
 static void each_rule_is_needed(void **state) {
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
         uint64_t seed = rules[i].soon, last = seed + MUTANT_SEEDS;
         while (seed < last && !live(seed, &rules[i], false)) seed++;
         if (seed == last) fail_msg("without the rule '%s' nothing goes wrong", rules[i].name);
+    }
+}
+
+static void known_worlds_stay_right(void **state) {
+    (void)state;
+    static const uint64_t seeds[] = {9679, 9771, 22761, 28406, 39570};
+    for (size_t i = 0; i < KW_ARRAY_LEN(seeds); i++) {
+        const char *wrong = live(seeds[i], NULL, false);
+        if (wrong) fail_msg("seed %llu: %s", (unsigned long long)seeds[i], wrong);
+    }
+}
+
+/* The leader does not reach the Redis nodes any more: another one leads, and replaces a dead primary. */
+static void a_blind_leader_gives_way(void **state) {
+    (void)state;
+    for (uint64_t seed = 1; seed <= SNAG_SEEDS; seed++) {
+        world_new(seed, NULL, false);
+        sim.shards = SHARDS_MAX;
+        world_begin();
+        int leader = sim.leader, primary = sim.primary[0];
+        meta_blind(leader, true);
+        sim.faults = 2;
+        sim_run(sim_pick(6000));
+        node_kill(primary);
+        sim_run(6000);
+        bool helped = sim.primary[0] != primary && sim.leader != leader;
+        const char *wrong = world_end();
+        if (wrong || !helped) fail_msg("seed %llu: %s", (unsigned long long)seed, wrong ? wrong : "not replaced");
     }
 }
 
@@ -515,13 +601,14 @@ static int tell(const char *which, const char *without) {
         if (wrong) printf("seed %llu: %s\n", (unsigned long long)seed, wrong);
         wrongs += wrong != NULL;
     }
-    printf("%u of %llu worlds went wrong\n", wrongs, (unsigned long long)(last - first + 1));
+    printf("%u of %llu worlds went wrong\n", wrongs, (unsigned long long)last - first + 1);
     return wrongs > 0;
 }
 
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(no_world_goes_wrong),
+        cmocka_unit_test(no_world_goes_wrong),           cmocka_unit_test(known_worlds_stay_right),
+        cmocka_unit_test(a_silent_choice_blocks_nobody), cmocka_unit_test(a_blind_leader_gives_way),
         cmocka_unit_test(each_rule_is_needed),
     };
     if (argc > 1) return tell(argv[1], argc > 2 ? argv[2] : NULL);

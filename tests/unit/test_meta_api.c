@@ -199,6 +199,71 @@ static void test_expect(void **state KW_UNUSED) {
     kw_str_deinit(&out);
 }
 
+/* ---- LOCK ---- */
+
+static const char *lock_words(enum kw_lock_op op, const char *text, struct kw_api_lock_words *words) {
+    static struct kw_arg args[32];
+    static struct kw_str out;
+    kw_str_clear(&out);
+    return kw_api_lock_read(&out, op, args, words_of(text, args), words) ? "" : out.data;
+}
+
+static void test_words_of_locks(void **state KW_UNUSED) {
+    struct kw_api_lock_words words;
+    struct kw_lock_request *request = &words.request;
+    assert_string_equal(lock_words(KW_LOCK_ACQUIRE, "owner b a px owner o Px 30 wait 5 limit 2 req 7", &words), "");
+    assert_int_equal(request->name_count, 4); /* the first word is a name whatever it is; they are sorted */
+    assert_memory_equal(request->names[0].data, "a", 1);
+    assert_memory_equal(request->names[2].data, "owner", 5);
+    assert_memory_equal(request->owner.data, "o", 1);
+    assert_true(request->ttl_ms == 30 && request->wait_ms == 5 && request->limit == 2);
+    assert_int_equal(request->kind, KW_LOCK_COUNTING);
+    assert_string_equal(lock_words(KW_SESSION_KEEP, "12 PX 9", &words), "");
+    assert_true(request->session == 12 && request->ttl_ms == 9);
+    assert_string_equal(lock_words(KW_LOCK_RELEASE, "l OWNER o ALL", &words), "");
+    assert_int_equal(request->all, 1);
+
+    static const struct {
+        enum kw_lock_op op;
+        const char *text;
+    } wrong[] = {
+        {KW_LOCK_ACQUIRE, "l OWNER o PX 1 PX 2"},
+        {KW_LOCK_ACQUIRE, "l OWNER o PX"},
+        {KW_LOCK_ACQUIRE, "l OWNER o PX -1"},
+        {KW_LOCK_ACQUIRE, "l OWNER o PX 1 ALL"},
+        {KW_LOCK_RENEW, "l OWNER o"},
+        {KW_LOCK_RELEASE, "l OWNER o PX 1"},
+        {KW_SESSION_KEEP, "x"},
+        {KW_SESSION_OPEN, "PX 99999999999"},
+        {KW_LOCK_FORCE, "l OWNER o"},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(wrong); i++) {
+        assert_int_equal(lock_words(wrong[i].op, wrong[i].text, &words)[0], '-');
+    }
+}
+
+/* A client may number its attempts, and use the number for ACQUIRE and RELEASE. */
+static void test_req_belongs_to_its_command(void **state KW_UNUSED) {
+    static const struct {
+        enum kw_lock_op op;
+        const char *text;
+        bool same;
+    } others[] = {
+        {KW_LOCK_ACQUIRE, "m l OWNER o PX 9 REQ 1", true},  {KW_LOCK_RELEASE, "l m OWNER o REQ 1", false},
+        {KW_LOCK_ACQUIRE, "l m OWNER o PX 9 REQ 2", false}, {KW_LOCK_ACQUIRE, "l OWNER o PX 9 REQ 1", false},
+        {KW_LOCK_ACQUIRE, "l m OWNER p PX 9 REQ 1", false}, {KW_LOCK_ACQUIRE, "l m OWNER o PX 9", false},
+    };
+    unsigned char first[KW_REQUEST_ID_SIZE], other[KW_REQUEST_ID_SIZE];
+    struct kw_api_lock_words words;
+    assert_string_equal(lock_words(KW_LOCK_ACQUIRE, "l m OWNER o PX 5 REQ 1", &words), "");
+    kw_api_lock_id(first, &words);
+    for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
+        assert_string_equal(lock_words(others[i].op, others[i].text, &words), "");
+        kw_api_lock_id(other, &words);
+        assert_int_equal(memcmp(first, other, sizeof(first)) == 0, others[i].same);
+    }
+}
+
 static void test_tables_and_what_fits(void **state KW_UNUSED) {
     struct kw_str out = {0};
     struct kw_api_table table;
@@ -217,7 +282,7 @@ static void test_tables_and_what_fits(void **state KW_UNUSED) {
     assert_false(kw_api_table_find(&out, &wrong, &table));
     assert_string_equal(out.data,
                         "-ERR there is no table 'lock'; there are: config scripts families proxies operations "
-                        "sessions locks\r\n");
+                        "sessions locks claims recipe-keys recipe-scripts recipe-answers\r\n");
     kw_str_deinit(&out);
 }
 
@@ -443,6 +508,8 @@ int main(void) {
         cmocka_unit_test(test_records_do_not_meet_the_next_requests_of_who_counts),
         cmocka_unit_test(test_numbers),
         cmocka_unit_test(test_expect),
+        cmocka_unit_test(test_words_of_locks),
+        cmocka_unit_test(test_req_belongs_to_its_command),
         cmocka_unit_test(test_tables_and_what_fits),
         cmocka_unit_test(test_secrets),
         cmocka_unit_test(test_addresses_and_words),

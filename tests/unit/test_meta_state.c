@@ -232,7 +232,7 @@ static void unreadable_entries_change_nothing(void **state) {
     static const struct {
         unsigned type, version, count;
         int code;
-    } cases[] = {{9, 1, 2, KW_EUNKNOWN}, {1, 2, 2, KW_EUNKNOWN}, {0, 1, 2, KW_EPROTOCOL}, {1, 1, 3, KW_EPROTOCOL}};
+    } cases[] = {{99, 1, 2, KW_EUNKNOWN}, {1, 2, 2, KW_EUNKNOWN}, {0, 1, 2, KW_EPROTOCOL}, {1, 1, 3, KW_EPROTOCOL}};
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) { /* the first record is good, the second is not */
         kw_entry_begin(&entry, 0);
         kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
@@ -693,7 +693,7 @@ static void forged_headers_are_refused(void **state) {
         const char *why;
     } lies[] = {
         {0, 1, 'X', KW_EPROTOCOL, "no snapshot"},
-        {6, 2, 3, KW_EUNKNOWN, "newer version"},
+        {6, 2, KW_FORMAT_LEVEL + 1, KW_EUNKNOWN, "newer version"},
         {6, 2, 0, KW_EUNKNOWN, "newer version"},
         {6, 2, 2, KW_EPROTOCOL, "impossible numbers"}, /* without the version that reads it */
         {8, 8, 7, KW_EPROTOCOL, "cut"},
@@ -736,8 +736,8 @@ static void load_survives_no_memory(void **state) {
     long failures = 0;
     bytes_of(&bytes, meta);
     /* The state that is being filled is made first, of memory that we chose: 2 for the map, 2 a table. */
-    for (long nth = 19; (rc = (kw_alloc_fail_nth(nth), load(other, bytes.data, bytes.len, why, sizeof(why)))) != 0;
-         nth++) {
+    for (long nth = 3 + 2 * (KW_META_TABLE_COUNT + 1);
+         (rc = (kw_alloc_fail_nth(nth), load(other, bytes.data, bytes.len, why, sizeof(why)))) != 0; nth++) {
         assert_int_equal(rc, KW_ENOMEM);
         failures++;
     }

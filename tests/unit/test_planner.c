@@ -126,7 +126,7 @@ static void test_split_groups_by_slot_in_order_of_appearance(void **state KW_UNU
     assert_part(&plan, 1, "b", 1, (const uint32_t[]){1});
     assert_int_equal(plan.keys[2], 5); /* its place in argv */
 
-    /* There is one database, whatever the nodes have. */
+    /* Nodes have one database. Where there are more, proxy/commands/copy.c serves it. */
     assert_goes("COPY {t}a {t}b DB 0 REPLACE", KW_PLAN_FORWARD, slot_of("t"));
     assert_refused("COPY {t}a {t}b replace db 1",
                    "-ERR Copying to another database is not allowed in cluster mode\r\n");
@@ -245,7 +245,8 @@ static void test_cross_slot_names_keys_slots_and_tag(void **state KW_UNUSED) {
 static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state KW_UNUSED) {
     char key[3000];
     memset(key, 'k', sizeof(key));
-    memcpy(key, "a\r\nb", 4);
+    key[1] = '\r';
+    key[2] = '\n';
     struct kw_arg argv[] = {{"rename", 6}, {key, sizeof(key)}, {"bar", 3}};
     struct kw_plan plan;
     kw_planner_plan(planner, kw_command_lookup("rename", 6), argv, 3, &plan);
@@ -257,7 +258,10 @@ static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state
 
 static void test_refused_commands_say_why(void **state KW_UNUSED) {
     assert_refused("SAVE", "-ERR 'save' is not supported through Keyway: run it at the node itself\r\n");
-    assert_refused("SWAPDB 0 1", "-ERR 'swapdb' is not supported through Keyway: there is one database only\r\n");
+    assert_refused(
+        "SWAPDB 0 1",
+        "-ERR 'swapdb' is not supported through Keyway: each database has its shard, where its keys lie under "
+        "names that have its number: they could not all be renamed in one step\r\n");
     assert_refused("DEBUG SLEEP 0", "-ERR 'debug' is not supported through Keyway: run it at the node itself\r\n");
     /* A container's row holds for its subcommands. */
     assert_refused("MODULE UNLOAD x",

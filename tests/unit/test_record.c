@@ -21,11 +21,15 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
+#include "raft/state/lock.h"
 #include "raft/state/map.h"
+#include "raft/state/recipe/recipe.h"
 #include "raft/state/record.h"
 #include "raft/state/state.h"
 
 #define SAMPLES "tests/unit/records"
+
+enum { FIRST_TABLES = 7 }; /* those of format level 1 */
 
 static const struct kw_record put_record = {.type = KW_RECORD_PUT,
                                             .request_id = "sixteen bytes id",
@@ -87,6 +91,7 @@ static void each_type_comes_back(void **state) {
     unsigned char value[KW_LEVEL_VALUE];
     record = kw_record_level(value, KW_FORMAT_LEVEL);
     assert_round_trip(&record);
+    assert_round_trip(&(struct kw_record){.type = KW_RECORD_LOCK, .value = "checked later", .value_len = 13});
 }
 
 /* One byte of the record is set; the answer is that. */
@@ -98,7 +103,7 @@ static void strange_records_are_refused(void **state) {
         int code;
     } cases[] = {
         {0, 0, KW_EPROTOCOL},                                        /* no type */
-        {0, 9, KW_EUNKNOWN},                                         /* a type of the future */
+        {0, 99, KW_EUNKNOWN},                                        /* a type of the future */
         {0, 255, KW_EUNKNOWN},  {1, 0, KW_EPROTOCOL},                /* no version */
         {1, 2, KW_EUNKNOWN},                                         /* a version of the future */
         {2, 3, KW_EUNKNOWN},                                         /* a flag of the future */
@@ -232,7 +237,7 @@ static void a_group_is_as_new_as_its_records(void **state) {
     struct kw_str bytes = {0};
     struct kw_record read;
     size_t used;
-    group_with(&bytes, 9);
+    group_with(&bytes, 99);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     kw_str_clear(&bytes);
     group_with(&bytes, KW_RECORD_GROUP); /* never allowed, in no version */
@@ -250,7 +255,8 @@ static void levels_say_what_may_be_written(void **state) {
     assert_false(kw_record_allowed(&record, 1));
     assert_true(kw_record_allowed(&record, 2));
     assert_int_equal(kw_meta_table_count(0), 0);
-    assert_int_equal(kw_meta_table_count(1), KW_META_TABLE_COUNT);
+    assert_int_equal(kw_meta_table_count(1), FIRST_TABLES);
+    assert_int_equal(kw_meta_table_count(KW_FORMAT_LEVEL), KW_META_TABLE_COUNT);
     kw_str_deinit(&group);
 }
 
@@ -269,7 +275,7 @@ static void an_older_version_learns_which_one_it_needs(void **state) {
         kw_record_encode(&entry, &level, KW_FORMAT_LEVEL);
         size_t last = entry.len;
         kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
-        entry.data[last] = 9;
+        entry.data[last] = 99;
         kw_entry_end(&entry, 3);
         struct kw_entry_reader reader;
         assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), 0);
@@ -296,10 +302,10 @@ static void a_process_can_pretend_to_be_old(void **state) {
     assert_int_equal(kw_format_level(), 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     assert_int_equal(kw_record_check(&read), KW_EINVALID);
-    static const char *const none[] = {NULL, "", "0", "3", "x"};
+    static const char *const none[] = {NULL, "", "0", "5", "x"};
     for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_pretend(none[i]);
     assert_int_equal(kw_format_level(), 1);
-    kw_format_pretend("2");
+    kw_format_pretend("4");
     kw_str_deinit(&bytes);
 }
 
@@ -426,13 +432,75 @@ static void apply_one(struct kw_meta_state *meta, uint64_t index, const struct k
     kw_str_deinit(&entry);
 }
 
+/* A request of `owner` for the locks "l" and "m"; what the record points to is in `scratch`. */
+static struct kw_record lock_record(struct kw_str *scratch, const char *owner, uint64_t session) {
+    const struct kw_lock_request request = {
+        .op = KW_LOCK_ACQUIRE,
+        .ttl_ms = 30000,
+        .wait_ms = 1000,
+        .session = session,
+        .queue_max = 100,
+        .owner = {owner, strlen(owner)},
+        .names = {{"l", 1}, {"m", 1}},
+        .name_count = 2,
+    };
+    kw_str_clear(scratch);
+    kw_lock_request_write(scratch, &request);
+    return (struct kw_record){.type = KW_RECORD_LOCK, .value = scratch->data, .value_len = scratch->len};
+}
+
+/* A session, a holder and one who waits. */
+static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
+    const struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = 30000};
+    struct kw_str scratch = {0};
+    kw_lock_request_write(&scratch, &open);
+    struct kw_record record = {.type = KW_RECORD_LOCK, .value = scratch.data, .value_len = scratch.len};
+    apply_one(meta, index, &record);
+    record = lock_record(&scratch, "ann", index);
+    apply_one(meta, index + 1, &record);
+    record = lock_record(&scratch, "bob", 0);
+    apply_one(meta, index + 2, &record);
+    kw_str_deinit(&scratch);
+    return index + 3;
+}
+
+/* The poll of a lock library. */
+static struct kw_record recipe_record(struct kw_str *scratch) {
+    static struct kw_recipe_request request = {
+        .op = KW_RECIPE_RUN,
+        .now_ms = UINT64_C(1700000000123),
+        .db = 2,
+        .count = 6,
+        .words = {{"SET", 3}, {"lock:a", 6}, {"ann", 3}, {"NX", 2}, {"PX", 2}, {"30000", 5}},
+    };
+    kw_str_clear(scratch);
+    kw_recipe_request_write(scratch, &request);
+    return (struct kw_record){.type = KW_RECORD_RECIPE, .value = scratch->data, .value_len = scratch->len};
+}
+
+/* One key, where its prefix is set. */
+static void add_recipes(struct kw_meta_state *meta, uint64_t index) {
+    struct kw_str scratch = {0};
+    apply_one(meta, index,
+              &(struct kw_record){.type = KW_RECORD_PUT,
+                                  .table = KW_META_CONFIG,
+                                  .expect = KW_EXPECT_ANY,
+                                  .key = KW_RECIPE_PREFIX_SETTING,
+                                  .key_len = strlen(KW_RECIPE_PREFIX_SETTING),
+                                  .value = "lock:",
+                                  .value_len = 5});
+    struct kw_record record = recipe_record(&scratch);
+    apply_one(meta, index + 1, &record);
+    kw_str_deinit(&scratch);
+}
+
 /* A bit of everything that a snapshot can hold. */
 static void snapshot_at(struct kw_str *out, unsigned level) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str map = {0};
     static char large[3000];
     uint64_t index = 1;
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
+    for (unsigned i = 0; i < FIRST_TABLES; i++) {
         for (unsigned k = 0; k < 20; k++) {
             char key[32], value[32];
             struct kw_record record = {.type = KW_RECORD_PUT, .table = i, .expect = KW_EXPECT_ANY};
@@ -460,6 +528,8 @@ static void snapshot_at(struct kw_str *out, unsigned level) {
         struct kw_record record = kw_record_level(value, level);
         apply_one(meta, index++, &record);
     }
+    if (level > 2) index = add_locks(meta, index);
+    if (level > 3) add_recipes(meta, index);
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
     const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
@@ -475,6 +545,14 @@ static void snapshot_bytes(struct kw_str *out) {
 
 static void snapshot_2_bytes(struct kw_str *out) {
     snapshot_at(out, 2);
+}
+
+static void snapshot_3_bytes(struct kw_str *out) {
+    snapshot_at(out, 3);
+}
+
+static void snapshot_4_bytes(struct kw_str *out) {
+    snapshot_at(out, 4);
 }
 
 /* The record of a type that has a sample; what its fields point to is in `scratch`. */
@@ -521,6 +599,14 @@ static struct kw_record record_of(enum kw_record_type type, struct kw_str *scrat
         record = kw_record_level(value, 2);
         break;
     }
+    case KW_RECORD_LOCK:
+        record = lock_record(scratch, "ann", 7);
+        memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
+        break;
+    case KW_RECORD_RECIPE:
+        record = recipe_record(scratch);
+        memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
+        break;
     }
     return record;
 }
@@ -532,17 +618,17 @@ static const struct {
 } record_samples[] = {
     {KW_RECORD_PUT, "put-1"},       {KW_RECORD_DELETE, "delete-1"},   {KW_RECORD_MAP, "map-1"},
     {KW_RECORD_DETACH, "detach-1"}, {KW_RECORD_RESTORE, "restore-1"}, {KW_RECORD_NOP, "nop-1"},
-    {KW_RECORD_GROUP, "group-1"},   {KW_RECORD_LEVEL, "level-1"},
+    {KW_RECORD_GROUP, "group-1"},   {KW_RECORD_LEVEL, "level-1"},     {KW_RECORD_LOCK, "lock-1"},
+    {KW_RECORD_RECIPE, "recipe-1"},
 };
 
 static const struct {
     const char *file;
     void (*write)(struct kw_str *out);
 } other_samples[] = {
-    {"entry-1", sample_entry},
-    {"mapdiff-1", diff_bytes},
-    {"snapshot-1", snapshot_bytes},
-    {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
+    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},
+    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
+    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes},
 };
 
 static void sample_bytes(struct kw_str *out, enum kw_record_type type) {
@@ -581,7 +667,7 @@ static void record_samples_are_read(void **state) {
 static void what_is_written_has_a_sample(void **state) {
     (void)state;
     struct kw_str bytes = {0}, committed = {0};
-    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_LEVEL; type++) {
+    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_RECIPE; type++) {
         bool found = false;
         kw_str_clear(&bytes);
         sample_bytes(&bytes, (enum kw_record_type)type);
@@ -636,7 +722,7 @@ static void map_samples_are_read(void **state) {
 
 /* `backup`: it came as one, without the proxies. */
 static void check_snapshot_content(const struct kw_meta_state *meta, bool backup) {
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
+    for (unsigned i = 0; i < FIRST_TABLES; i++) {
         const struct kw_ptable *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
         struct kw_ptable_item item;
         bool there = !backup || i != KW_META_PROXIES;
@@ -653,6 +739,23 @@ static void check_snapshot_content(const struct kw_meta_state *meta, bool backup
     assert_int_equal(map->node_count, 3);
     assert_string_equal(map->nodes[2].host, "node3.example");
     assert_int_equal(map->owner[8192], 1);
+}
+
+static void locks_of_a_snapshot_are_read(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = kw_meta_state_new();
+    struct kw_str bytes = {0};
+    struct kw_claim claim;
+    struct kw_arg name = {"m", 1}, ann = {"ann", 3}, bob = {"bob", 3};
+    char why[128] = "";
+    read_sample(&bytes, "snapshot-3");
+    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_true(kw_claim_find(meta, &name, &ann, &claim));
+    assert_true(claim.token == 145 && claim.session == 144);
+    assert_true(kw_claim_find(meta, &name, &bob, &claim));
+    assert_true(claim.token == 0 && claim.wait_ms == 1000);
+    kw_meta_state_free(meta);
+    kw_str_deinit(&bytes);
 }
 
 static void snapshot_sample_is_read(void **state) {
@@ -673,7 +776,7 @@ static void snapshot_sample_is_read(void **state) {
     kw_format_pretend("1");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
     assert_non_null(strstr(why, "run Keyway 0.1.0 or newer"));
-    kw_format_pretend("2");
+    kw_format_pretend("3");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_int_equal(kw_meta_state_level(meta), 2);
     check_snapshot_content(meta, false);
@@ -739,6 +842,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(entry_sample_is_read),
         cmocka_unit_test(map_samples_are_read),
         cmocka_unit_test(snapshot_sample_is_read),
+        cmocka_unit_test(locks_of_a_snapshot_are_read),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -312,7 +312,7 @@ static void assert_level(void) {
 static int put(struct node *node, const char *key, const void *value, size_t len, const char *id, struct tally *tally) {
     struct kw_record record = {
         .type = KW_RECORD_PUT,
-        .table = KW_META_LOCKS,
+        .table = KW_META_FAMILIES,
         .expect = KW_EXPECT_ANY,
         .key = key,
         .key_len = strlen(key),
@@ -328,7 +328,7 @@ static int put(struct node *node, const char *key, const void *value, size_t len
 
 static bool has(const struct node *node, const char *key, const char *value) {
     struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(node->replica), KW_META_LOCKS);
+    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(node->replica), KW_META_FAMILIES);
     if (!kw_ptable_get(table, key, strlen(key), &item)) return false;
     return item.value_len == strlen(value) && memcmp(item.value, value, item.value_len) == 0;
 }
@@ -392,7 +392,7 @@ static void test_elects_and_commits(void **state KW_UNUSED) {
 
 static int put_group(struct node *node, struct tally *tally) {
     struct kw_record part = {
-        .type = KW_RECORD_PUT, .table = KW_META_LOCKS, .expect = KW_EXPECT_ANY, .key = "k", .key_len = 1};
+        .type = KW_RECORD_PUT, .table = KW_META_FAMILIES, .expect = KW_EXPECT_ANY, .key = "k", .key_len = 1};
     struct kw_str group = {0};
     kw_record_encode(&group, &part, KW_FORMAT_LEVEL);
     struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
@@ -425,6 +425,24 @@ static void test_level_waits_for_all(void **state KW_UNUSED) {
     for (unsigned i = 0; i < facts.member_count; i++) {
         assert_int_equal(facts.members[i].level, facts.members[i].peer.id == gone ? 0 : KW_FORMAT_LEVEL);
     }
+}
+
+static bool group_is_taken(void *ctx) {
+    struct node *head = leader();
+    int code = head ? put_group(head, ctx) : KW_ENOTLEADER;
+    if (code) assert_int_equal(code, KW_ENOTLEADER); /* "try again", not that a member is too old */
+    return code == 0;
+}
+
+static void test_level_after_a_restart(void **state KW_UNUSED) {
+    struct tally tally = {0};
+    start_three();
+    settle();
+    for (uint64_t id = 1; id <= 3; id++) stop(id);
+    start_three();
+    if (!wait_for(group_is_taken, &tally)) fail_msg("the level is forgotten");
+    await(&tally, 1);
+    assert_int_equal(tally.good, 1);
 }
 
 static void test_follower_refuses(void **state KW_UNUSED) {
@@ -633,7 +651,7 @@ static void test_large_snapshot(void **state KW_UNUSED) {
     start_three();
     settle();
     assert_level();
-    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(leader()->replica), KW_META_LOCKS);
+    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(leader()->replica), KW_META_FAMILIES);
     assert_int_equal(kw_ptable_count(table), count);
 }
 
@@ -968,6 +986,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         WORLD_TEST(test_elects_and_commits),
         WORLD_TEST(test_level_waits_for_all),
+        WORLD_TEST(test_level_after_a_restart),
         WORLD_TEST(test_follower_refuses),
         WORLD_TEST(test_reads),
         WORLD_TEST(test_read_without_a_majority),

@@ -57,6 +57,20 @@ static void test_commands_are_counted_apart(void **state KW_UNUSED) {
     kw_stats_deinit(&stats);
 }
 
+static void test_times_are_counted_by_powers_of_two(void **state KW_UNUSED) {
+    struct kw_stats stats = {0}, sum = {0};
+    struct kw_str out = {0};
+    static const uint64_t times[] = {0, 1, 3, 100, 127, 128, UINT64_MAX};
+    for (size_t i = 0; i < KW_ARRAY_LEN(times); i++) kw_stats_time(&stats, command("get"), times[i]);
+    kw_stats_time(&stats, command("blpop"), 5000000);
+    kw_stats_add(&sum, &stats);
+    kw_stats_print_times(&sum, &out);
+    assert_string_equal(out.data, "1=1,2=2,4=3,128=5,256=6,2147483648=7");
+    kw_str_deinit(&out);
+    kw_stats_deinit(&stats);
+    kw_stats_deinit(&sum);
+}
+
 static void test_error_names_end_where_redis_ends_them(void **state KW_UNUSED) {
     struct kw_stats stats = {0};
     error(&stats, "-ERRX y\r\n"); /* ERR is only its beginning */
@@ -117,6 +131,7 @@ static void test_sums_over_workers(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_commands_are_counted_apart),
+        cmocka_unit_test(test_times_are_counted_by_powers_of_two),
         cmocka_unit_test(test_error_names_end_where_redis_ends_them),
         cmocka_unit_test(test_made_up_error_names_are_bounded),
         cmocka_unit_test(test_sums_over_workers),

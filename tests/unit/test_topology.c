@@ -98,6 +98,21 @@ static struct kw_topology *calm_map(void) {
 
 /* ---- parsing ---- */
 
+static void replicas_own_no_slots(void **state) {
+    (void)state;
+    struct kw_str out = {0};
+    line(&out, 'a', "master", 0, 1, "0-99");
+    line(&out, 'b', "myself,slave", 'a', 1, "99-200");
+    struct kw_topo_view *view = view_of(&out);
+    unsigned slots;
+    uint64_t epoch;
+    kw_topo_view_self_claims(view, &slots, &epoch);
+    assert_int_equal(slots, 0);
+    assert_string_equal(kw_topo_view_owner(view, 99), id_of('a'));
+    assert_null(kw_topo_view_owner(view, 100));
+    kw_topo_view_free(view);
+}
+
 static void formats_of_servers(void **state) {
     struct kw_str text = {0};
     (void)state;
@@ -562,6 +577,7 @@ static void seeds(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(replicas_own_no_slots),
         cmocka_unit_test(formats_of_servers),
         cmocka_unit_test(own_address_is_repaired),
         cmocka_unit_test(garbage_is_refused),

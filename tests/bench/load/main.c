@@ -66,6 +66,7 @@ static void run_requests(const struct load_options *options, const struct load_n
     struct load_run *run = kw_calloc(1, sizeof(*run));
     struct load_cpu before;
     load_draw_init(&draw, options);
+    load_nodes_select((unsigned)options->database);
     struct load_source *source = source_make(options, nodes, value, &draw);
     struct load_run_options how = {
         .clients = (uint32_t)options->connections, .pipeline = (uint32_t)options->pipeline, .rate = options->rate};

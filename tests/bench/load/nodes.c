@@ -92,6 +92,20 @@ redisContext *load_node_link(const struct load_node *node) {
     return link;
 }
 
+static unsigned selected;
+
+void load_nodes_select(unsigned database) {
+    selected = database;
+}
+
+static void select_database(int fd) {
+    char text[32];
+    int len = snprintf(text, sizeof(text), "SELECT %u\r\n", selected);
+    if (send(fd, text, (size_t)len, MSG_NOSIGNAL) != len || recv(fd, text, 5, MSG_WAITALL) != 5 || text[0] != '+') {
+        load_die("cannot select database %u", selected);
+    }
+}
+
 int load_node_connect(const struct load_node *node) {
     char port[16];
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
@@ -104,6 +118,7 @@ int load_node_connect(const struct load_node *node) {
         load_die("cannot connect to %s:%u: %m", node->host, node->port);
     }
     freeaddrinfo(found);
+    if (selected) select_database(fd);
     int on = 1;
     if (setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)) != 0 || fcntl(fd, F_SETFL, O_NONBLOCK) != 0) {
         load_die("cannot set up a connection: %m");

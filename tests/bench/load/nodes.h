@@ -28,6 +28,9 @@ struct load_nodes {
 void load_nodes_init(struct load_nodes *nodes, const struct load_addresses *addresses, bool cluster);
 void load_nodes_deinit(struct load_nodes *nodes);
 
+/* The database that connections for the load select from now on. */
+void load_nodes_select(unsigned database);
+
 /* The node for a key: its slot's owner in cluster mode, else the given one. */
 unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, size_t len, unsigned otherwise);
 

@@ -51,6 +51,7 @@ static const struct option table[] = {
     {"--seed", OPTION_COUNT, AT(seed), 0, UINT64_MAX, "N", "of the random keys (1)"},
     {"--subscribers", OPTION_COUNT, AT(subscribers), 1, 1000000, "N", "of fanout"},
     {"--command", OPTION_COMMAND, AT(commands), 0, 0, "'WORD ...'", "of workload command; may be repeated"},
+    {"--database", OPTION_COUNT, AT(database), 0, 15, "N", "that the load selects (0)"},
     {"--warmup", OPTION_COUNT, AT(warmup), 0, 1ULL << 50, "N", "requests before the measured ones"},
     {"--fill", OPTION_FLAG, AT(fill), 0, 0, "", "writes what the workload reads first"},
     {"--prepare", OPTION_ADDRESSES, AT(prepare), 0, 0, "HOST:PORT,...",

@@ -37,6 +37,7 @@ struct load_options {
     uint64_t seed;
     uint64_t subscribers;
     uint64_t warmup; /* requests */
+    uint64_t database;
 };
 
 void load_options_parse(struct load_options *options, int argc, char **argv);

@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #include "base/alloc.h"
 #include "tests/bench/load/load.h"
@@ -21,6 +22,7 @@ struct attempt {
 };
 
 struct failover {
+    enum meta_request request;
     uint64_t killed_ns, done_ns;
     uint64_t tries;
     struct attempt *attempts; /* one a link */
@@ -45,10 +47,14 @@ static void on_end(struct meta_link *link) {
 
 static const struct meta_owner owner = {.answered = on_answer, .ended = on_end};
 
-static void write_at(struct failover *failover, struct meta_link *link, const struct kw_str *key, uint64_t tag) {
+/* A lock is the link's own, taken once more by its owner; locks of earlier runs may still be held. */
+static void write_at(struct failover *failover, struct meta_link *link, uint64_t tag) {
+    struct kw_str key = {0};
+    kw_str_printf(&key, "failover-%d-%llu", (int)getpid(), (unsigned long long)link->number);
     failover->tries++;
-    meta_link_request(link, META_PUT, key, key, tag);
+    meta_link_request(link, failover->request, &key, &key, tag);
     meta_link_flush(link);
+    kw_str_deinit(&key);
     failover->attempts[link - failover->links].due_ns = load_clock_ns() + AGAIN_NS;
 }
 
@@ -58,13 +64,13 @@ static void wait_answers(struct failover *failover, uint64_t count, int epoll) {
     }
 }
 
-static void wait_commit(struct failover *failover, uint64_t count, const struct kw_str *key, int epoll) {
+static void wait_commit(struct failover *failover, uint64_t count, int epoll) {
     while (failover->done_ns == 0) {
         uint64_t next = UINT64_MAX, now = load_clock_ns();
         if (now - failover->killed_ns > PATIENCE_S * LOAD_NS_PER_SECOND) load_die("no write in %d s", PATIENCE_S);
         for (uint64_t i = 0; i < count; i++) {
             struct attempt *attempt = &failover->attempts[i];
-            if (attempt->due_ns <= now) write_at(failover, &failover->links[i], key, now);
+            if (attempt->due_ns <= now) write_at(failover, &failover->links[i], now);
             if (attempt->due_ns < next) next = attempt->due_ns;
         }
         now = load_clock_ns();
@@ -74,21 +80,23 @@ static void wait_commit(struct failover *failover, uint64_t count, const struct 
 
 void meta_work_failover(const struct meta_options *options, int epoll) {
     uint64_t count = (uint64_t)options->target_count;
-    struct failover failover = {.attempts = kw_calloc(count, sizeof(struct attempt))};
-    struct kw_str key = {0};
-    kw_str_append_text(&key, "failover");
+    struct failover failover = {.request = options->request, .attempts = kw_calloc(count, sizeof(struct attempt))};
     failover.links = meta_links_open(options, &owner, &failover, options->targets, options->target_count, count, epoll);
-    for (uint64_t i = 0; i < count; i++) write_at(&failover, &failover.links[i], &key, 0);
+    for (uint64_t i = 0; failover.request == META_LOCK && i < count; i++) {
+        meta_link_request(&failover.links[i], META_LEASE, NULL, NULL, 0);
+        meta_link_flush(&failover.links[i]);
+    }
+    wait_answers(&failover, count, epoll);
+    for (uint64_t i = 0; i < count; i++) write_at(&failover, &failover.links[i], 0);
     wait_answers(&failover, count, epoll);
     failover.tries = 0;
     for (uint64_t i = 0; i < count; i++) failover.attempts[i].due_ns = 0;
     failover.killed_ns = load_clock_ns();
     if (kill((pid_t)options->kill, SIGKILL) != 0) load_die("kill %llu: %m", (unsigned long long)options->kill);
-    wait_commit(&failover, count, &key, epoll);
-    (void)printf("{\"workload\":\"failover\",\"protocol\":\"%s\",\"gap_us\":%.1f,\"tries\":%llu}\n",
+    wait_commit(&failover, count, epoll);
+    (void)printf("{\"workload\":\"%s\",\"protocol\":\"%s\",\"gap_us\":%.1f,\"tries\":%llu}\n", options->workload,
                  options->protocol->name, load_us(failover.done_ns - failover.killed_ns),
                  (unsigned long long)failover.tries);
     meta_links_close(failover.links, count);
     kw_free(failover.attempts);
-    kw_str_deinit(&key);
 }

@@ -1,19 +1,20 @@
 /*
  * etcd's protocol: unary gRPC calls over one HTTP/2 connection (libnghttp2), one stream a call. The messages of
- * etcdserverpb (rpc.proto: RangeRequest, PutRequest) are small enough to be written by hand:
- * field 1 is the key, field 2 of PutRequest the value; of an answer nothing is looked at but whether a Range has found
- * its key. Status and message of gRPC come in the trailers.
+ * etcdserverpb (rpc.proto: RangeRequest, PutRequest) are small enough to be written by hand,
+ * and so are those of v3lockpb; of an answer nothing is looked at but whether a Range has found its key, and under
+ * which key a lock is held. Status and message of gRPC come in the trailers.
  */
 #include <nghttp2/nghttp2.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/alloc.h"
 #include "tests/bench/load/load.h"
 #include "tests/bench/load_meta/link.h"
 
-enum { WINDOW = 1 << 30, PREFIX = 5, FIELD_BYTES = 2, RANGE_KVS = 2, TEXT_MAX = 256 };
+enum { WINDOW = 1 << 30, PREFIX = 5, FIELD_BYTES = 2, TEXT_MAX = 256 };
 
 struct grpc {
     nghttp2_session *session;
@@ -24,7 +25,7 @@ struct grpc {
 /* One call: its stream's user data. */
 struct call {
     uint64_t tag;
-    bool get;
+    enum meta_request request;
     int status;       /* of gRPC; -1: not said */
     struct kw_str in; /* of the answer, with its prefix */
     struct kw_str message;
@@ -40,39 +41,99 @@ static void varint(struct kw_str *out, uint64_t value) {
     } while (value);
 }
 
+static void number(struct kw_str *out, unsigned field, uint64_t value) {
+    varint(out, field << 3);
+    varint(out, value);
+}
+
 static void field(struct kw_str *out, unsigned number, const struct kw_str *bytes) {
     varint(out, number << 3 | FIELD_BYTES);
     varint(out, bytes->len);
     kw_str_append(out, bytes->data, bytes->len);
 }
 
-/* gRPC's prefix: not compressed, and the length. */
-static void message_make(struct kw_str *out, const struct kw_str *key, const struct kw_str *value) {
-    kw_str_append(out, "\0\0\0\0\0", PREFIX);
+/* How a request is called, and the fields of its message. */
+static void put_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                        const struct kw_str *value) {
+    (void)link;
     field(out, 1, key);
-    if (value) field(out, 2, value);
+    field(out, 2, value);
+}
+
+static void key_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                        const struct kw_str *value) {
+    (void)link;
+    (void)value;
+    field(out, 1, key);
+}
+
+/* Chosen here, so that no answer need be read for it; other runs have others. */
+static uint64_t lease_of(const struct meta_link *link) {
+    return (uint64_t)getpid() << 32 | link->number;
+}
+
+static void lease_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                          const struct kw_str *value) {
+    (void)key;
+    (void)value;
+    number(out, 1, META_LEASE_S);
+    number(out, 2, lease_of(link));
+}
+
+static void lock_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                         const struct kw_str *value) {
+    (void)value;
+    field(out, 1, key);
+    number(out, 2, lease_of(link));
+}
+
+static void unlock_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                           const struct kw_str *value) {
+    (void)link;
+    (void)key;
+    field(out, 1, value);
+}
+
+static const struct method {
+    const char *path;
+    void (*message)(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
+                    const struct kw_str *value);
+} methods[] = {
+    [META_PUT] = {"/etcdserverpb.KV/Put", put_message},
+    [META_GET] = {"/etcdserverpb.KV/Range", key_message},
+    [META_LEASE] = {"/etcdserverpb.Lease/LeaseGrant", lease_message},
+    [META_LOCK] = {"/v3lockpb.Lock/Lock", lock_message},
+    [META_UNLOCK] = {"/v3lockpb.Lock/Unlock", unlock_message},
+};
+
+/* gRPC's prefix: not compressed, and the length. */
+static void message_make(struct kw_str *out, const struct method *method, const struct meta_link *link,
+                         const struct kw_str *key, const struct kw_str *value) {
+    kw_str_append(out, "\0\0\0\0\0", PREFIX);
+    method->message(out, link, key, value);
     uint32_t len = (uint32_t)(out->len - PREFIX);
     for (int i = 0; i < 4; i++) out->data[1 + i] = (char)(len >> (24 - 8 * i));
 }
 
-/* Whether the answer of a Range has a field `kvs`. Fields are skipped by their wire types. */
-static bool has_kvs(const struct kw_str *in) {
+/* The bytes of field 2: `kvs` of a Range's answer, `key` of a Lock's. NULL: there is none. Other fields are skipped by
+ * their wire types. */
+static const char *second_field(const struct kw_str *in, size_t *len) {
     const unsigned char *at = (const unsigned char *)in->data + PREFIX;
     const unsigned char *end = (const unsigned char *)in->data + in->len;
     while (in->len > PREFIX && at < end) {
         unsigned tag = *at++;
-        if (tag >> 3 == RANGE_KVS) return true;
         uint64_t value = 0;
         for (unsigned shift = 0; at < end; shift += 7) {
             value |= (uint64_t)(*at & 0x7f) << shift;
             if (!(*at++ & 0x80)) break;
         }
-        if ((tag & 7) == FIELD_BYTES) {
-            if (value > (uint64_t)(end - at)) return false;
-            at += value;
-        }
+        if ((tag & 7) != FIELD_BYTES) continue;
+        if (value > (uint64_t)(end - at)) return NULL;
+        *len = value;
+        if (tag >> 3 == 2) return (const char *)at;
+        at += value;
     }
-    return false;
+    return NULL;
 }
 
 static struct call *call_of(nghttp2_session *session, int32_t stream) {
@@ -117,11 +178,17 @@ static int on_stream_close(nghttp2_session *session, int32_t stream, uint32_t er
     struct meta_link *link = user;
     struct call *call = call_of(session, stream);
     if (!call) return 0;
+    size_t len = 0;
+    const char *found = second_field(&call->in, &len);
     struct meta_answer answer = {.tag = call->tag,
                                  .failed = error != 0 || call->status != 0,
-                                 .missing = call->get && !has_kvs(&call->in),
+                                 .missing = call->request == META_GET && !found,
                                  .text = call->text,
                                  .len = strlen(call->text)};
+    if (call->request == META_LOCK && !answer.failed && found) {
+        answer.text = found;
+        answer.len = len;
+    }
     nghttp2_session_set_stream_user_data(session, stream, NULL);
     link->due--;
     link->owner->answered(link, &answer);
@@ -190,15 +257,15 @@ static void request_grpc(struct meta_link *link, enum meta_request request, cons
                          const struct kw_str *value, uint64_t tag) {
     struct grpc *grpc = link->state;
     if (request == META_PING) load_die("etcd has no PING");
-    bool get = request == META_GET;
+    const struct method *method = &methods[request];
     struct call *call = kw_calloc(1, sizeof(*call));
     call->tag = tag;
-    call->get = get;
+    call->request = request;
     call->status = -1;
-    message_make(&call->message, key, get ? NULL : value);
+    message_make(&call->message, method, link, key, value);
     nghttp2_nv headers[] = {header(":method", "POST"),
                             header(":scheme", "http"),
-                            header(":path", get ? "/etcdserverpb.KV/Range" : "/etcdserverpb.KV/Put"),
+                            header(":path", method->path),
                             header(":authority", grpc->authority),
                             header("content-type", "application/grpc"),
                             header("te", "trailers")};

@@ -13,11 +13,14 @@
 #include "base/str.h"
 #include "cluster/topology/seeds.h"
 
-enum meta_request { META_PUT, META_GET, META_PING };
+/* LEASE is what etcd's locks belong to; UNLOCK takes the text that LOCK was answered. */
+enum meta_request { META_PUT, META_GET, META_PING, META_LEASE, META_LOCK, META_UNLOCK };
+
+enum { META_LEASE_S = 600 }; /* longer than any run */
 
 struct meta_link;
 
-/* One answer; `text` is the value that was read, or what went wrong, borrowed for the call. */
+/* One answer; `text` is the value that was read, the lock that was taken, or what went wrong; borrowed for the call. */
 struct meta_answer {
     uint64_t tag;
     bool failed;
@@ -52,6 +55,7 @@ struct meta_link {
     const char *secret; /* keyway-meta's; borrowed; "": none */
     const char *table;  /* of its records; borrowed */
     const struct kw_seed *address;
+    uint64_t number; /* from 1: who it is as the owner of locks */
     int epoll, fd;
     bool writing; /* EPOLLOUT is asked for */
     bool dead;

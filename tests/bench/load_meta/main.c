@@ -34,6 +34,7 @@ struct meta_link *meta_links_open(const struct meta_options *options, const stru
                                       .ctx = ctx,
                                       .secret = options->secret,
                                       .table = options->table,
+                                      .number = i + 1,
                                       .address = &targets[i % (uint64_t)target_count]};
         meta_link_open(&links[i], epoll);
     }
@@ -57,6 +58,7 @@ void meta_latency_append(struct kw_str *line, const char *name, const struct loa
 
 int main(int argc, char **argv) {
     static void (*const run[])(const struct meta_options *, int) = {[META_WORK_LOAD] = meta_work_load,
+                                                                    [META_WORK_LOCK] = meta_work_lock,
                                                                     [META_WORK_FAILOVER] = meta_work_failover,
                                                                     [META_WORK_PUSH] = meta_work_push};
     struct meta_options options;

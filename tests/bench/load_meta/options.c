@@ -35,7 +35,7 @@ struct option {
 static const struct option table[] = {
     {"--protocol", OPTION_PROTOCOL, 0, 0, "NAME", "keyway or etcd"},
     {"--targets", OPTION_ADDRESSES, AT(targets), AT(target_count), "HOST:PORT,...", "connections take turns"},
-    {"--workload", OPTION_WORK, 0, 0, "NAME", "put, get (linearizable), ping, failover or push"},
+    {"--workload", OPTION_WORK, 0, 0, "NAME", "put, get (linearizable), ping, lock, failover, lock-failover or push"},
     {"--secret", OPTION_TEXT, AT(secret), 0, "TEXT", "of keyway-meta"},
     {"--table", OPTION_TEXT, AT(table), 0, "NAME", "of keyway-meta's records (config)"},
     {"--clients", OPTION_COUNT, AT(clients), 0, "N", "connections (1)"},
@@ -59,10 +59,9 @@ static const struct {
     const char *name;
     enum meta_work work;
     enum meta_request request;
-} works[] = {{"put", META_WORK_LOAD, META_PUT},
-             {"get", META_WORK_LOAD, META_GET},
-             {"ping", META_WORK_LOAD, META_PING},
-             {"failover", META_WORK_FAILOVER, META_PUT},
+} works[] = {{"put", META_WORK_LOAD, META_PUT},          {"get", META_WORK_LOAD, META_GET},
+             {"ping", META_WORK_LOAD, META_PING},        {"lock", META_WORK_LOCK, META_LOCK},
+             {"failover", META_WORK_FAILOVER, META_PUT}, {"lock-failover", META_WORK_FAILOVER, META_LOCK},
              {"push", META_WORK_PUSH, META_PUT}};
 
 KW_NORETURN static void refuse(const char *fmt, ...) KW_PRINTF(1, 2);
@@ -150,7 +149,7 @@ static void check(const struct meta_options *options) {
     if (options->work == META_WORK_NONE) refuse("--workload is missing");
     if (options->target_count == 0) refuse("--targets is missing");
     bool resp = options->protocol == &meta_protocol_resp;
-    bool load = options->work == META_WORK_LOAD;
+    bool load = options->work == META_WORK_LOAD || options->work == META_WORK_LOCK;
     if (load && (options->requests > 0) == (options->seconds > 0)) refuse("either --requests or --seconds");
     if (!resp && (options->request == META_PING || options->work == META_WORK_PUSH)) {
         refuse("etcd has no workload %s", options->workload);

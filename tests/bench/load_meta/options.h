@@ -8,7 +8,7 @@
 #include "cluster/topology/seeds.h"
 #include "tests/bench/load_meta/link.h"
 
-enum meta_work { META_WORK_NONE, META_WORK_LOAD, META_WORK_FAILOVER, META_WORK_PUSH };
+enum meta_work { META_WORK_NONE, META_WORK_LOAD, META_WORK_LOCK, META_WORK_FAILOVER, META_WORK_PUSH };
 
 struct meta_options {
     struct kw_seed *targets; /* own */

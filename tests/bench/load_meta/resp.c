@@ -3,6 +3,7 @@
  * byte. Replies come in the order of the requests: their tags wait in a ring. A reply that is not whole waits in
  * `part`.
  */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -60,19 +61,34 @@ static void close_resp(struct meta_link *link) {
     kw_free(resp);
 }
 
+/* An owner's lock needs no lease of its own: a PING stands for it. */
+static void lock_resp(struct meta_link *link, enum meta_request request, const struct kw_str *key) {
+    struct kw_str *out = &link->out;
+    char owner[32];
+    snprintf(owner, sizeof(owner), "client-%llu", (unsigned long long)link->number);
+    kw_str_append_text(out, request == META_LOCK ? "*7\r\n$4\r\nLOCK\r\n$7\r\nACQUIRE\r\n"
+                                                 : "*5\r\n$4\r\nLOCK\r\n$7\r\nRELEASE\r\n");
+    kw_str_resp_bulk(out, key->data, key->len);
+    kw_str_resp_text(out, "OWNER");
+    kw_str_resp_text(out, owner);
+    if (request == META_LOCK) kw_str_append_text(out, "$2\r\nPX\r\n$6\r\n600000\r\n");
+}
+
 static void request_resp(struct meta_link *link, enum meta_request request, const struct kw_str *key,
                          const struct kw_str *value, uint64_t tag) {
     struct kw_str *out = &link->out;
     tag_push(link->state, tag);
-    if (request == META_PING) {
+    if (request == META_LOCK || request == META_UNLOCK) {
+        lock_resp(link, request, key);
+    } else if (request == META_PING || request == META_LEASE) {
         kw_str_append_text(out, "*1\r\n$4\r\nPING\r\n");
-        return;
+    } else {
+        kw_str_append_text(out, request == META_PUT ? "*5\r\n$6\r\nKEYWAY\r\n$3\r\nPUT\r\n"
+                                                    : "*5\r\n$6\r\nKEYWAY\r\n$6\r\nLINEAR\r\n$3\r\nGET\r\n");
+        kw_str_resp_text(out, link->table);
+        kw_str_resp_bulk(out, key->data, key->len);
+        if (request == META_PUT) kw_str_resp_bulk(out, value->data, value->len);
     }
-    kw_str_append_text(out, request == META_PUT ? "*5\r\n$6\r\nKEYWAY\r\n$3\r\nPUT\r\n"
-                                                : "*5\r\n$6\r\nKEYWAY\r\n$6\r\nLINEAR\r\n$3\r\nGET\r\n");
-    kw_str_resp_text(out, link->table);
-    kw_str_resp_bulk(out, key->data, key->len);
-    if (request == META_PUT) kw_str_resp_bulk(out, value->data, value->len);
 }
 
 void meta_link_command(struct meta_link *link, const char *const *words, const size_t *lens, size_t count,

@@ -1,5 +1,5 @@
 /*
- * The three kinds of work. Each opens its links, runs to its end and prints one line of JSON on standard output; what
+ * The kinds of work. Each opens its links, runs to its end and prints one line of JSON on standard output; what
  * cannot be measured ends the process.
  */
 #ifndef KW_BENCH_META_WORK_H
@@ -10,7 +10,9 @@
 
 /* put, get, ping: closed loop, or open with --rate. */
 void meta_work_load(const struct meta_options *options, int epoll);
-/* Kills a node and writes at the others until one write is committed. */
+/* Every client takes a lock of its own and gives it back, again and again. What is counted is the pair. */
+void meta_work_lock(const struct meta_options *options, int epoll);
+/* Kills a node and writes, or takes locks, at the others until one request has succeeded. */
 void meta_work_failover(const struct meta_options *options, int epoll);
 /* Changes the map and waits until every watcher has it. */
 void meta_work_push(const struct meta_options *options, int epoll);

@@ -70,13 +70,10 @@ static void obey(int nth, int node, uint64_t told) {
     struct proxy *proxy = &sim.proxies[nth];
     if (told < proxy->told) return;
     proxy->told = told;
-    if (node == NOBODY) {
-        proxy->fenced = NOBODY;
-        return;
-    }
-    if (proxy->fenced != node) proxy_loses(nth, node, 0);
+    if (node != NOBODY && proxy->fenced != node) proxy_loses(nth, node, 0);
     proxy->fenced = node;
-    if (!sim_chance(sim.loss)) sim_post(NOBODY, sim_way(), report, nth, 0, (uint32_t)told);
+    /* A planned failover only keeps durable writes away, of which there are none here. */
+    if ((uint32_t)told && !sim_chance(sim.loss)) sim_post(NOBODY, sim_way(), report, nth, 0, (uint32_t)told);
 }
 
 static void take_map(int nth, int shard, uint64_t epoch) {

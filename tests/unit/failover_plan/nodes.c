@@ -241,6 +241,8 @@ const char *node_run(int nth, enum command command) {
         break;
     case CMD_TAKEOVER: return take_over(nth);
     case CMD_BUMP: bump(nth); break;
+    case CMD_REJOIN:
+        return "ERR it is no primary without slots"; /* whoever calls itself a primary here has its slots */
     default: break;
     }
     return NULL;

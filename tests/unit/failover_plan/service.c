@@ -202,9 +202,9 @@ static void step_down(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     kw_failover_update(metas[nth].failover);
 }
 
-/* The new leader knows that it leads before it has all that was committed. */
-static void elect(int a KW_UNUSED, int anyway, uint64_t b KW_UNUSED) {
-    int old = sim.leader, next = (int)sim_pick(METAS);
+/* The new leader knows that it leads before it has all that was committed. `wish`: the node to elect; 0: any. */
+static void elect(int a KW_UNUSED, int anyway, uint64_t wish) {
+    int old = sim.leader, next = wish ? (int)wish - 1 : (int)sim_pick(METAS);
     if (!anyway && old != NOBODY && runs(old) && metas[old].leads) return;
     if (!runs(next) || next == old) {
         sim_post(NOBODY, sim_pick(100), elect, 0, anyway, 0);
@@ -226,6 +226,13 @@ static void elect(int a KW_UNUSED, int anyway, uint64_t b KW_UNUSED) {
 
 void leader_moves(void) {
     sim_post(NOBODY, 0, elect, 0, 1, 0);
+}
+
+int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
+int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
+    (void)replica, (void)done, (void)ctx;
+    if (runs((int)id - 1)) sim_post(NOBODY, sim_pick(10), elect, 0, 1, id);
+    return 0;
 }
 
 static void leader_lost(int nth) {
@@ -635,8 +642,9 @@ void __wrap_kw_prober_ask(struct kw_prober *prober, const char *id) {
     prober->places[node].probe.asked_ms = sim.now_ms;
 }
 
-static enum command command_of(const char **argv) {
-    if (strcmp(argv[0], "EVAL") == 0) return CMD_TAKEOVER;
+static enum command command_of(const char **argv, int argc) {
+    enum { TAKEOVER_WORDS = 7 };
+    if (strcmp(argv[0], "EVAL") == 0) return argc == TAKEOVER_WORDS ? CMD_TAKEOVER : CMD_REJOIN;
     if (strcmp(argv[1], "PAUSE") == 0) return CMD_PAUSE;
     if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
     if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
@@ -647,10 +655,10 @@ static enum command command_of(const char **argv) {
 typedef kw_control_link_reply_fn reply_fn;
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v);
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v) {
-    static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP"};
+    static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
     int node = watched(to, id);
     if (node == NOBODY || !to->places[node].linked || c < 2) return KW_EUNREACHABLE;
-    enum command command = command_of(v);
+    enum command command = command_of(v, c);
     sim_trace("  %d: %s to node %d", to->owner->nth, names[command], node);
     if (command == CMD_TAKEOVER) {
         struct promise *promise = &promises[(serial + 1) % PROMISES];
@@ -786,6 +794,7 @@ static void observe(int a, int b, uint64_t c) {
 static void meta_start(int nth) {
     static const bool enabled = true;
     static const long long down_after_ms = DOWN_AFTER_MS;
+    static const bool keep_lost = false;
     struct kw_replica *replica = &metas[nth];
     struct kw_str vote = replica->vote;
     memset(replica, 0, sizeof(*replica));
@@ -798,6 +807,7 @@ static void meta_start(int nth) {
                                           .secret = "",
                                           .enabled = &enabled,
                                           .down_after_ms = &down_after_ms,
+                                          .keep_lost = &keep_lost,
                                           .fenced = are_fenced,
                                           .ctx = replica};
     replica->failover = kw_failover_new((uv_loop_t *)(void *)replica, &options);

@@ -76,7 +76,7 @@ struct node {
     bool promoted;                 /* by a TAKEOVER, and the map has named no other since */
 };
 
-enum command { CMD_INFO, CMD_PAUSE, CMD_RESUME, CMD_TAKEOVER, CMD_VIEW, CMD_BUMP };
+enum command { CMD_INFO, CMD_PAUSE, CMD_RESUME, CMD_TAKEOVER, CMD_VIEW, CMD_BUMP, CMD_REJOIN };
 
 void nodes_begin(void);
 void node_kill(int nth);
@@ -137,8 +137,9 @@ struct sim {
     unsigned loss, late; /* messages in a thousand */
     bool told;           /* traces are printed */
     bool planned_only, calm, writes, healed;
-    bool slow_news; /* between the nodes, and to the observer */
-    bool aimed;     /* the first replica that is promoted freezes at once */
+    bool slow_news;                                    /* between the nodes, and to the observer */
+    bool aimed;                                        /* the first replica that is promoted freezes at once */
+    enum { NO_SNAG, SNAG_CHOSEN, SNAG_PROMOTED } snag; /* when the first replica that is chosen freezes, for good */
     const char *wrong;
     struct process processes[METAS + NODES_MAX];
     struct node nodes[NODES_MAX];

@@ -1,0 +1,31 @@
+'use strict';
+/* For families.py: so many jobs in three queues of BullMQ, each with a worker, until all are done. Arguments: port, jobs. */
+
+const path = require('node:path');
+const { Queue, Worker } = require(path.join(__dirname, '../compat/node_modules/bullmq'));
+
+const [port, jobs] = process.argv.slice(2).map(Number);
+const connection = { host: '127.0.0.1', port, maxRetriesPerRequest: null };
+const names = ['mail', 'email', 'order']; // whose slots are on three shards
+const options = { removeOnComplete: true };
+
+async function run() {
+  let left = Math.floor(jobs / names.length) * names.length;
+  const queues = names.map((name) => new Queue(name, { connection }));
+  for (const queue of queues) {
+    const batch = Array.from({ length: jobs / names.length }, (_, n) => ({ name: 'job', data: { n }, opts: options }));
+    while (batch.length) await queue.addBulk(batch.splice(0, 100));
+  }
+  const work = async ({ data }) => data.n;
+  const workers = names.map((name) => new Worker(name, work, { connection, concurrency: 10 }));
+  await new Promise((resolve) => {
+    for (const worker of workers) worker.on('completed', () => --left || resolve());
+  });
+  await Promise.all([...workers, ...queues].map((one) => one.close()));
+  console.log(JSON.stringify({ jobs }));
+}
+
+run().catch((error) => {
+  console.error(error);
+  process.exit(1);
+});

@@ -1,0 +1,158 @@
+"""
+`./dev bench families`: what names cost that Keyway maps: of keys in numbered databases, and of families in database 0.
+
+* the processor time of the proxy for a request in database 3, and beside ten families, as a multiple of that in database 0;
+* the time of a script at its node, with the line that maps names and without;
+* BullMQ with three queues, which a family spreads over three shards, beside one plain Redis: processor time of the nodes.
+
+The ways of a row take turns in short rounds; shown is the median of each round's ratio. The functions of the library beside
+several round trips: `./dev bench library`.
+"""
+
+import argparse
+import collections
+import json
+import os
+import statistics
+import subprocess
+
+import cost_meter
+import cost_workloads
+import generator
+import harness
+import measure
+
+FAMILIES = " --family ".join("f%d fam%d:{*}:*" % (n, n) for n in range(10)).split()
+
+# `key` and `beside` are names with %s: the same command in database 0 of a proxy without families, and on as many shards.
+# `which` is the proxy, `goal` is for the processor time.
+Request = collections.namedtuple("Request", "title command which database key beside goal")
+REQUESTS = [
+    Request("GET, database 3", "GET", "plain", 3, "key:%s", "{email}:%s", 1.05),
+    Request("SET, database 3", "SET", "plain", 3, "key:%s", "{email}:%s", 1.05),
+    Request("GET beside ten families", "GET", "families", 0, "key:%s", "key:%s", 1.02),
+    Request("GET of a key of the tenth family", "GET", "families", 0, "fam9:%s:x", "fam9:%s:x", None),
+]
+
+SCRIPTS = {1: "local k = KEYS[1] return redis.call('GET', k)",
+           11: "local k = KEYS[1] for i = 1, 10 do redis.call('GET', k) end return redis.call('GET', k)"}
+CALLS = 3000
+
+
+def median(samples):
+    return "%.2f (%.2f-%.2f)" % (statistics.median(samples), min(samples), max(samples))
+
+
+def proxy_seconds(proxy, command, key, database, options, pipeline):
+    """Processor time of the proxy for a million requests."""
+    text = "%s %s%s" % (command, key % "__rand__", " __value__" if command == "SET" else "")
+    words = ["--workload", "command", "--command", text, "--keys", 10000, "--database", database, "--pipeline", pipeline]
+    words += ["--seconds", options.seconds, "--warmup", 1000, "--watch", proxy.pid]
+    sample = generator.run(["--targets", "%s:%d" % (harness.HOST, proxy.port)], words, options.seconds)
+    assert not sample["errors"], sample["first_error"]
+    return sample["watched_cpu_seconds"][0] * 1e6 / sample["requests"]
+
+
+def time_ratios(proxies, row, options, pipeline):
+    for number in range(options.rounds):
+        ways = [(proxies[row.which], row.command, row.key, row.database), (proxies["plain"], row.command, row.beside, 0)]
+        spent = {way: proxy_seconds(*ways[way], options, pipeline) for way in ([0, 1] if number % 2 else [1, 0])}
+        yield spent[0] / spent[1]
+
+
+def instructions(meter, command, key, database):
+    def make(proxy):
+        value = [cost_workloads.SMALL] if command == "SET" else []
+        talkers, units = cost_workloads.clients(lambda n: [(command, key % n, *value)])(proxy)
+        for talker in talkers:
+            talker.client.ok("SELECT", database)
+        return talkers, units
+
+    return meter.measure(cost_workloads.Row("", "request", make, 20))["instructions"]
+
+
+def show_requests(cluster, proxies, options):
+    print("| beside the same command in database 0 | processor time of the proxy | the same, pipeline 32 | goal | its instructions |")
+    print("|---|---|---|---|---|")
+    settings = {"plain": {}, "families": {"family": FAMILIES}}
+    times = {row: [median(list(time_ratios(proxies, row, options, pipeline))) for pipeline in (1, 32)] for row in REQUESTS}
+    meters = {name: cost_meter.Instructions(cluster, more) for name, more in settings.items()}
+    for row in REQUESTS:
+        own = instructions(meters[row.which], row.command, row.key, row.database)
+        other = instructions(meters["plain"], row.command, row.beside, 0)
+        goal = "%.2f" % row.goal if row.goal else "-"
+        print("| %s | %s | %s | %.2f |" % (row.title, " | ".join(times[row]), goal, own / other), flush=True)
+    for meter in meters.values():
+        meter.stop()
+
+
+def node_us(proxy, nodes, text, database):
+    """Microseconds of a call at its node, as that one counts."""
+    with proxy.client() as client:
+        client.ok("SELECT", database)
+        client.ok("EVAL", text, 1, "key:1")
+        for node in nodes:
+            node("CONFIG", "RESETSTAT")
+        client.pipeline([("EVAL", text, 1, "key:1")] * CALLS)
+    stats = [line for node in nodes for line in node("INFO", "commandstats").decode().splitlines() if line.startswith("cmdstat_eval:")]
+    assert len(stats) == 1, stats
+    fields = dict(field.split("=") for field in stats[0].split(":")[1].split(","))
+    return int(fields["usec"]) / int(fields["calls"])
+
+
+def show_scripts(proxy, nodes, options):
+    more = {calls: [] for calls in SCRIPTS}
+    for _ in range(options.rounds * 3):
+        for calls, text in SCRIPTS.items():
+            more[calls].append(node_us(proxy, nodes, text, 3) - node_us(proxy, nodes, text, 0))
+    one, eleven = (statistics.median(more[calls]) for calls in (1, 11))
+    print("\nA script in database 3 takes its node %.1f us more than in database 0 (goal 3), and %.2f us for each further command (goal 0.4)."
+          % (one, (eleven - one) / 10), flush=True)
+
+
+def jobs(port, count):
+    script = os.path.join(harness.REPO, "tests", "bench", "bullmq.js")
+    done = subprocess.run(["node", script, str(port), str(count)], capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr[-500:]
+    return json.loads(done.stdout)
+
+
+def show_queues(proxy, cluster, options):
+    with harness.Server() as plain:
+        sides = {"keyway": (proxy, [node.proc.pid for node in cluster.nodes]), "redis": (plain, [plain.proc.pid])}
+        used = {name: [] for name in sides}
+        for number in range(options.rounds + 1):
+            for name in sorted(sides, reverse=number % 2 == 0):
+                server, pids = sides[name]
+                with measure.Processor({"nodes": pids}) as processor:
+                    jobs(server.port, options.jobs)
+                used[name].append(processor.spent["nodes"] * 1e6 / options.jobs)
+        ratios = [k / r for k, r in list(zip(used["keyway"], used["redis"]))[1:]]  # the first round loads the scripts
+        shards = sum(any(b"bull:" in key for key in node("KEYS", "*")) for node in cluster.nodes)
+    print("\nBullMQ, three queues, which lie on %d shards: processor time of the nodes a job is %s times that of one plain Redis (goal 1.2); %.0f and %.0f us."
+          % (shards, median(ratios), statistics.median(used["keyway"][1:]), statistics.median(used["redis"][1:])), flush=True)
+
+
+def main(words):
+    parser = argparse.ArgumentParser("./dev bench families", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=7, help="how often the ways of a row take turns (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.5, help="of each turn (%(default)s)")
+    parser.add_argument("--jobs", type=int, default=3000, help="of BullMQ, each turn (%(default)s)")
+    parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="a part of it")
+    options = parser.parse_args(words)
+    cluster = harness.Cluster(3, node_timeout=15000)
+    proxies = {
+        "plain": harness.Proxy(cluster, {"workers": 1}),
+        "families": harness.Proxy(cluster, {"workers": 1, "family": FAMILIES}),
+        "queues": harness.Proxy(cluster, {"workers": 1, "family": ["bull", "bull:{*}:*"]}),
+    }
+    if options.only in (None, "requests"):
+        show_requests(cluster, proxies, options)
+    if options.only in (None, "scripts"):
+        show_scripts(proxies["plain"], cluster.nodes, options)
+    if options.only in (None, "queues"):
+        cluster.flush()
+        show_queues(proxies["queues"], cluster, options)
+    for proxy in proxies.values():
+        proxy.stop()
+    cluster.stop()

@@ -1,0 +1,122 @@
+"""
+`./dev bench library`: the bundled functions beside the same thing written by hand, as one command after the other.
+
+One client that waits for each answer, as a web request does, in front of Keyway with three shards. Both ways take turns in
+short rounds on keys of their own, so that what else the machine does meets both. What is written by hand is also not safe:
+between its commands others come in, so a limit can be exceeded and a rank can be of another moment.
+"""
+
+import argparse
+import itertools
+import random
+import statistics
+import sys
+import time
+import uuid
+
+import harness
+import measure
+
+WINDOW_MS = 60000
+LIMIT = 100
+MEMBERS = 100000
+PAGE = 11
+
+
+# Each way is called as way(client, number) and does one whole piece of work.
+
+
+def window_by_hand(client, number):
+    key, now = "hand:{user:%d}" % (number % 1000), int(time.time() * 1000)
+    client.ok("ZREMRANGEBYSCORE", key, "-inf", now - WINDOW_MS)
+    if client.ok("ZCARD", key) < LIMIT:
+        client.ok("ZADD", key, now, uuid.uuid4().hex)
+        client.ok("PEXPIRE", key, WINDOW_MS)
+
+
+def window(client, number):
+    client.ok("FCALL", "kw_limit_window", 1, "limit:{user:%d}" % (number % 1000), LIMIT, WINDOW_MS)
+
+
+def points_by_hand(client, number):
+    member = "member:%d" % random.randrange(MEMBERS)
+    client.ok("ZINCRBY", "hand:board", random.randrange(100), member)
+    client.ok("ZREVRANK", "hand:board", member)
+
+
+def points(client, number):
+    client.ok("FCALL", "kw_board_add", 1, "board", "member:%d" % random.randrange(MEMBERS), random.randrange(100))
+
+
+def page_by_hand(client, number):
+    rank = client.ok("ZREVRANK", "hand:board", "member:%d" % random.randrange(MEMBERS))
+    first = max(0, rank - PAGE // 2)
+    client.ok("ZREVRANGE", "hand:board", first, first + PAGE - 1, "WITHSCORES")
+
+
+def page(client, number):
+    client.ok("FCALL", "kw_board_around", 1, "board", "member:%d" % random.randrange(MEMBERS), PAGE)
+
+
+ROWS = [
+    ("sliding-window limiter", "4", window_by_hand, window),
+    ("leaderboard: add points, get the rank", "2", points_by_hand, points),
+    ("leaderboard: the page around a member", "2", page_by_hand, page),
+]
+
+
+def fill(client):
+    """Both boards with all members, whose scores have many ties."""
+    for start in range(0, MEMBERS, 500):
+        members = [("member:%d" % n, n % 5000) for n in range(start, start + 500)]
+        client.pipeline([("ZADD", "hand:board", score, member) for member, score in members])
+        client.pipeline([("FCALL", "kw_board_set", 1, "board", member, score) for member, score in members])
+
+
+class Way:
+    """The samples of one way: microseconds of each piece of work, and processor time."""
+
+    def __init__(self, work):
+        self.work, self.times_us, self.spent = work, [], {"proxy": 0.0, "nodes": 0.0}
+        self.numbers = itertools.count()
+
+    def run(self, client, groups, seconds):
+        until = time.perf_counter() + seconds
+        with measure.Processor(groups) as processor:
+            while True:
+                began = time.perf_counter()
+                if began > until:
+                    break
+                self.work(client, next(self.numbers))
+                self.times_us.append((time.perf_counter() - began) * 1e6)
+        for name in self.spent:
+            self.spent[name] += processor.spent[name]
+
+    def cells(self):
+        each = [self.spent[name] * 1e6 / len(self.times_us) for name in ("proxy", "nodes")]
+        return "%.0f / %.0f | %.0f | %.0f" % (statistics.median(self.times_us), harness.percentile(self.times_us, 0.99), *each)
+
+
+def main(words):
+    options = argparse.ArgumentParser("./dev bench library", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--rounds", type=int, default=10, help="how often the two ways take turns (%(default)s)")
+    options.add_argument("--seconds", type=float, default=0.4, help="of each turn (%(default)s)")
+    options = options.parse_args(words)
+    cluster = harness.Cluster(3, node_timeout=15000)
+    proxy = harness.Proxy(cluster, {"workers": 1})
+    groups = {"proxy": [proxy.pid], "nodes": [node.proc.pid for node in cluster.nodes]}
+    harness.load_library(proxy)
+    with proxy.client() as client:
+        fill(client)
+        print("| | | round trips | time, p50 / p99 | proxy | nodes |\n|---|---|---|---|---|---|")
+        for title, trips, by_hand, function in ROWS:
+            ways = [("by hand", trips, Way(by_hand)), ("library", "1", Way(function))]
+            for _ in range(options.rounds):
+                for _, _, way in ways:
+                    way.run(client, groups, options.seconds)
+            for name, count, way in ways:
+                print("| %s | %s | %s | %s |" % (title, name, count, way.cells()))
+                sys.stdout.flush()
+    print("\nMicroseconds for one piece of work; of processor time in the proxy and in the nodes.")
+    proxy.stop()
+    cluster.stop()

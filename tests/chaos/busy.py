@@ -1,0 +1,92 @@
+#!/usr/bin/python3
+"""
+`./dev chaos busy`: nothing fails, and nothing may be failed over. The Redis nodes fork (BGSAVE) with data in memory, run scripts
+of three seconds, and compete with clients and with programs that take all the processors; the judge counts failovers, of which
+there must be none, and reads what clients were told as failover.py does. Ends with "N passed, N failed, N skipped".
+"""
+
+import argparse
+import random
+import sys
+import threading
+import time
+
+import failover
+import harness
+from harness import ReplyError
+
+SCRIPT_S = 3
+VALUE, VALUES = 1 << 20, 100  # for each shard
+BURN = "while True: pass"
+
+
+class Busy(failover.Run):
+    def __init__(self, seed):
+        super().__init__(seed, 0)
+        self.scripts = self.saves = 0
+
+    def fill(self):
+        with self.proxies[0].client() as c:
+            for shard in range(3):
+                for i in range(VALUES):
+                    c.ok("SET", self.cluster.key(shard, "large%d" % i), bytes([i]) * VALUE)
+
+    def run_scripts(self):
+        """One after the other, at any shard. Others wait for its end."""
+        rng = random.Random(self.seed)
+        while not self.stop.is_set():
+            with self.proxies[0].client(timeout=60) as c:
+                reply = c("EVAL", harness.LUA_BUSY + "busy(%d)" % SCRIPT_S, 1, self.cluster.key(rng.randrange(3), "script"))
+            if isinstance(reply, ReplyError):
+                self.judge.fail("a script: %r" % reply)
+            self.scripts += 1
+            self.stop.wait(rng.uniform(0, 4))
+
+    def save(self):
+        """All at once. One that runs a script, or still saves, is asked next time."""
+        for node in self.cluster.nodes:
+            with node.client() as c:
+                self.saves += not isinstance(c("BGSAVE"), ReplyError)
+
+    def failovers(self):
+        return [line for node in self.meta.nodes for line in node.log().splitlines() if "failover: primary" in line]
+
+
+def main():
+    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--minutes", type=float, default=60)
+    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    options = options.parse_args()
+    print("seed %d" % options.seed, flush=True)
+    run, found = Busy(options.seed), []
+    try:
+        run.fill()
+        burners = [harness.spawn([sys.executable, "-c", BURN], None, None) for _ in range(2)]
+        scripts = threading.Thread(target=run.run_scripts, daemon=True)
+        for thread in [scripts] + run.clients:
+            thread.start()
+        deadline = time.monotonic() + 60 * options.minutes
+        while time.monotonic() < deadline and not run.judge.failures and not run.failovers():
+            run.save()
+            time.sleep(5)
+        found = run.failovers()
+        for line in found:
+            run.judge.fail("a failover: " + line)
+        run.stop.set()
+        scripts.join(60)
+        for burner in burners:
+            harness.end_process(burner)
+        run.verdict()
+    except AssertionError as e:
+        run.judge.fail(str(e))
+        print(run.meta.tails(30))
+    finally:
+        run.close()
+    print("%d requests, %d scripts of %d s, %d saves, %d failovers" % (
+        run.judge.requests, run.scripts, SCRIPT_S, run.saves, len(found)))
+    print("%d passed, %d failed, 0 skipped" % (not run.judge.failures, len(run.judge.failures)))
+    return 1 if run.judge.failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

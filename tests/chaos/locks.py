@@ -1,0 +1,179 @@
+#!/usr/bin/python3
+"""
+`./dev chaos locks`: clients take, renew, lose and release locks while the metadata nodes are killed, frozen, cut off, get
+bad disks and wrong clocks; and then the judgement over the history of all of them:
+
+* no two hold a lock at one time that may not: exclusive, readers and writers, at most N at a counting one. A holder relies
+  on its lock from the reply until its lease is over, measured from before it sent the request;
+* nobody loses a lock before that;
+* a grant that was asked for after another was answered has the higher fencing token, whatever lock it is for;
+* at the end every lock can be had.
+
+Prints what was done, and ends with "N passed, N failed, N skipped". The seed is printed; it fixes which faults come.
+"""
+
+import os
+import sys
+import time
+
+sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
+
+import meta  # noqa: E402
+
+CLIENTS = 12
+EXCLUSIVE, SHARED, COUNTING = "exclusive", "shared", "counting"
+# name -> how it is taken; few, so that clients meet.
+LOCKS = {"one": EXCLUSIVE, "two": EXCLUSIVE, "three": EXCLUSIVE, "book": SHARED, "seats": COUNTING}
+LIMIT = 3
+TTLS_MS = (300, 1000, 4000)
+
+
+class Hold:
+    """What one client relied on: the lock was its own from `granted` to `until`, seconds of this process's monotonic clock."""
+
+    def __init__(self, name, writes, token, asked, granted, until):
+        self.name, self.writes, self.token = name, writes, token
+        self.asked, self.granted, self.until = asked, granted, until
+
+    def __repr__(self):
+        return "token %d, asked %.4f, held %.4f to %.4f" % (self.token, self.asked, self.granted, self.until)
+
+
+def collide(holds, kind):
+    """Pairs that should not have held one lock at one time. `holds` are of one name."""
+    found, current = [], []
+    for hold in sorted(holds, key=lambda h: h.granted):
+        current = [other for other in current if other.until > hold.granted]
+        if kind == COUNTING:
+            found += [(current[0], hold)] if len(current) >= LIMIT else []
+        else:
+            found += [(other, hold) for other in current if hold.writes or other.writes]
+        current.append(hold)
+    return found
+
+
+def disorder(holds):
+    """Pairs of which the later one has a token that is not higher."""
+    found, highest = [], None
+    answered = sorted(holds, key=lambda h: h.granted)
+    at = 0
+    for hold in sorted(holds, key=lambda h: h.asked):
+        while at < len(answered) and answered[at].granted < hold.asked:
+            if highest is None or answered[at].token > highest.token:
+                highest = answered[at]
+            at += 1
+        if highest is not None and highest.token >= hold.token:
+            found.append((highest, hold))
+    return found
+
+
+class Judge(meta.Judge):
+    def __init__(self):
+        super().__init__()
+        self.holds = []
+        self.refused = self.renewed = 0
+
+    def held(self, hold):
+        with self.lock:
+            self.holds.append(hold)
+
+    def summary(self):
+        return "%d grants, %d renewals, %d refusals" % (len(self.holds), self.renewed, self.refused)
+
+    def look(self):
+        for name, kind in LOCKS.items():
+            for first, second in collide([hold for hold in self.holds if hold.name == name], kind):
+                self.fail("%s (%s) had two owners: %r, and %r" % (name, kind, first, second))
+        for first, second in disorder(self.holds):
+            self.fail("tokens out of order: %s %r, then %s %r" % (first.name, first, second.name, second))
+
+
+class Client:
+    """Takes one lock after another, each time as a new owner."""
+
+    def __init__(self, me, link, judge, rng, stop):
+        self.me, self.link, self.judge, self.rng, self.stop = me, link, judge, rng, stop
+        self.count = 0
+
+    def run(self):
+        while not self.stop.is_set():
+            self.count += 1
+            self.take(self.rng.choice(list(LOCKS)), "%d-%d" % (self.me, self.count))
+
+    def ask(self, *words, wait_s=0.0):
+        reply = self.link.insist(("LOCK",) + words, meta.ANSWER_S + wait_s)
+        if isinstance(reply, Exception):
+            self.judge.fail("LOCK %s answered %s" % (" ".join(map(str, words)), reply))
+        return reply
+
+    def take(self, name, owner):
+        ttl, wait = self.rng.choice(TTLS_MS), self.rng.choice((0, 0, 200, 2000))
+        writes = LOCKS[name] != SHARED or self.rng.random() < 0.3
+        how = ("LIMIT", LIMIT) if LOCKS[name] == COUNTING else () if writes else ("SHARED",)
+        asked = time.monotonic()
+        token = self.ask("ACQUIRE", name, "OWNER", owner, "PX", ttl, "WAIT", wait, "REQ", owner, *how, wait_s=wait / 1000)
+        if not isinstance(token, int):
+            self.judge.refused += 1
+            time.sleep(self.rng.uniform(0, 0.02))
+            return
+        hold = Hold(name, writes, token, asked, time.monotonic(), asked + ttl / 1000)
+        self.judge.wrote()
+        self.keep(hold, owner, ttl)
+        self.judge.held(hold)
+
+    def keep(self, hold, owner, ttl):
+        """Some work, with a look now and then; at the end it is released, or left to its lease, as by a client that died."""
+        for _ in range(self.rng.choice((0, 1, 1, 3))):
+            time.sleep(self.rng.uniform(0, ttl / 2500))
+            if not self.look(hold, owner, ttl):
+                return
+        if self.rng.random() < 0.2:
+            return
+        hold.until = min(hold.until, time.monotonic())
+        self.ask("RELEASE", hold.name, "OWNER", owner, "REQ", owner)
+
+    def look(self, hold, owner, ttl):
+        """Renews the lock or looks at its token. False: it is lost, or nobody knows."""
+        sent = time.monotonic()
+        if self.rng.random() < 0.5:
+            reply, good = self.ask("RENEW", hold.name, "OWNER", owner, "PX", ttl), 1
+        else:
+            reply, good = self.ask("CHECK", hold.name, "OWNER", owner), hold.token
+        if isinstance(reply, Exception) or self.stop.is_set():
+            return False
+        if reply != good:
+            if time.monotonic() < hold.until:
+                self.judge.fail("%s was lost early (%r): %r" % (hold.name, reply, hold))
+            return False
+        if good == 1:
+            hold.until = max(hold.until, sent + ttl / 1000)
+            self.judge.renewed += 1
+        return True
+
+
+def client(me, link, judge, rng, stop):
+    Client(me, link, judge, rng, stop).run()
+
+
+class Run(meta.Run):
+    judge_of = Judge
+
+    def start_load(self):
+        for me in range(CLIENTS):
+            self._work(client, me, meta.Follower, self.judge, meta.random, self.stop)
+        self.progress("before the first fault")
+
+    def progress(self, when, count=15):
+        return super().progress(when, count)
+
+    def judge_records(self):
+        self.judge.look()
+        with self.cluster.leader().raw() as c:
+            for name in LOCKS:
+                words = ("ACQUIRE", name, "OWNER", "last", "PX", 1000, "WAIT", max(TTLS_MS) + 3000)
+                if not isinstance(c("LOCK", *words), int):
+                    self.judge.fail("%s cannot be had any more" % name)
+
+
+if __name__ == "__main__":
+    sys.exit(meta.main(Run, __doc__))

@@ -1,0 +1,350 @@
+#!/usr/bin/python3
+"""
+`./dev chaos moves`: slots go back and forth between shards, by `keyway-cli shard add`, `shard remove`, `reshard` and
+`rebalance`, while clients write, read and scan through two proxies, and while one process after the other dies or freezes:
+primaries, replicas, metadata nodes, proxies, the tool itself. The judgement, beside that of failover.py:
+
+* after each change every key is at one shard, with its value and its expiry, and no copies are left;
+* all nodes and the metadata service agree on who owns each slot, and no slot is left open;
+* a scan through a proxy gives every key that was there throughout;
+* clients get no error that slots cause (MOVED, ASK, TRYAGAIN, CLUSTERDOWN ...), and none at all where nobody dies.
+
+The seed is printed; it fixes which changes and faults come. Ends with "N passed, N failed, N skipped".
+"""
+
+import argparse
+import collections
+import os
+import random
+import subprocess
+import sys
+import time
+
+import data
+import failover
+import harness
+from harness import ReplyError, wait_until
+from meta_harness import SECRET, pairs
+
+KEYS = 5000
+FAR_MS = 4000000000000  # when they expire, and another one for each key
+LATE_MS = 2000  # MIGRATE sends how long a key has left, so that it gains what that takes
+AGREED_S = 20
+COMMAND_S = 120
+MOST_SLOTS = 3000
+# What a client may hear while processes die: the write may have run, or did not for want of a replica.
+OF_FAULTS = {"INDOUBT", "NOREPLICAS"}
+
+
+class MovesJudge(failover.FailoverJudge):
+    calm_since = None  # nobody has died since then, nor will for now
+
+    def __init__(self, durable):
+        super().__init__(durable)
+        self.errors = collections.Counter()
+        self.scans, self.latest_ms = 0, 0
+
+    def heard(self, replies, commands, sent):
+        calm = self.calm_since and sent > self.calm_since
+        if replies is None and calm:
+            self.fail("a connection ended by itself after %r" % (commands,))
+        for reply in replies or []:
+            if isinstance(reply, ReplyError):
+                self.errors[reply.code] += 1
+                if calm or reply.code not in OF_FAULTS:
+                    self.fail("%r answered %s%r" % (commands, "when nobody had died: " if calm else "", reply))
+
+
+class Heard:
+    """A client whose errors are judged, too."""
+
+    def ask(self, *commands):
+        sent = time.monotonic()
+        replies = super().ask(*commands)
+        if not self.stop.is_set():
+            self.judge.heard(replies, commands, sent)
+        return replies
+
+
+class Writer(Heard, failover.Writer):
+    def step(self):
+        if self.rng.random() < 0.2:
+            self.sequence += 1
+            self.write_over_slots(self.rng.randrange(data.TAGS), "%d-%d" % (self.number, self.sequence))
+        else:
+            super().step()
+
+
+class Reader(Heard, failover.Reader):
+    pass
+
+
+class Scanner(Heard, data.Client):
+    """One scan after the other. A connection that ends takes its scan with it."""
+
+    def step(self):
+        cursor, found, conn = b"0", set(), self.conn
+        while not self.stop.is_set():
+            replies = self.ask(("SCAN", cursor, "MATCH", "k[0-9]*", "COUNT", self.rng.randrange(200, 2000)))
+            if self.conn is not conn or isinstance(replies[0], ReplyError):
+                return
+            cursor, keys = replies[0]
+            found.update(keys)
+            if cursor == b"0":
+                self.judge.scans += 1
+                missed = {b"k%d" % i for i in range(KEYS)} - found
+                if missed:
+                    self.judge.fail("a scan missed %d keys: %s" % (len(missed), sorted(missed)[:5]))
+                return
+            time.sleep(0.002)
+
+
+class Run(failover.Run):
+    def __init__(self, seed, durable):
+        super().__init__(seed, durable)
+        self.judge = MovesJudge(durable)
+        self.clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
+        self.spares = [self.spare(name) for name in ("spare", "spare replica")]
+        self.cluster.nodes += self.spares
+        self.command = None  # the tool, as long as it runs
+        self.faults = FAULTS
+        self.changes = dict.fromkeys(CHANGES, 0)
+        self.done = dict.fromkeys(FAULTS, 0)
+        with self.proxies[0].client() as c:
+            written = c.pipeline([("SET", "k%d" % i, "v%d" % i, "PXAT", FAR_MS + i) for i in range(KEYS)])
+            assert set(written) == {b"OK"}, written
+
+    def spare(self, name):
+        folder = os.path.join(self.cluster.dir, name.replace(" ", "-"))
+        os.mkdir(folder)
+        return harness.Server(None, folder, self.cluster.nodes[0].config, cluster=True).start()
+
+    # ---- what is there
+
+    def members(self):
+        """Rows of KEYWAY NODES with their servers."""
+        servers = {node.port: node for node in self.cluster.nodes}
+        return [(row, servers[int(row["address"].rsplit(":", 1)[1])]) for row in self.nodes()]
+
+    def healthy(self):
+        members = self.members()
+        primaries = [row["id"] for row, _ in members if row["role"] == "primary"]
+        replicas = [row["primary"] for row, _ in members if row["role"] == "replica"]
+        return (
+            self.meta.leader().keyway("OPS") == []
+            and sorted(primaries) == sorted(replicas)
+            and all(row["reachable"] == 1 and row["failed"] == 0 for row, _ in members)
+            and harness.replicas_online([node for _, node in members]) == len(replicas)
+        )
+
+    def has_spares(self):
+        return len(self.nodes()) > 6
+
+    def node_of(self, row):
+        return next(node for other, node in self.members() if other["id"] == row["id"])
+
+    # ---- changes
+
+    def shards(self):
+        return [row for row in self.nodes() if row["role"] == "primary"]
+
+    def add(self):
+        return ["shard", "add", self.spares[0].addr, "--replica", self.spares[1].addr, "--large"]
+
+    def remove(self):
+        """Of the two spares whichever leads; they are empty afterwards."""
+        return ["shard", "remove", self.spares[0].addr, "--large"]
+
+    def reshard(self):
+        source, target = self.rng.sample(self.shards(), 2)
+        slots = self.rng.choice((1, 100, self.rng.randrange(1, MOST_SLOTS)))
+        return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"], "--large"]
+
+    def rebalance(self):
+        return ["rebalance", "--large"]
+
+    def cli(self, words):
+        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        argv = [harness.bin_path("keyway-cli")] + words + ["--meta", ",".join(self.meta.addresses())]
+        self.command = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        try:
+            text = self.command.communicate(timeout=COMMAND_S)[0].decode()
+        except subprocess.TimeoutExpired:
+            self.command.kill()
+            raise AssertionError("`keyway-cli %s` still runs after %d s: %r" % (" ".join(words), COMMAND_S, self.meta.leader().keyway("OPS")))
+        return self.command.returncode, text
+
+    def carry_out(self, words):
+        """As people do: what was interrupted is typed again."""
+        for attempt in range(10):
+            code, text = self.cli(words)
+            if code == 0:
+                return
+            print("         exit code %d of `%s`: %s" % (code, " ".join(words), text.strip().rsplit("\n", 1)[-1]), flush=True)
+            if self.judge.calm_since:
+                self.judge.fail("nobody had died: " + text)
+            if words[0] in ("reshard", "rebalance"):
+                return
+            time.sleep(0.2)
+        self.judge.fail("`keyway-cli %s` failed %d times" % (" ".join(words), attempt + 1))
+
+    # ---- faults, beside those of failover.py
+
+    def nothing(self):
+        pass
+
+    def kill_command(self):
+        """The tool only looks on, or is about to begin."""
+        if self.command and self.command.poll() is None:
+            self.command.kill()
+
+    def freeze_replica(self):
+        self.freeze(self.node("replica"), 3)
+
+    def freeze_leader(self):
+        leader = self.meta.leader()
+        leader.stop()
+        time.sleep(self.rng.uniform(0.05, 3))
+        self.meta.heal()
+
+    def freeze_proxy(self):
+        proxy = self.rng.choice(self.proxies)
+        proxy.proc.send_signal(harness.signal.SIGSTOP)
+        time.sleep(self.rng.uniform(0.05, 1.5))
+        proxy.proc.send_signal(harness.signal.SIGCONT)
+
+    def pause(self):
+        for words in (["ops", "pause"], ["ops", "resume"]):
+            argv = [harness.bin_path("keyway-cli")] + words + ["--meta", ",".join(self.meta.addresses())]
+            subprocess.run(argv, env=dict(os.environ, KEYWAY_SECRET=SECRET), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=60)
+            time.sleep(self.rng.uniform(0, 0.5))
+
+    # ---- one change, with one fault
+
+    def start_load(self):
+        self.began = time.monotonic()
+        for client in self.clients:
+            client.start()
+
+    def next_change(self):
+        shares = [row["slots"] for row in self.shards()]
+        other = "rebalance" if max(shares) - min(shares) > 1 else "reshard"
+        return self.rng.choice(("reshard", other, "remove" if self.has_spares() else "add"))
+
+    def one_change(self, change, fault):
+        delay = self.rng.uniform(0, self.rng.choice((0.3, 1.5)))
+        words = CHANGES[change](self)
+        print("%8.1f %s, and %s after %.2f s" % (time.monotonic() - self.began, " ".join(words), fault, delay), flush=True)
+        self.judge.calm_since = time.monotonic() if fault == "nothing" else None
+        work = harness.Worker(self.carry_out, words)
+        time.sleep(delay)
+        self.faults[fault](self)
+        ended = time.monotonic()
+        work.finish(4 * COMMAND_S)
+        self.wait_healthy()
+        wait_until(self.served, failover.SERVED_S, "both proxies to serve all shards after " + fault)
+        self.slowest = max(self.slowest, (time.monotonic() - ended, "%s with %s" % (change, fault)))
+        self.judge.judge_reigns()
+        self.judge_slots()
+        self.judge_keys()
+        self.judge.calm_since = None
+        self.changes[change] += 1
+        self.done[fault] += 1
+
+    # ---- the judgement
+
+    def disagreements(self):
+        """Nodes that name another owner than the metadata service, or have open slots."""
+        wanted, found = {}, []
+        for first, last, place, *_ in self.meta.leader().keyway("SLOTS"):
+            wanted.update(dict.fromkeys(range(first, last + 1), place[2].decode()))
+        if len(wanted) != harness.SLOTS:
+            return ["the metadata service knows owners of %d slots only" % len(wanted)]
+        for _, node in self.members():
+            named = {}
+            for node_id, _, _, ranges in self.cluster.node_table(node):
+                for text in ranges:
+                    first, _, last = text.partition("-")
+                    named.update(dict.fromkeys(range(int(first), int(last or first) + 1), node_id))
+            wrong = [slot for slot in wanted if named.get(slot) != wanted[slot]]
+            if wrong:
+                slot = wrong[0]
+                found.append("%s: %d slots, such as %d: %s instead of %s" % (node.addr, len(wrong), slot, named.get(slot), wanted[slot]))
+            if "[" in next(line for line in node("CLUSTER", "NODES").decode().splitlines() if "myself" in line):
+                found.append("%s has open slots" % node.addr)
+        return found
+
+    def judge_slots(self):
+        try:
+            wait_until(lambda: not self.disagreements(), AGREED_S, "everybody to agree on the slots")
+        except harness.WaitTimeout:
+            self.judge.fail("; ".join(self.disagreements()))
+
+    def judge_keys(self):
+        with self.proxies[0].client() as c:
+            values = c.pipeline([("GET", "k%d" % i) for i in range(KEYS)])
+            expiries = c.pipeline([("PEXPIRETIME", "k%d" % i) for i in range(KEYS)])
+        wrong = [i for i in range(KEYS) if values[i] != b"v%d" % i]
+        if wrong:
+            self.judge.fail("%d keys are lost, such as k%d: %r" % (len(wrong), wrong[0], values[wrong[0]]))
+            return
+        late_ms = max(abs(expiry - FAR_MS - i) for i, expiry in enumerate(expiries))
+        self.judge.latest_ms = max(self.judge.latest_ms, late_ms)
+        if late_ms > LATE_MS:
+            self.judge.fail("a key expires %d ms late" % late_ms)
+        seen = {}
+        for row, node in self.members():
+            for key in node("KEYS", "*") if row["role"] == "primary" else []:
+                if key in seen:
+                    self.judge.fail("%r is at %s and at %s" % (key, seen[key], node.addr))
+                    return
+                seen[key] = node.addr
+        left = [key for key in seen if key.startswith(b"keyway:")]
+        if left:
+            self.judge.fail("copies are left: %r" % left)
+
+
+CHANGES = {"reshard": Run.reshard, "rebalance": Run.rebalance, "add": Run.add, "remove": Run.remove}
+FAULTS = {
+    name: getattr(Run, name)
+    for name in (
+        "nothing", "kill_primary", "kill_replica", "freeze_primary", "freeze_primary_long", "freeze_replica", "planned", "kill_leader",
+        "freeze_leader", "kill_leader_and_primary", "no_majority", "kill_proxy", "freeze_proxy", "kill_command", "pause",
+    )
+}
+
+
+def main():
+    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--seconds", type=float, default=1800)
+    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    options.add_argument("--durable", type=int, default=1)
+    options.add_argument("--only", help="these faults, with commas between them")
+    options = options.parse_args()
+    print("seed %d" % options.seed, flush=True)
+    run = Run(options.seed, options.durable)
+    if options.only:
+        run.faults = {name: run.faults[name] for name in options.only.split(",")}
+    judge = run.judge
+    try:
+        run.start_load()
+        while time.monotonic() < run.began + options.seconds and not judge.failures:
+            run.one_change(run.next_change(), run.rng.choice(list(run.faults)))
+        run.verdict()
+    except AssertionError as e:
+        judge.fail(str(e))
+    finally:
+        if judge.failures:
+            print(run.meta.tails(40))
+        run.close()
+    print("%d requests, %d scans; errors: %s; keys expire at most %d ms late" % (
+        judge.requests, judge.scans, ", ".join("%d %s" % (n, code) for code, n in judge.errors.items()) or "none", judge.latest_ms))
+    print("changes: %s; faults: %s; longest until all was well: %.1f s after %s" % (
+        ", ".join("%d %s" % (n, name) for name, n in run.changes.items()),
+        ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
+    print("%d passed, %d failed, 0 skipped" % (0 if judge.failures else sum(run.done.values()), len(judge.failures)))
+    return 1 if judge.failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,64 @@
+"""Celery in database 3, as anybody sets it up in front of one Redis: queues, results, chords, and what it says to its workers."""
+
+import unittest
+
+import redis
+import support
+from celery import Celery, chain, chord, group
+from celery.contrib.testing.worker import start_worker
+
+URL = "redis://%s:%d/3" % (support.HOST, support.PORT)
+WAIT = 20 * support.TIME_SCALE
+
+app = Celery("jobs", broker=URL, backend=URL)
+app.conf.update(task_routes={"add_low": {"queue": "low"}}, worker_hijack_root_logger=False)
+
+
+@app.task(name="add")
+def add(a, b):
+    return a + b
+
+
+@app.task(name="add_low")
+def add_low(a, b):
+    return a + b
+
+
+@app.task(name="total")
+def total(numbers):
+    return sum(numbers)
+
+
+@app.task(name="third_time", bind=True, max_retries=2)
+def third_time(self):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0)
+    return self.request.retries
+
+
+class Jobs(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        with redis.Redis(support.HOST, support.PORT, db=3) as r:
+            r.flushdb()
+        cls.enterClassContext(start_worker(app, pool="solo", perform_ping_check=False, queues=["celery", "low"], loglevel="ERROR"))
+
+    def test_two_queues(self):
+        results = [task.delay(n, 1) for n in range(10) for task in (add, add_low)]
+        self.assertEqual([result.get(WAIT) for result in results], [n + 1 for n in range(10) for _ in range(2)])
+
+    def test_chords(self):
+        self.assertEqual(chord((add.s(n, n) for n in range(20)), total.s()).delay().get(WAIT), 380)
+        nested = chain(add.s(1, 1), group(add.s(n) for n in range(5)), total.s())
+        self.assertEqual(nested.delay().get(WAIT), 20)
+
+    def test_a_task_that_is_tried_again(self):
+        self.assertEqual(third_time.delay().get(WAIT), 2)
+
+    def test_the_worker_hears(self):
+        heard = app.control.broadcast("ping", reply=True, limit=1, timeout=WAIT)
+        self.assertEqual([list(one.values()) for one in heard], [[{"ok": "pong"}]])
+
+
+if __name__ == "__main__":
+    support.main()

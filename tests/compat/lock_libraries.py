@@ -1,0 +1,134 @@
+#!/usr/bin/python3
+"""
+Lock libraries of Debian's Python packages on the lock prefix, as lock_libraries.js runs those of npm, whose arguments and
+lines these are: lock_libraries.py PORT PORT ROUNDS. `expired` is 0 where the library's lease cannot be made short.
+"""
+
+import contextlib
+import json
+import sys
+import threading
+import time
+import uuid
+
+import redis
+from django.conf import settings
+from django.core.cache import caches
+from kombu.transport.redis import Mutex, MutexHeld
+from rq.scheduler import RQScheduler
+
+CLIENTS = 5
+LEASE, SHORT = 20, 1  # seconds
+PORTS = [int(port) for port in sys.argv[1:3]]
+ROUNDS = int(sys.argv[3])
+settings.configure(CACHES={
+    str(nth): {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": "redis://127.0.0.1:%d/0" % port}
+    for nth, port in enumerate(PORTS)
+})
+
+
+def connect(nth):
+    return redis.Redis(port=PORTS[nth % len(PORTS)], socket_timeout=20)
+
+
+def poll(take):
+    """What `take` answers, once that is something."""
+    while True:
+        taken = take()
+        if taken:
+            return taken
+        time.sleep(0.01)
+
+
+# Each takes the lock for the nth client, and answers what gives it back.
+def django(nth, name, lease):
+    lock = caches[str(nth % len(PORTS))].lock(name, timeout=lease, sleep=0.01)
+    lock.acquire()
+    lock.reacquire()
+    return lock.release
+
+
+def django_add(nth, name, lease):
+    cache = caches[str(nth % len(PORTS))]
+    poll(lambda: cache.add(name, "me", lease))
+    return lambda: cache.delete(name)
+
+
+def kombu(nth, name, lease):
+    """The mutex of Celery's workers."""
+    stack, client = contextlib.ExitStack(), connect(nth)
+
+    def take():
+        try:
+            stack.enter_context(Mutex(client, name, lease))
+            return True
+        except MutexHeld:
+            return False
+
+    poll(take)
+    return stack.close
+
+
+def rq(nth, name, _lease):
+    scheduler = RQScheduler([name], connection=connect(nth))
+    poll(scheduler.acquire_locks)
+    scheduler.heartbeat()
+    return scheduler.release_locks
+
+
+def new_name(library):
+    return "lock:%s:%s" % (library.__name__, uuid.uuid4())
+
+
+def expire(library):
+    """How long another client has to wait, in ms, for a lock that is not given back."""
+    name, began = new_name(library), time.monotonic()
+    kept = library(0, name, SHORT)
+    release = library(1, name, LEASE)
+    waited = time.monotonic() - began
+    release()
+    del kept
+    return round(waited * 1000 + 0.5)
+
+
+def contend(library):
+    name, inside = new_name(library), []
+    count = {"library": library.__name__, "taken": 0, "together": 0, "thrown": 0, "why": "", "expired": 0}
+
+    def client(nth):
+        done = 0
+        while done < ROUNDS:
+            try:
+                release = library(nth, name, LEASE)
+                inside.append(nth)
+                count["together"] += len(inside) > 1
+                time.sleep(0.005)
+                count["taken"] += 1
+                done += 1
+                inside.remove(nth)
+                release()
+            except Exception as e:
+                count["thrown"] += 1
+                count["why"] = repr(e)
+                time.sleep(0.02)
+
+    threads = [threading.Thread(target=client, args=(nth,)) for nth in range(CLIENTS)]
+    for thread in threads:
+        thread.start()
+    if library is not rq:
+        count["expired"] = expire(library)
+    for thread in threads:
+        thread.join()
+    print(json.dumps(count), flush=True)
+
+
+def main():
+    threads = [threading.Thread(target=contend, args=(library,)) for library in (django, django_add, kombu, rq)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+if __name__ == "__main__":
+    main()

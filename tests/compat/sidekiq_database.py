@@ -1,0 +1,21 @@
+"""Sidekiq in database 3, as anybody sets it up in front of one Redis. Its jobs are in sidekiq_jobs.rb, which counts them."""
+
+import os
+import subprocess
+import unittest
+
+import support
+
+
+class Jobs(unittest.TestCase):
+    def test_jobs_of_all_kinds(self):
+        url = "redis://%s:%d/3" % (support.HOST, support.PORT)
+        done = subprocess.run(["ruby", os.path.join(support.HERE, "sidekiq_jobs.rb")], env=dict(os.environ, REDIS_URL=url),
+                              capture_output=True, text=True, timeout=60 * support.TIME_SCALE)
+        if done.returncode == 3:
+            self.skipTest("this is for Sidekiq 6")
+        self.assertEqual((done.returncode, done.stdout), (0, "100 at once, 10 in bulk, 3 later, 1 after a failure\n"), done.stderr[-2000:])
+
+
+if __name__ == "__main__":
+    support.main()

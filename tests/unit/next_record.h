@@ -1,0 +1,35 @@
+/* Drives a replicated state record by record. */
+#ifndef KW_TESTS_UNIT_NEXT_RECORD_H
+#define KW_TESTS_UNIT_NEXT_RECORD_H
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/str.h"
+#include "raft/state/level.h"
+#include "raft/state/record.h"
+#include "raft/state/state.h"
+
+static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+    assert_int_equal(nth, 0);
+    *(struct kw_meta_result *)ctx = *result;
+}
+
+/* Applies the record as the next entry of the log. */
+static struct kw_meta_result next(struct kw_meta_state *meta, const struct kw_record *record) {
+    struct kw_str entry = {0};
+    struct kw_meta_result result = {.code = 1};
+    kw_entry_begin(&entry, 0);
+    kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
+    kw_entry_end(&entry, 1);
+    assert_int_equal(
+        kw_meta_state_apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, note_result, &result), 0);
+    kw_str_deinit(&entry);
+    return result;
+}
+
+#endif

@@ -1,0 +1,310 @@
+/*
+ * Families: how names are stored and come back, that no two are stored as one, and that scripts see the same rules. All
+ * names up to some length over a few bytes are tried.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+
+#include <cmocka.h>
+#include <lauxlib.h>
+#include <lualib.h>
+
+#include "base/alloc.h"
+#include "base/glob.h"
+#include "cluster/names/family.h"
+
+static struct kw_families *make(const char *lines) {
+    char why[160] = "";
+    struct kw_families *families = kw_families_new(lines, why, sizeof(why));
+    if (!families) fail_msg("%s: %s", lines, why);
+    return families;
+}
+
+static void test_patterns(void **state) {
+    (void)state;
+    static const char *const wrong[] = {
+        "a",
+        "a x:*",
+        "a x:{}:*",
+        "a x:{*}*",
+        "a *:{*}:*",
+        "a x:{a*}:*",
+        "a x:{*}:*:a",
+        "a x:{*}:{*}",
+        "a x:{*}:* 1",
+        "a x:{*}:* tag nope",
+        "a x:{*}:* tug add",
+        "a x:{*:*",
+        "a x:}*{:*",
+        "a x:{a{b}:*",
+        "a x:{*}:* durable",
+        "a x:{*}:* durable 6",
+        "a x:{*}:* member-max 0",
+        "a x:{*}:* member-max 1k",
+        "a x*y durable 1",
+        "a * durable 1",
+        "a x: tag warn",
+    };
+    for (size_t i = 0; i < sizeof(wrong) / sizeof(wrong[0]); i++) {
+        char why[160] = "";
+        if (kw_families_new(wrong[i], why, sizeof(why))) fail_msg("%s was taken", wrong[i]);
+        assert_non_null(strstr(why, "family 'a': "));
+    }
+    struct kw_families *families = make("a x:{*}:*\nb {rq}:* tag add\nc {*} tag required");
+    assert_int_equal(kw_families_count(families), 3);
+    kw_families_free(families);
+    kw_families_free(NULL);
+}
+
+static const struct {
+    const char *families, *name, *stored; /* stored as NULL: it is refused */
+    enum kw_family_fit fit;
+} names[] = {
+    {"a limiter:{*}:*", "limiter:42:window", "limiter:{42}:window", KW_FAMILY_TAGGED},
+    {"a limiter:{*}:*", "limiter:42:", "limiter:{42}:", KW_FAMILY_TAGGED},
+    {"a limiter:{*}:*", "limiter:42:a:b", "limiter:{42}:a:b", KW_FAMILY_TAGGED},
+    {"a limiter:{*}:*", "limiter:{42}:window", "limiter:{{42}}:window", KW_FAMILY_TAGGED},
+    {"a limiter:{*}:*", "limiter:{{42}}:window", "limiter:{{{42}}}:window", KW_FAMILY_TAGGED},
+    {"a limiter:{*}:*", "limiter:42", "limiter:42", KW_FAMILY_NONE},
+    {"a limiter:{*}:*", "limiter::window", "limiter::window", KW_FAMILY_NONE},
+    {"a limiter:{*}:*", "limiter:}4:window", "limiter:}4:window", KW_FAMILY_NONE},
+    {"a limiter:{*}:*", "", "", KW_FAMILY_NONE},
+    {"a limiter:{*}:*", "xlimiter:42:window", "xlimiter:42:window", KW_FAMILY_NONE},
+    {"a {rq}:*", "rq:job", "{rq}:job", KW_FAMILY_TAGGED},
+    {"a {rq}:*", "{rq}:job", NULL, KW_FAMILY_TAKEN},
+    {"a {rq}:*", "{rq}", "{rq}", KW_FAMILY_NONE},
+    {"a user:{*}:cart", "user:7:cart", "user:{7}:cart", KW_FAMILY_TAGGED},
+    {"a user:{*}:cart", "user:7:cart2", "user:7:cart2", KW_FAMILY_NONE},
+    {"a user:{*}", "user:7:cart", "user:{7:cart}", KW_FAMILY_TAGGED},
+    {"a {*}:*", "x:y", "{x}:y", KW_FAMILY_TAGGED},
+    {"a {*}:*", "x", "x", KW_FAMILY_NONE},
+    /* The first one decides. */
+    {"a b:{all}:*\nb b:{*}:*", "b:all:1", "b:{all}:1", KW_FAMILY_TAGGED},
+    {"a b:{*}:*\nb {b}:*", "b:7", "{b}:7", KW_FAMILY_TAGGED},
+    {"a b:{*}:*\nb {b}:*", "b:7:x", "b:{7}:x", KW_FAMILY_TAGGED},
+    {"a lb:{*}:* tag required", "lb:7:x", NULL, KW_FAMILY_BARE},
+    {"a lb:{*}:* tag required", "lb:{7}:x", "lb:{7}:x", KW_FAMILY_NONE},
+    {"a lb:{*}:* tag warn", "lb:7:x", "lb:7:x", KW_FAMILY_PLAIN},
+    {"a lb:{*}:* tag warn", "lb:{7}:x", "lb:{7}:x", KW_FAMILY_NONE},
+    {"a s:* stream-maxlen 5\nb {s}:*", "s:1", "s:1", KW_FAMILY_NONE},
+    {"a lb:{*}:* tag required\nb lb:{*}:*", "lb:{7}:x", "lb:{7}:x", KW_FAMILY_NONE},
+};
+
+static void test_names(void **state) {
+    (void)state;
+    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+        struct kw_families *families = make(names[i].families);
+        const char *name = names[i].name, *want = names[i].stored;
+        size_t len = strlen(name);
+        char stored[64], room[64];
+        if (kw_families_judge(families, name, len) != names[i].fit) fail_msg("%s: %s", names[i].families, name);
+        if (want) {
+            size_t size = kw_families_store(families, name, len, stored);
+            assert_int_equal(size, kw_families_store(families, name, len, NULL));
+            assert_int_equal(size, strlen(want));
+            assert_memory_equal(stored, want, size);
+            struct kw_arg back = kw_families_restore(families, stored, size, room);
+            assert_int_equal(back.len, len);
+            assert_memory_equal(back.data, name, len);
+        } else {
+            struct kw_str error = {0};
+            kw_families_put_error(families, &(struct kw_arg){name, len}, &error);
+            assert_int_equal(error.data[0], '-');
+            kw_str_deinit(&error);
+        }
+        kw_families_free(families);
+    }
+}
+
+static void test_binary_and_long_names(void **state) {
+    (void)state;
+    static char name[2000], stored[2010], room[2010];
+    struct kw_families *families = make("a l:{*}:*");
+    memset(name, '\0', sizeof(name));
+    name[0] = 'l';
+    name[1] = ':';
+    name[1500] = ':';
+    assert_int_equal(kw_families_judge(families, name, sizeof(name)), KW_FAMILY_TAGGED);
+    assert_int_equal(kw_families_store(families, name, sizeof(name), stored), sizeof(name) + 2);
+    assert_memory_equal(stored + 1500, "\0}:", 3);
+    struct kw_arg back = kw_families_restore(families, stored, sizeof(name) + 2, room);
+    assert_int_equal(back.len, sizeof(name));
+    assert_memory_equal(back.data, name, sizeof(name));
+    kw_families_free(families);
+}
+
+static void test_presets(void **state) {
+    (void)state;
+    static const char *const rows[][2] = {
+        {"a preset bullmq", "a bull:{*}:*"},
+        {"a preset bullmq prefix jobs durable 1", "a jobs:{*}:* durable 1"},
+        {"a preset rq", "a {rq}:*"},
+        {"a preset leaderboard member-max 9 tag warn", "a leaderboard:{*}:* tag warn member-max 9"},
+        {"a preset stream", "a stream:* stream-maxlen 100000"},
+        {"a preset limiter prefix l", "a l:{*}:* script-budget 10"},
+    };
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        struct kw_families *families = make(rows[i][0]);
+        assert_string_equal(kw_families_text(families), rows[i][1]);
+        kw_families_free(families);
+    }
+    char why[200];
+    assert_null(kw_families_new("a preset nope", why, sizeof(why)));
+    assert_non_null(strstr(why, "there are the presets"));
+}
+
+static void test_rules(void **state) {
+    (void)state;
+    struct kw_families *families = make("a s:* durable 1 stream-maxlen 1000\nb b:{*}:* script-budget 50 tag warn "
+                                        "member-max 64\nc {c}* script-budget 20");
+    assert_string_equal(kw_families_text(families), "a s:* stream-maxlen 1000 durable 1\n"
+                                                    "b b:{*}:* tag warn member-max 64 script-budget 50\n"
+                                                    "c {c}* script-budget 20");
+    int family;
+    kw_families_find(families, "b:1:2", 5, &family);
+    assert_int_equal(family, 1);
+    assert_string_equal(kw_families_name(families, 1), "b");
+    assert_int_equal(kw_families_rules(families, 1)->member_max, 64);
+    kw_families_find(families, "x", 1, &family);
+    assert_int_equal(family, -1);
+    assert_int_equal(kw_families_strictest(families)->script_ms, 20);
+    assert_int_equal(kw_families_strictest(families)->durable, 1);
+    kw_families_free(families);
+}
+
+/* What was stored before there was the family has no name any more. */
+static void test_older_names(void **state) {
+    (void)state;
+    char room[32];
+    struct kw_families *families = make("a l:{*}:*");
+    assert_null(kw_families_restore(families, "l:7:x", 5, room).data);
+    assert_non_null(kw_families_restore(families, "l:7", 3, room).data);
+    struct kw_str out = {0};
+    const char text[] = "No such key 'l:{7}:x' or consumer group 'g' in l:7:x";
+    kw_families_clean(families, text, sizeof(text) - 1, &out);
+    assert_string_equal(out.data, "No such key 'l:7:x' or consumer group 'g' in l:7:x");
+    kw_str_deinit(&out);
+    kw_families_free(families);
+}
+
+/* ---- Every name over a few bytes, with several configurations. */
+
+static const char *const sets[] = {
+    "a a:{*}:*",
+    "a {a}:*",
+    "a {*}:*",
+    "a a{*}",
+    "a a:{*}:*\nb {a}:*",
+    "a {a}:*\nb a:{*}:*",
+    "a a:{*}:\nb a:{*}a*",
+    "a a{*}:a*\nb a{*}a:*\nc {a:}*",
+    "a a:{*}:* tag required\nb {a}*",
+    "a {a}a\nb {aa}*\nc {*}a",
+    "a a:* stream-maxlen 5\nb a{*}:*",
+    "a a:{*}:* tag warn durable 1\nb {a}*",
+};
+static const char bytes[] = "a:{}";
+enum { LONGEST = 6, NAMES = 4 + 16 + 64 + 256 + 1024 + 4096 };
+
+static size_t nth_name(size_t nth, char *out) {
+    size_t len = 1, of_len = 4;
+    while (nth >= of_len) {
+        nth -= of_len;
+        of_len *= 4;
+        len++;
+    }
+    for (size_t i = 0; i < len; i++, nth /= 4) out[i] = bytes[nth % 4];
+    return len;
+}
+
+static void check_pattern(const struct kw_families *families, const char *name, size_t len, const char *stored,
+                          size_t size) {
+    static const char *const patterns[] = {"a*", "*a", "a:a*", "a:?:*", "a:a:a", "a:[a]*", "{a}*", "aa*a"};
+    for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]); i++) {
+        struct kw_arg pattern = {patterns[i], strlen(patterns[i])};
+        struct kw_str wide = {0};
+        if (!kw_glob_match(pattern.data, pattern.len, name, len, false)) continue;
+        if (kw_families_widen(families, &pattern, &wide)) pattern = (struct kw_arg){wide.data, wide.len};
+        if (!kw_glob_match(pattern.data, pattern.len, stored, size, false))
+            fail_msg("%s leaves out %.*s, stored as %.*s", patterns[i], (int)len, name, (int)size, stored);
+        kw_str_deinit(&wide);
+    }
+}
+
+static void test_no_two_are_stored_as_one(void **state) {
+    (void)state;
+    for (size_t s = 0; s < sizeof(sets) / sizeof(sets[0]); s++) {
+        struct kw_families *families = make(sets[s]);
+        size_t tagged = 0;
+        for (size_t i = 0; i < NAMES; i++) {
+            char name[LONGEST], stored[LONGEST + 2], room[LONGEST + 2];
+            size_t len = nth_name(i, name);
+            enum kw_family_fit fit = kw_families_judge(families, name, len);
+            if (fit > KW_FAMILY_TAGGED) continue;
+            /* The way back is a function, so that it suffices when each name comes back. */
+            size_t size = kw_families_store(families, name, len, stored);
+            struct kw_arg back = kw_families_restore(families, stored, size, room);
+            if (back.len != len || memcmp(back.data, name, len) != 0) fail_msg("%s: %.*s", sets[s], (int)len, name);
+            assert_int_equal(size != len, fit == KW_FAMILY_TAGGED);
+            check_pattern(families, name, len, stored, size);
+            tagged += fit == KW_FAMILY_TAGGED;
+        }
+        assert_true(tagged > 0);
+        kw_families_free(families);
+    }
+}
+
+static void test_scripts_see_the_same(void **state) {
+    (void)state;
+    for (size_t s = 0; s < sizeof(sets) / sizeof(sets[0]); s++) {
+        struct kw_families *families = make(sets[s]);
+        lua_State *lua = luaL_newstate();
+        struct kw_str text = {0};
+        luaL_openlibs(lua);
+        kw_str_printf(&text, "m,u=%s", kw_families_lua(families));
+        if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
+        for (size_t i = 0; i < NAMES; i++) {
+            char name[LONGEST], stored[LONGEST + 2];
+            size_t len = nth_name(i, name), size;
+            enum kw_family_fit fit = kw_families_judge(families, name, len);
+            if (fit == KW_FAMILY_BARE) continue; /* scripts may use them */
+            lua_getglobal(lua, "m");
+            lua_pushlstring(lua, name, len);
+            if ((lua_pcall(lua, 1, 1, 0) != 0) != (fit == KW_FAMILY_TAKEN))
+                fail_msg("%s: %.*s: %s", sets[s], (int)len, name, lua_tostring(lua, -1));
+            if (fit != KW_FAMILY_TAKEN) {
+                const char *got = lua_tolstring(lua, -1, &size);
+                assert_int_equal(size, kw_families_store(families, name, len, stored));
+                assert_memory_equal(got, stored, size);
+                lua_getglobal(lua, "u");
+                lua_pushlstring(lua, stored, size);
+                assert_int_equal(lua_pcall(lua, 1, 1, 0), 0);
+                got = lua_tolstring(lua, -1, &size);
+                assert_int_equal(size, len);
+                assert_memory_equal(got, name, len);
+            }
+            lua_settop(lua, 0);
+        }
+        lua_close(lua);
+        kw_str_deinit(&text);
+        kw_families_free(families);
+    }
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_patterns),
+        cmocka_unit_test(test_names),
+        cmocka_unit_test(test_binary_and_long_names),
+        cmocka_unit_test(test_presets),
+        cmocka_unit_test(test_rules),
+        cmocka_unit_test(test_older_names),
+        cmocka_unit_test(test_no_two_are_stored_as_one),
+        cmocka_unit_test(test_scripts_see_the_same),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,122 @@
+/* From one list of families to another: the list itself, what differs, and which keys would be lost to applications. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "cluster/names/family.h"
+#include "cluster/names/family_change.h"
+
+static struct kw_families *make(const char *lines) {
+    char why[160] = "";
+    struct kw_families *families = kw_families_new(lines, why, sizeof(why));
+    if (!families) fail_msg("%s: %s", lines, why);
+    return families;
+}
+
+/* The words between blanks. */
+static size_t split(const char *text, struct kw_arg words[8]) {
+    size_t count = 0;
+    while (*text) {
+        size_t len = strcspn(text, " ");
+        words[count++] = (struct kw_arg){text, len};
+        text += len + (text[len] == ' ');
+    }
+    return count;
+}
+
+static void test_edit(void **state) {
+    (void)state;
+    static const struct {
+        const char *before, *words, *after; /* as the lines, or the reason */
+    } edits[] = {
+        {"", "a x:{*}:*", "a x:{*}:*"},
+        {"a x:{*}:*", "b y:{*}:* tag required", "a x:{*}:*\nb y:{*}:* tag required"},
+        {"a x:{*}:*\nb y:{*}:*", "a z:{*}:* tag add", "a z:{*}:*\nb y:{*}:*"},
+        {"a x:{*}:*\nb y:{*}:*", "a", "b y:{*}:*"},
+        {"a x:{*}:*", "a", ""},
+        {"a x:{*}:*", "b", "there is no family 'b'"},
+        {"a x:{*}:*", "b y",
+         "family 'b': its pattern needs the part that becomes the hash tag in braces, such as "
+         "limiter:{*}:*"},
+        {"", "a \"q\":{*}:*", "a \"\\x22q\\x22:{*}:*\""},
+    };
+    for (size_t i = 0; i < sizeof(edits) / sizeof(edits[0]); i++) {
+        char why[200] = "";
+        struct kw_arg words[8];
+        struct kw_families *before = make(edits[i].before);
+        struct kw_families *after = kw_families_edit(before, words, split(edits[i].words, words), why, sizeof(why));
+        assert_string_equal(after ? kw_families_text(after) : why, edits[i].after);
+        if (after) {
+            /* The lines mean the same when they are read again. */
+            struct kw_families *again = make(kw_families_text(after));
+            assert_string_equal(kw_families_text(again), kw_families_text(after));
+            assert_true(kw_families_store_alike(after, again));
+            kw_families_free(again);
+        }
+        kw_families_free(after);
+        kw_families_free(before);
+    }
+}
+
+static void test_difference(void **state) {
+    (void)state;
+    static const char *const rows[][3] = {
+        {"a x:{*}:*", "a x:{*}:* tag add", ""},
+        {"a x:{*}:*", "", "only here: 'family a x:{*}:*'"},
+        {"", "a x:{*}:*", "only there: 'family a x:{*}:*'"},
+        {"a x:{*}:*\nb {b}*", "a x:{*}\nb {b}*", "only here: 'family a x:{*}:*'; only there: 'family a x:{*}'"},
+        {"a {a}*\nb {b}*", "b {b}*\na {a}*", "they stand in another order"},
+    };
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        struct kw_families *here = make(rows[i][0]), *there = make(rows[i][1]);
+        struct kw_str text = {0};
+        kw_families_put_difference(here, there, &text);
+        assert_string_equal(text.data ? text.data : "", rows[i][2]);
+        kw_str_deinit(&text);
+        kw_families_free(here);
+        kw_families_free(there);
+    }
+}
+
+static void test_keys_that_are_kept(void **state) {
+    (void)state;
+    static const struct {
+        const char *from, *to, *stored;
+        bool kept;
+    } keys[] = {
+        {"", "a x:{*}:*", "x:1:a", false},
+        {"", "a x:{*}:*", "x:{1}:a", false},
+        {"", "a x:{*}:*", "y:1:a", true},
+        {"", "a x:{*}:*", "x:1", true},
+        {"", "a {rq}:*", "{rq}:1", false}, /* it is refused then */
+        {"a x:{*}:*", "", "x:{1}:a", false},
+        {"a x:{*}:*", "", "x:1:a", true}, /* no application could name it: it is found again */
+        {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:{1}:a", true},
+        {"a x:{*}:*", "b {x}:*\na x:{*}:*", "x:{1}:a", false}, /* another family is the first now */
+        {"a x:{*}:*", "a x:{*}:* tag required", "x:{1}:a", false},
+        {"", "a x:{*}:* tag required", "x:{1}:a", true},
+        {"", "a x:{*}:* tag required", "x:1:a", false},
+        {"a x:{*}:* tag required", "", "x:1:a", true},
+    };
+    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
+        struct kw_families *from = make(keys[i].from), *to = make(keys[i].to);
+        if (kw_families_keep_key(from, to, keys[i].stored, strlen(keys[i].stored)) != keys[i].kept)
+            fail_msg("'%s' to '%s': %s", keys[i].from, keys[i].to, keys[i].stored);
+        assert_true(kw_families_keep_key(from, from, keys[i].stored, strlen(keys[i].stored)));
+        kw_families_free(from);
+        kw_families_free(to);
+    }
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_edit),
+        cmocka_unit_test(test_difference),
+        cmocka_unit_test(test_keys_that_are_kept),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,688 @@
+/*
+ * Locks as the state machine keeps them: who gets them, in which order, with which token; what ends them; that the
+ * lists stay whole and come through a snapshot, whatever is asked; that a long queue costs no more than a short one.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "raft/state/bytes.h"
+#include "raft/state/lock.h"
+#include "raft/state/state.h"
+#include "tests/unit/next_record.h"
+
+/* ---- driving a state ---- */
+
+enum { QUEUE_MAX = 20000, SECOND = 1000 };
+
+static void raise_to(struct kw_meta_state *meta, unsigned level) {
+    unsigned char value[KW_LEVEL_VALUE];
+    struct kw_record record = kw_record_level(value, level);
+    assert_int_equal(next(meta, &record).code, 0);
+}
+
+static struct kw_meta_state *new_state(void) {
+    struct kw_meta_state *meta = kw_meta_state_new();
+    raise_to(meta, KW_FORMAT_LEVEL);
+    return meta;
+}
+
+static struct kw_arg arg(const char *text) {
+    return (struct kw_arg){text, strlen(text)};
+}
+
+/* A request of `owner` about the blank separated `names`. */
+static struct kw_lock_request request_of(enum kw_lock_op op, const char *owner, const char *names) {
+    struct kw_lock_request request = {.op = op, .owner = arg(owner), .queue_max = QUEUE_MAX};
+    while (*names) {
+        size_t len = strcspn(names, " ");
+        request.names[request.name_count++] = (struct kw_arg){names, len};
+        names += len + (names[len] == ' ');
+    }
+    return request;
+}
+
+/* `id` 0: without a request id. */
+static struct kw_meta_result ask_as(struct kw_meta_state *meta, const struct kw_lock_request *request, uint64_t id) {
+    struct kw_str value = {0};
+    kw_lock_request_write(&value, request);
+    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
+    if (id) kw_put64(record.request_id, id);
+    struct kw_meta_result result = next(meta, &record);
+    kw_str_deinit(&value);
+    return result;
+}
+
+static struct kw_meta_result ask(struct kw_meta_state *meta, const struct kw_lock_request *request) {
+    return ask_as(meta, request, 0);
+}
+
+/* The version that a request without complaint answers. */
+static uint64_t done(struct kw_meta_state *meta, const struct kw_lock_request *request) {
+    struct kw_meta_result result = ask(meta, request);
+    assert_int_equal(result.code, 0);
+    return result.version;
+}
+
+static uint64_t simple(struct kw_meta_state *meta, enum kw_lock_op op, const char *owner, const char *names) {
+    struct kw_lock_request request = request_of(op, owner, names);
+    if (op == KW_LOCK_ACQUIRE) request.ttl_ms = SECOND;
+    return done(meta, &request);
+}
+
+static uint64_t take(struct kw_meta_state *meta, const char *owner, const char *names) {
+    return simple(meta, KW_LOCK_ACQUIRE, owner, names);
+}
+
+static uint64_t release(struct kw_meta_state *meta, const char *owner, const char *names) {
+    return simple(meta, KW_LOCK_RELEASE, owner, names);
+}
+
+static uint64_t wait_for(struct kw_meta_state *meta, const char *owner, const char *names) {
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, owner, names);
+    request.ttl_ms = SECOND;
+    request.wait_ms = SECOND;
+    return done(meta, &request) & ~KW_LOCK_WAITS;
+}
+
+/* The token by which the owner holds the lock; 0: it does not. */
+static uint64_t token_of(const struct kw_meta_state *meta, const char *owner, const char *name) {
+    struct kw_claim claim;
+    struct kw_arg who = arg(owner), what = arg(name);
+    return kw_claim_find(meta, &what, &who, &claim) ? claim.token : 0;
+}
+
+static void assert_lock(const struct kw_meta_state *meta, const char *name, uint64_t holders, uint64_t waiters) {
+    struct kw_lock lock;
+    struct kw_arg what = arg(name);
+    assert_int_equal(kw_lock_read(meta, &what, &lock), holders + waiters > 0);
+    assert_int_equal(lock.holders, holders);
+    assert_int_equal(lock.waiters, waiters);
+}
+
+static void bytes_of(struct kw_str *out, struct kw_meta_state *meta) {
+    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    size_t count;
+    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    kw_str_clear(out);
+    for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
+    kw_meta_image_free(image);
+}
+
+/* The state as a member has it that has just loaded it; it must be the same. */
+static struct kw_meta_state *reloaded(struct kw_meta_state *meta) {
+    struct kw_str bytes = {0}, again = {0};
+    struct kw_meta_state *fresh = kw_meta_state_new();
+    char why[128] = "";
+    bytes_of(&bytes, meta);
+    if (kw_meta_state_load(fresh, bytes.data, bytes.len, why, sizeof(why)) != 0) fail_msg("%s", why);
+    bytes_of(&again, fresh);
+    assert_int_equal(bytes.len, again.len);
+    assert_memory_equal(bytes.data, again.data, bytes.len);
+    kw_str_deinit(&bytes);
+    kw_str_deinit(&again);
+    return fresh;
+}
+
+/* ---- one lock ---- */
+
+static void one_owner_at_a_time(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    uint64_t first = take(meta, "ann", "l");
+    assert_true(first > 0);
+    assert_int_equal(take(meta, "bob", "l"), 0);
+    assert_int_equal(release(meta, "bob", "l"), 0);
+    assert_int_equal(token_of(meta, "ann", "l"), first);
+    assert_int_equal(release(meta, "ann", "l"), 1);
+    assert_int_equal(release(meta, "ann", "l"), 0);
+    assert_lock(meta, "l", 0, 0);
+    uint64_t second = take(meta, "bob", "l");
+    assert_true(second > first);
+    assert_int_equal(take(meta, "ann", "m") > second, 1);
+    kw_meta_state_free(meta);
+}
+
+/* It is counted, with the token of the first time. */
+static void an_owner_may_take_it_again(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    uint64_t token = take(meta, "ann", "l");
+    assert_int_equal(take(meta, "ann", "l"), token);
+    assert_int_equal(take(meta, "ann", "l"), token);
+    assert_int_equal(release(meta, "ann", "l"), 1);
+    assert_int_equal(take(meta, "bob", "l"), 0);
+    struct kw_lock_request all = request_of(KW_LOCK_RELEASE, "ann", "l");
+    all.all = 1;
+    assert_int_equal(done(meta, &all), 1);
+    assert_true(take(meta, "bob", "l") > token);
+    struct kw_lock_request shared = request_of(KW_LOCK_ACQUIRE, "bob", "l");
+    shared.kind = KW_LOCK_SHARED;
+    assert_int_equal(ask(meta, &shared).code, KW_ECONFLICT); /* it has it, but not so */
+    kw_meta_state_free(meta);
+}
+
+static void those_who_wait_come_in_order(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    uint64_t last = take(meta, "0", "l");
+    static const char *const owners[] = {"1", "2", "3", "4", "5"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(owners); i++) assert_true(wait_for(meta, owners[i], "l") > 0);
+    assert_lock(meta, "l", 1, 5);
+    assert_int_equal(simple(meta, KW_LOCK_CANCEL, "2", "l"), 1); /* from the middle */
+    assert_int_equal(simple(meta, KW_LOCK_CANCEL, "5", "l"), 1); /* the last */
+    assert_int_equal(simple(meta, KW_LOCK_CANCEL, "0", "l"), 0); /* it holds it */
+    assert_int_equal(release(meta, "3", "l"), 0);                /* ends its wait, too */
+    wait_for(meta, "6", "l");
+    struct kw_meta_state *fresh = reloaded(meta);
+    kw_meta_state_free(meta);
+    static const char *const order[] = {"0", "1", "4", "6"};
+    for (size_t i = 1; i < KW_ARRAY_LEN(order); i++) {
+        assert_int_equal(take(fresh, "new", "l"), 0);
+        assert_int_equal(release(fresh, order[i - 1], "l"), 1);
+        assert_true(token_of(fresh, order[i], "l") > last);
+        last = token_of(fresh, order[i], "l");
+    }
+    release(fresh, "6", "l");
+    assert_lock(fresh, "l", 0, 0);
+    kw_meta_state_free(fresh);
+}
+
+static struct kw_meta_result take_kind(struct kw_meta_state *meta, const char *owner, enum kw_lock_kind kind,
+                                       uint64_t limit, uint64_t wait_ms) {
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, owner, "l");
+    request.kind = kind;
+    request.limit = limit;
+    request.wait_ms = wait_ms;
+    request.ttl_ms = SECOND;
+    return ask(meta, &request);
+}
+
+/* Readers that come after a writer wait behind it. */
+static void readers_share(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    assert_true(take_kind(meta, "r1", KW_LOCK_SHARED, 0, 0).version > 0);
+    assert_true(take_kind(meta, "r2", KW_LOCK_SHARED, 0, 0).version > 0);
+    assert_int_equal(take(meta, "w", "l"), 0);
+    wait_for(meta, "w", "l");
+    assert_int_equal(take_kind(meta, "r3", KW_LOCK_SHARED, 0, 0).version, 0);
+    take_kind(meta, "r3", KW_LOCK_SHARED, 0, SECOND);
+    take_kind(meta, "r4", KW_LOCK_SHARED, 0, SECOND);
+    assert_lock(meta, "l", 2, 3);
+    release(meta, "r1", "l");
+    assert_int_equal(token_of(meta, "w", "l"), 0);
+    release(meta, "r2", "l");
+    assert_true(token_of(meta, "w", "l") > 0);
+    assert_lock(meta, "l", 1, 2);
+    release(meta, "w", "l");
+    assert_lock(meta, "l", 2, 0);
+    assert_true(token_of(meta, "r4", "l") > token_of(meta, "r3", "l")); /* one value a grant */
+    kw_meta_state_free(meta);
+}
+
+static void a_counting_lock_has_room_for_some(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    assert_true(take_kind(meta, "1", KW_LOCK_COUNTING, 2, 0).version > 0);
+    assert_true(take_kind(meta, "2", KW_LOCK_COUNTING, 2, 0).version > 0);
+    assert_int_equal(take_kind(meta, "3", KW_LOCK_COUNTING, 2, 0).version, 0);
+    assert_int_equal(take_kind(meta, "r", KW_LOCK_SHARED, 0, 0).version, 0);
+    take_kind(meta, "3", KW_LOCK_COUNTING, 2, SECOND);
+    release(meta, "1", "l");
+    assert_true(token_of(meta, "3", "l") > 0);
+    assert_int_equal(simple(meta, KW_LOCK_FORCE, "", "l"), 2);
+    assert_lock(meta, "l", 0, 0);
+    kw_meta_state_free(meta);
+}
+
+/* ---- several locks ---- */
+
+static void several_names_together_or_not_at_all(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    take(meta, "ann", "b");
+    assert_int_equal(take(meta, "bob", "a b c"), 0);
+    assert_lock(meta, "a", 0, 0);
+    assert_true(wait_for(meta, "bob", "a b c") > 0);
+    assert_int_equal(take(meta, "cat", "c"), 0); /* bob is next there */
+    wait_for(meta, "cat", "c");
+    assert_int_equal(take(meta, "bob", "a b c"), 0); /* it only asks */
+    struct kw_lock_request part = request_of(KW_LOCK_ACQUIRE, "bob", "a b");
+    part.wait_ms = SECOND;
+    assert_int_equal(ask(meta, &part).code, KW_ECONFLICT); /* it waits for three */
+    struct kw_meta_state *fresh = reloaded(meta);
+    kw_meta_state_free(meta);
+    release(fresh, "ann", "b");
+    uint64_t token = token_of(fresh, "bob", "a");
+    assert_true(token > 0);
+    assert_int_equal(token_of(fresh, "bob", "b"), token);
+    assert_int_equal(token_of(fresh, "bob", "c"), token);
+    assert_int_equal(take(fresh, "bob", "a b c"), token);
+    assert_int_equal(release(fresh, "bob", "a b c"), 3);
+    assert_int_equal(release(fresh, "bob", "a b c"), 3); /* it had them twice */
+    assert_true(token_of(fresh, "cat", "c") > token);
+    assert_lock(fresh, "a", 0, 0);
+    kw_meta_state_free(fresh);
+}
+
+/* Who leaves the queue of one lock leaves all of them, and those behind go on. */
+static void a_cancelled_wait_frees_all_its_locks(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    take(meta, "ann", "b");
+    wait_for(meta, "bob", "a b");
+    wait_for(meta, "cat", "a");
+    wait_for(meta, "dan", "b a");
+    assert_int_equal(simple(meta, KW_LOCK_CANCEL, "bob", "b"), 1);
+    assert_true(token_of(meta, "cat", "a") > 0);
+    release(meta, "cat", "a");
+    assert_int_equal(token_of(meta, "dan", "a"), 0);
+    release(meta, "ann", "b");
+    assert_true(token_of(meta, "dan", "a") > 0);
+    assert_lock(meta, "a", 1, 0);
+    kw_meta_state_free(meta);
+}
+
+/* ---- what ends a claim ---- */
+
+static uint64_t end_claim(struct kw_meta_state *meta, const char *owner, const char *name, uint64_t version) {
+    struct kw_arg who = arg(owner), what = arg(name);
+    struct kw_lock_request request = {.op = KW_LOCK_END, .end_count = 1};
+    request.ends[0] = (struct kw_lock_end){kw_claim_id(&what, &who), version, false};
+    return done(meta, &request);
+}
+
+static void a_renewal_wins_over_the_end_of_the_lease(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    uint64_t token = take(meta, "ann", "l");
+    wait_for(meta, "bob", "l");
+    assert_int_equal(simple(meta, KW_LOCK_RENEW, "bob", "l"), 0);
+    assert_int_equal(simple(meta, KW_LOCK_RENEW, "ann", "l"), 1);
+    assert_int_equal(end_claim(meta, "ann", "l", token), 0);
+    assert_int_equal(token_of(meta, "ann", "l"), token);
+    struct kw_claim claim;
+    struct kw_arg who = arg("ann"), what = arg("l");
+    assert_true(kw_claim_find(meta, &what, &who, &claim));
+    assert_int_equal(end_claim(meta, "ann", "l", claim.version), 1);
+    assert_true(token_of(meta, "bob", "l") > token);
+    assert_int_equal(simple(meta, KW_LOCK_RENEW, "ann", "l"), 0);
+    kw_meta_state_free(meta);
+}
+
+static void a_session_is_one_lease(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = SECOND};
+    uint64_t one = done(meta, &open), two = done(meta, &open);
+    assert_true(two > one);
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "ann", "a");
+    request.session = one;
+    assert_true(done(meta, &request) > 0);
+    request.names[0] = arg("b");
+    assert_true(done(meta, &request) > 0);
+    request.names[0] = arg("c");
+    request.session = two;
+    assert_true(done(meta, &request) > 0);
+    request.session = one;
+    request.owner = arg("bob");
+    request.wait_ms = SECOND;
+    assert_true(done(meta, &request) > 0); /* waits for c */
+    request.session = 7;
+    request.names[0] = arg("x");
+    assert_int_equal(ask(meta, &request).code, KW_EUNKNOWN);
+
+    struct kw_lock_request keep = {.op = KW_SESSION_KEEP, .session = one};
+    assert_int_equal(done(meta, &keep), 1);
+    struct kw_lock_request end = {.op = KW_LOCK_END, .end_count = 1, .ends = {{one, one, true}}};
+    assert_int_equal(done(meta, &end), 0); /* it was kept */
+    struct kw_meta_state *fresh = reloaded(meta);
+    kw_meta_state_free(meta);
+    release(fresh, "ann", "a"); /* the older of the two */
+    struct kw_lock_request close = {.op = KW_SESSION_CLOSE, .session = one};
+    assert_int_equal(done(fresh, &close), 1);
+    assert_int_equal(done(fresh, &close), 0);
+    assert_int_equal(done(fresh, &keep), 0);
+    assert_lock(fresh, "b", 0, 0);
+    assert_lock(fresh, "c", 1, 0);
+    kw_meta_state_free(fresh);
+}
+
+/* ---- requests that are repeated ---- */
+
+static void the_same_request_takes_it_once(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "ann", "l");
+    request.ttl_ms = SECOND;
+    uint64_t token = ask_as(meta, &request, 1).version;
+    assert_int_equal(ask_as(meta, &request, 1).version, token);
+    assert_int_equal(end_claim(meta, "ann", "l", token), 0); /* it was a sign of life */
+    assert_int_equal(release(meta, "ann", "l"), 1);
+    assert_int_equal(token_of(meta, "ann", "l"), 0);
+    assert_int_equal(ask_as(meta, &request, 1).version, token); /* the first answer: it is not taken anew */
+    assert_int_equal(token_of(meta, "ann", "l"), 0);
+
+    take(meta, "bob", "l");
+    request.wait_ms = SECOND;
+    uint64_t wait = ask_as(meta, &request, 2).version;
+    assert_int_equal(ask_as(meta, &request, 2).version, wait);
+    assert_true(wait & KW_LOCK_WAITS);
+    assert_int_equal(end_claim(meta, "ann", "l", wait & ~KW_LOCK_WAITS), 0);
+    assert_true(ask_as(meta, &request, 3).version > wait); /* another request of the same owner takes the wait over */
+    assert_lock(meta, "l", 1, 1);
+    release(meta, "bob", "l");
+    assert_int_equal(release(meta, "ann", "l"), 1);
+    assert_lock(meta, "l", 0, 0);
+    kw_meta_state_free(meta);
+}
+
+/* ---- limits, and tables that are not written by hand ---- */
+
+static void a_queue_can_be_full(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "1", "l");
+    request.queue_max = 1;
+    request.wait_ms = SECOND;
+    take(meta, "0", "l");
+    assert_int_equal(ask(meta, &request).code, 0);
+    request.owner = arg("2");
+    struct kw_meta_result result = ask(meta, &request);
+    assert_int_equal(result.code, KW_ELIMIT);
+    assert_int_equal(result.version, 1);
+    assert_lock(meta, "l", 1, 1);
+    kw_meta_state_free(meta);
+}
+
+static void strange_requests_are_refused(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    char big[KW_LOCK_NAME_MAX + 2];
+    memset(big, 'x', sizeof(big));
+    big[KW_LOCK_NAME_MAX + 1] = '\0';
+    struct kw_lock_request requests[] = {
+        request_of(KW_LOCK_ACQUIRE, "ann", ""),
+        request_of(KW_LOCK_ACQUIRE, "", "l"),
+        request_of(KW_LOCK_ACQUIRE, "ann", "l m l"),
+        request_of(KW_LOCK_ACQUIRE, "ann", big),
+        request_of(KW_LOCK_END, "", ""),
+        request_of((enum kw_lock_op)0, "ann", "l"),
+        request_of((enum kw_lock_op)10, "ann", "l"),
+        request_of(KW_SESSION_OPEN, "", ""),
+        request_of(KW_LOCK_ACQUIRE, "ann", "l"),
+        request_of(KW_LOCK_ACQUIRE, "ann", "l"),
+    };
+    requests[8].kind = KW_LOCK_COUNTING; /* without a limit */
+    requests[9].kind = 3;
+    for (size_t i = 0; i < KW_ARRAY_LEN(requests); i++) assert_int_equal(ask(meta, &requests[i]).code, KW_EINVALID);
+    struct kw_lock_request longest = request_of(KW_LOCK_ACQUIRE, "ann", big + 1);
+    assert_int_equal(ask(meta, &longest).code, 0);
+
+    struct kw_str value = {0};
+    struct kw_lock_request read;
+    kw_lock_request_write(&value, &longest);
+    for (size_t len = 0; len < value.len; len++) {
+        char *exact = kw_malloc(len);
+        memcpy(exact, value.data, len);
+        assert_false(kw_lock_request_read(&read, exact, len));
+        kw_free(exact);
+    }
+    assert_true(kw_lock_request_read(&read, value.data, value.len));
+    kw_str_append(&value, "", 1);
+    assert_false(kw_lock_request_read(&read, value.data, value.len));
+    kw_str_deinit(&value);
+    kw_meta_state_free(meta);
+}
+
+static struct kw_meta_result by_hand(struct kw_meta_state *meta, enum kw_record_type type, enum kw_meta_table table) {
+    return next(meta, &(struct kw_record){.type = type,
+                                          .table = table,
+                                          .expect = KW_EXPECT_ANY,
+                                          .key = "l",
+                                          .key_len = 1,
+                                          .value = "mine",
+                                          .value_len = 4});
+}
+
+/* What was written by hand before there were locks is gone once there are. */
+static void nobody_writes_locks_by_hand(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = kw_meta_state_new();
+    raise_to(meta, 2);
+    assert_int_equal(by_hand(meta, KW_RECORD_PUT, KW_META_LOCKS).code, 0);
+    assert_int_equal(by_hand(meta, KW_RECORD_PUT, KW_META_SESSIONS).code, 0);
+    assert_lock(meta, "l", 0, 0);
+    raise_to(meta, KW_FORMAT_LEVEL);
+    assert_true(take(meta, "ann", "l") > 0);
+    static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_CLAIMS, KW_META_SESSIONS};
+    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
+        assert_int_equal(by_hand(meta, KW_RECORD_PUT, tables[i]).code, KW_EINVALID);
+        assert_int_equal(by_hand(meta, KW_RECORD_DELETE, tables[i]).code, KW_EINVALID);
+    }
+    assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_SESSIONS)), 0);
+    assert_lock(meta, "l", 1, 0);
+    kw_meta_state_free(meta);
+}
+
+/* ---- backups ---- */
+
+/* The old service may have gone on granting after the backup was made. */
+static void tokens_grow_over_a_restore(void **state) {
+    (void)state;
+    struct kw_meta_state *old = new_state(), *meta = new_state();
+    uint64_t held = take(old, "ann", "l");
+    struct kw_str backup = {0}, scratch = {0};
+    struct kw_record part;
+    bytes_of(&backup, old);
+    for (int i = 0; i < 1000; i++) {
+        take(old, "bob", "m");
+        release(old, "bob", "m");
+    }
+    uint64_t last = take(old, "bob", "m");
+    assert_true(kw_meta_restore_part(&part, &scratch, backup.data, backup.len, 0));
+    assert_int_equal(next(meta, &part).code, 0);
+    assert_int_equal(token_of(meta, "ann", "l"), held);
+    uint64_t token = take(meta, "cat", "m");
+    assert_true(token > last && token < UINT64_C(1) << 53);
+    kw_str_deinit(&backup);
+    kw_str_deinit(&scratch);
+    kw_meta_state_free(old);
+    kw_meta_state_free(meta);
+}
+
+/* ---- anything at all ---- */
+
+static uint64_t seed;
+
+static uint32_t pick(uint32_t below) {
+    seed = seed * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
+    return (uint32_t)((seed >> 33) % below);
+}
+
+static const char *const some_owners[] = {"ann", "bob", "cat", "dan", "eve", "fay"};
+static const char *const some_names[] = {"a", "b", "c", "d", "a b", "b c", "c a", "a b c d", "d c"};
+
+static struct kw_lock_request random_request(const uint64_t *sessions) {
+    enum kw_lock_op op = pick(2) ? KW_LOCK_ACQUIRE : (enum kw_lock_op)(1 + pick(9));
+    if (op >= KW_SESSION_OPEN && pick(4)) op = KW_LOCK_RELEASE;
+    bool about_locks = op <= KW_LOCK_FORCE;
+    struct kw_lock_request request =
+        request_of(op, about_locks && op != KW_LOCK_FORCE ? some_owners[pick(KW_ARRAY_LEN(some_owners))] : "",
+                   about_locks ? some_names[pick(KW_ARRAY_LEN(some_names))] : "");
+    if (op == KW_LOCK_ACQUIRE) {
+        request.kind = pick(3) ? KW_LOCK_EXCLUSIVE : 1 + pick(2);
+        request.limit = request.kind == KW_LOCK_COUNTING ? 1 + pick(3) : 0;
+        request.wait_ms = pick(3) ? SECOND : 0;
+        request.queue_max = 4;
+    }
+    if (op == KW_LOCK_ACQUIRE || op == KW_SESSION_OPEN) request.ttl_ms = SECOND;
+    if (op == KW_SESSION_KEEP || op == KW_SESSION_CLOSE || (op == KW_LOCK_ACQUIRE && pick(3) == 0)) {
+        request.session = sessions[pick(4)];
+    }
+    return request;
+}
+
+/* An END for some claim or session that is there, which may have shown life since. */
+static void random_end(const struct kw_meta_state *meta, struct kw_lock_request *request) {
+    struct kw_claim claim;
+    uint64_t cursor = 0;
+    request->end_count = 1;
+    request->ends[0] = (struct kw_lock_end){1, 1, false};
+    for (uint32_t i = pick(8); kw_claim_next(meta, &cursor, &claim) && i > 0; i--) {
+        request->ends[0] = (struct kw_lock_end){claim.id, claim.version - !pick(4), false};
+    }
+}
+
+/* No token twice, no exclusive lock with two holders, nobody left waiting for what is free. */
+static void check_locks(const struct kw_meta_state *meta) {
+    struct kw_arg name;
+    struct kw_lock lock;
+    for (uint64_t cursor = 0; kw_lock_next(meta, &cursor, &name, &lock);) {
+        assert_true(lock.holders < 2 || lock.kind != KW_LOCK_EXCLUSIVE);
+        struct kw_claim first, sibling;
+        if (lock.holders || !kw_claim_read(meta, lock.first_waiter, &first)) continue;
+        assert_true(first.sibling != 0); /* one that waits for another lock, too */
+        bool held_up = false;
+        for (sibling = first; kw_claim_read(meta, sibling.sibling, &sibling) && sibling.id != first.id;) {
+            struct kw_arg other = {sibling.name, sibling.name_len};
+            kw_lock_read(meta, &other, &lock);
+            held_up = held_up || lock.holders > 0 || lock.first_waiter != sibling.id;
+        }
+        assert_true(held_up);
+    }
+}
+
+static uint64_t highest_token(const struct kw_meta_state *meta) {
+    struct kw_claim claim;
+    uint64_t highest = 0;
+    for (uint64_t cursor = 0; kw_claim_next(meta, &cursor, &claim);) {
+        if (claim.token > highest) highest = claim.token;
+    }
+    return highest;
+}
+
+static void whatever_is_asked_the_lists_stay_whole(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = new_state();
+    uint64_t sessions[4] = {0}, granted = 0;
+    seed = 5;
+    for (unsigned i = 0; i < 30000; i++) {
+        struct kw_lock_request request = random_request(sessions);
+        if (request.op == KW_LOCK_END) random_end(meta, &request);
+        uint64_t highest = highest_token(meta);
+        struct kw_meta_result result = ask_as(meta, &request, pick(3) ? 0 : 1 + pick(3000));
+        /* The answer to a repeated id may be that of another kind of request. */
+        if (request.op == KW_SESSION_OPEN && result.code == 0 && !result.known) sessions[pick(4)] = result.version;
+        assert_true(result.code != KW_EINVALID || request.session == 0);
+        if (highest_token(meta) > highest) {
+            assert_true(highest_token(meta) > granted);
+            granted = highest_token(meta);
+        }
+        check_locks(meta);
+        if (i % 500) continue;
+        struct kw_meta_state *fresh = reloaded(meta);
+        kw_meta_state_free(meta);
+        meta = fresh;
+    }
+    assert_true(granted > 5000);
+    kw_meta_state_free(meta);
+}
+
+/* ---- how much it costs ---- */
+
+static void fill_queue(struct kw_meta_state *meta, unsigned waiters) {
+    char owner[32];
+    for (unsigned i = 0; i <= waiters; i++) {
+        snprintf(owner, sizeof(owner), "owner %u", i);
+        wait_for(meta, owner, "l");
+    }
+}
+
+enum { ROUNDS = 1001 }; /* whole rounds of eleven owners */
+
+/* Microseconds for so many times release, grant and wait again. */
+static uint64_t measure(struct kw_meta_state *meta, unsigned waiters) {
+    char owner[32];
+    uint64_t began = kw_clock_thread_us();
+    for (unsigned i = 0; i < ROUNDS; i++) {
+        snprintf(owner, sizeof(owner), "owner %u", i % (waiters + 1));
+        assert_int_equal(release(meta, owner, "l"), 1);
+        wait_for(meta, owner, "l");
+    }
+    return kw_clock_thread_us() - began;
+}
+
+static void a_long_queue_costs_no_more(void **state) {
+    (void)state;
+    struct kw_meta_state *few = new_state(), *many = new_state();
+    fill_queue(few, 10);
+    fill_queue(many, 10000);
+    uint64_t short_us = UINT64_MAX, long_us = UINT64_MAX;
+    for (int i = 0; i < 3; i++) { /* the best of three: others use the machine, too */
+        uint64_t us = measure(few, 10);
+        if (us < short_us) short_us = us;
+    }
+    for (int i = 0; i < 3; i++) {
+        struct kw_meta_state *fresh = reloaded(many);
+        uint64_t us = measure(fresh, 10000);
+        if (us < long_us) long_us = us;
+        kw_meta_state_free(fresh);
+    }
+    print_message("a grant: %.1f us with 10 waiters, %.1f us with 10000\n", (double)short_us / ROUNDS,
+                  (double)long_us / ROUNDS);
+    assert_true(long_us < short_us * 10);
+    kw_meta_state_free(few);
+    kw_meta_state_free(many);
+}
+
+static void a_lock_takes_little_memory(void **state) {
+    (void)state;
+    enum { LOCKS = 100000 };
+    struct kw_meta_state *meta = new_state();
+    size_t before = kw_meta_state_bytes(meta);
+    char name[32], owner[40];
+    for (unsigned i = 0; i < LOCKS; i++) {
+        snprintf(name, sizeof(name), "order:%014u", i);
+        snprintf(owner, sizeof(owner), "%08x-0000-4000-8000-%012x", i, i);
+        take(meta, owner, name);
+    }
+    size_t each = (kw_meta_state_bytes(meta) - before) / LOCKS;
+    print_message("a lock: %zu bytes, with a name of 20 and an owner of 36\n", each);
+    assert_in_range(each, 100, 250);
+    kw_meta_state_free(meta);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(one_owner_at_a_time),
+        cmocka_unit_test(an_owner_may_take_it_again),
+        cmocka_unit_test(those_who_wait_come_in_order),
+        cmocka_unit_test(readers_share),
+        cmocka_unit_test(a_counting_lock_has_room_for_some),
+        cmocka_unit_test(several_names_together_or_not_at_all),
+        cmocka_unit_test(a_cancelled_wait_frees_all_its_locks),
+        cmocka_unit_test(a_renewal_wins_over_the_end_of_the_lease),
+        cmocka_unit_test(a_session_is_one_lease),
+        cmocka_unit_test(the_same_request_takes_it_once),
+        cmocka_unit_test(a_queue_can_be_full),
+        cmocka_unit_test(strange_requests_are_refused),
+        cmocka_unit_test(nobody_writes_locks_by_hand),
+        cmocka_unit_test(tokens_grow_over_a_restore),
+        cmocka_unit_test(whatever_is_asked_the_lists_stay_whole),
+        cmocka_unit_test(a_long_queue_costs_no_more),
+        cmocka_unit_test(a_lock_takes_little_memory),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

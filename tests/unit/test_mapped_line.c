@@ -1,0 +1,96 @@
+/* Which scripts of numbered databases need a line in front, which are refused, and how the line is found again. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "lua/mapped_line.h"
+#include "lua/tokens.h"
+
+static const struct {
+    enum kw_script_fit fit;
+    const char *text;
+} scripts[] = {
+    {KW_SCRIPT_PLAIN, ""},
+    {KW_SCRIPT_PLAIN, "return 1"},
+    {KW_SCRIPT_PLAIN, "return redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_PLAIN, "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"expire\",KEYS[1], 9) end"},
+    {KW_SCRIPT_PLAIN, "-- KEYS[2] and redis\nredis.pcall( 'SET' , KEYS [ 2 ] .. ':x', 1) return redis.call('TIME')"},
+    {KW_SCRIPT_PLAIN, "return redis.status_reply('KEYS')"},
+    {KW_SCRIPT_LINED, "return redis.call('get', 'a')"},
+    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[i])"},
+    {KW_SCRIPT_LINED, "return redis.call('mget', KEYS[1])"},
+    {KW_SCRIPT_LINED, "return redis.call(ARGV[1], KEYS[1])"},
+    {KW_SCRIPT_LINED, "return KEYS[1]"},
+    {KW_SCRIPT_LINED, "local r = redis return r.call('get', 'a')"},
+    {KW_SCRIPT_LINED, "return redis['call']('get', 'a')"},
+    {KW_SCRIPT_LINED, "return redis.call('dbsize')"},
+    {KW_SCRIPT_LINED, "local f = redis.call return f('get', 'a')"},
+    {KW_SCRIPT_LINED, "#!lua flags=no-writes\nreturn redis.call('get', 'a')"},
+    {KW_SCRIPT_REFUSED, "return loadstring('return 1')()"},
+    {KW_SCRIPT_REFUSED, "return _G['redis'].call('get', 'a')"},
+    {KW_SCRIPT_REFUSED, "local t = {load} return t[1]('return 1')"},
+    {KW_SCRIPT_REFUSED, "return getfenv(0)"},
+    {KW_SCRIPT_PLAIN, "local t = {load = 1} return t.load"},
+    {KW_SCRIPT_PLAIN, "local function load(x) return x end return load(1)"},
+    {KW_SCRIPT_PLAIN, "return 'loadstring' --[[ loadstring ]]"},
+};
+
+static void test_fit(void **state) {
+    (void)state;
+    for (size_t i = 0; i < sizeof(scripts) / sizeof(scripts[0]); i++) {
+        const char *text = scripts[i].text, *why = NULL;
+        struct kw_str out = {0};
+        size_t at = 0, line = 0, len = strlen(text);
+        enum kw_script_fit fit = kw_script_add_line(text, len, NULL, &out, &why);
+        if (fit != scripts[i].fit) fail_msg("%s: %d", text, (int)fit);
+        if (out.len) {
+            assert_true(kw_script_find_line(out.data, out.len, &at, &line));
+            assert_int_equal(out.len, len + line);
+            assert_memory_equal(out.data, text, at);
+            assert_memory_equal(out.data + at + line, text + at, len - at);
+            assert_null(memchr(out.data + at, '\n', line)); /* line numbers stay */
+        }
+        assert_false(kw_script_find_line(text, len, &at, &line));
+        kw_str_deinit(&out);
+    }
+}
+
+static void test_tokens(void **state) {
+    (void)state;
+    static const char text[] = "a.b1 --[==[ x ]] ]==] 'q\\'s' [[l]=]ong]] 12 -- end\n~=[x";
+    static const char *const want[] = {"a", ".", "b1", "q\\'s", "l]=]ong", "12", "~", "=", "[", "x"};
+    struct kw_lua_scan scan = {text, text + sizeof(text) - 1};
+    for (size_t i = 0; i < sizeof(want) / sizeof(want[0]); i++) {
+        struct kw_lua_token token = kw_lua_next(&scan);
+        assert_int_equal(token.len, strlen(want[i]));
+        assert_memory_equal(token.data, want[i], token.len);
+    }
+    assert_int_equal(kw_lua_next(&scan).kind, KW_LUA_END);
+}
+
+/* Texts that end anywhere. */
+static void test_every_beginning(void **state) {
+    (void)state;
+    static const char text[] = "#!lua\nlocal x = [==[a]=]]==] --[[c]] .. 'd\\\\' redis.call('get', KEYS[1]) -- e";
+    for (size_t len = 0; len < sizeof(text); len++) {
+        char copy[sizeof(text)];
+        const char *why;
+        struct kw_str out = {0};
+        memcpy(copy, text, len);
+        (void)kw_script_add_line(copy, len, NULL, &out, &why);
+        kw_str_deinit(&out);
+    }
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_fit),
+        cmocka_unit_test(test_tokens),
+        cmocka_unit_test(test_every_beginning),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
