@@ -13,6 +13,7 @@ ENDLESS = "while true do end"
 
 
 class Busy(harness.ProxyTest):
+    NODE_TIMEOUT = 60000  # a node that runs a script sends no PING, and may not be taken for dead
     NODE_CONFIG = {"busy-reply-threshold": 300}
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 

@@ -298,6 +298,11 @@ printf '\n%-12s %8s %8s %8s %9s\n' stage passed failed skipped time
 printf '%s\n' "${rows[@]}"
 if [ ${#unsteady[@]} -gt 0 ]; then
     printf '\nunsteady (passed at the second try, alone): %s\n' "${unsteady[*]}"
+    # Of a run in CI nothing is left but the end of what it has printed.
+    for name in "${unsteady[@]}"; do
+        grep -hsE '^not ok |^(FAIL|ERROR): |^[A-Za-z.]*(Error|Timeout)' "$logs/${name%/*}"_{,unit_}"${name#*/}.first.log" |
+            head -n 2 | cut -c 1-200
+    done
     if [ ${#unsteady[@]} -gt "$unsteady_most" ]; then
         echo "FAILED  more than $unsteady_most of them"
         failed=$((failed + 1))
