@@ -33,6 +33,7 @@
 #include "lua/scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/families.h"
+#include "proxy/fingerprint.h"
 #include "proxy/listener.h"
 #include "proxy/loop.h"
 #include "proxy/meta/follow.h"
@@ -60,6 +61,7 @@ struct kw_process {
     bool topology_known, families_known; /* or not waited for any more */
     bool late;                           /* the topology has not come in time */
     struct kw_families_work *families;   /* own */
+    struct kw_fingerprint *fingerprint;  /* own; NULL: the metadata service decides, or no shard is known yet */
     char address[80];
     char run_id[41];
     char executable[512];
@@ -150,6 +152,12 @@ static void open_if_known(struct kw_process *process) {
     kw_notify("STATUS=serves clients");
 }
 
+static void on_families_known(void *ctx) {
+    struct kw_process *process = ctx;
+    process->families_known = true;
+    open_if_known(process);
+}
+
 static void on_topology(void *ctx, struct kw_topology *topology) {
     struct kw_process *process = ctx;
     if (process->stopping) return;
@@ -162,6 +170,10 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_client_limit_nodes(&process->server.client_limit, process->settings, topology->node_count);
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_post_topology(&process->server.workers[i], topology);
+    if (!process->settings->meta_nodes[0] && !process->fingerprint && topology->primary_count > 0) {
+        process->fingerprint =
+            kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
+    }
     process->topology_known = true;
     open_if_known(process);
 }
@@ -216,15 +228,9 @@ static bool may_accept(void *ctx, int fd) {
 
 static void on_open_late(uv_timer_t *timer) {
     struct kw_process *process = timer->data;
-    process->families_known |= process->late;
+    process->families_known |= process->late || !process->settings->meta_nodes[0];
     process->topology_known = process->late = true;
     if (!process->families_known) uv_timer_start(timer, on_open_late, FAMILIES_LATE_MS, 0);
-    open_if_known(process);
-}
-
-static void on_families_known(void *ctx) {
-    struct kw_process *process = ctx;
-    process->families_known = true;
     open_if_known(process);
 }
 
@@ -256,6 +262,7 @@ static void on_all_joined(uv_async_t *handle) {
     }
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
+    kw_fingerprint_free(process->fingerprint);
     kw_families_work_close(process->families);
     uv_close((uv_handle_t *)&process->server.wakeup, NULL);
     uv_close((uv_handle_t *)&process->on_term, NULL);
@@ -459,7 +466,6 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     fill_identity(process);
     spread_databases(settings);
     process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
-    process->families_known = !settings->meta_nodes[0];
     settings_changed(process);
     kw_config_bind(cfg, process);
     if (open_listeners(process) || check_seeds(process)) return 1;

@@ -141,11 +141,11 @@ def main(words):
     parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="a part of it")
     options = parser.parse_args(words)
     cluster = harness.Cluster(3, node_timeout=15000)
-    proxies = {
-        "plain": harness.Proxy(cluster, {"workers": 1}),
-        "families": harness.Proxy(cluster, {"workers": 1, "family": FAMILIES}),
-        "queues": harness.Proxy(cluster, {"workers": 1, "family": ["bull", "bull:{*}:*"]}),
-    }
+    proxies = {}
+    for name, more in (("plain", {}), ("families", {"family": FAMILIES}), ("queues", {"family": ["bull", "bull:{*}:*"]})):
+        proxies[name] = harness.Proxy(cluster, {"workers": 1, **more})
+        with proxies[name].client() as c:
+            c.ok("FUNCTION", "FLUSH")  # or the shards would let no proxy with other families start
     if options.only in (None, "requests"):
         show_requests(cluster, proxies, options)
     if options.only in (None, "scripts"):

@@ -1,0 +1,157 @@
+/*
+ * See fingerprint.h. All shards are read before anything is written, and read again afterwards: of two proxies that
+ * start at once with different settings one at least sees the other's.
+ */
+#include "proxy/fingerprint.h"
+
+#include <hiredis/hiredis.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/log.h"
+#include "cluster/names/family.h"
+#include "cluster/names/space.h"
+#include "cluster/topology/control_link.h"
+#include "cluster/topology/topology.h"
+#include "proxy/settings.h"
+
+#define LIBRARY "keyway_names"
+
+static const char head[] = "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n--";
+
+struct shard {
+    struct kw_fingerprint *check;
+    struct kw_control_link *link; /* own; NULL: it is closed */
+    bool asked;                   /* or found to be down */
+};
+
+struct kw_fingerprint {
+    struct kw_str code;        /* own; `head`, and the settings on the same line */
+    bool writes;               /* they are not the default ones, and not written yet */
+    unsigned waiting;          /* answers to come */
+    void (*agreed)(void *ctx); /* NULL: the check has ended */
+    void *ctx;
+    char *user, *password; /* own */
+    struct kw_control_link_auth auth;
+    unsigned count;
+    struct shard shards[];
+};
+
+static void print_settings(struct kw_str *out, const struct kw_settings *settings) {
+    if (settings->databases != KW_DATABASES_MAX) kw_str_printf(out, " databases %lld;", settings->databases);
+    for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
+        if (kw_space_of(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
+    }
+    for (const char *line = kw_families_text(kw_space_families()); *line;) {
+        size_t len = strcspn(line, "\r\n");
+        kw_str_printf(out, " family %.*s;", (int)len, line);
+        line += len + (line[len] != '\0');
+    }
+}
+
+static void end(struct kw_fingerprint *check) {
+    check->agreed = NULL;
+    for (unsigned i = 0; i < check->count; i++) {
+        if (check->shards[i].link) kw_control_link_close(check->shards[i].link, NULL, NULL);
+        check->shards[i].link = NULL;
+    }
+}
+
+static kw_control_link_reply_fn on_listed, on_loaded;
+
+static void send_words(struct shard *shard, kw_control_link_reply_fn *fn, const char **argv, int argc) {
+    shard->check->waiting += kw_control_link_command(shard->link, fn, shard, argc, argv, NULL) == 0;
+}
+
+static void ask(struct shard *shard) {
+    const char *argv[] = {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"};
+    send_words(shard, on_listed, argv, KW_ARRAY_LEN(argv));
+}
+
+static void answered(struct kw_fingerprint *check) {
+    void (*agreed)(void *ctx) = check->agreed;
+    if (!agreed || --check->waiting > 0) return;
+    for (unsigned i = 0; check->writes && i < check->count; i++) {
+        const char *argv[] = {"FUNCTION", "LOAD", check->code.data};
+        send_words(&check->shards[i], on_loaded, argv, KW_ARRAY_LEN(argv));
+        ask(&check->shards[i]);
+    }
+    check->writes = false;
+    if (check->waiting > 0) return;
+    end(check);
+    agreed(check->ctx);
+}
+
+static void on_loaded(void *ctx, const redisReply *reply) {
+    if (reply && reply->type == REDIS_REPLY_ERROR && !strstr(reply->str, "already exists")) {
+        kw_log(KW_LOG_NOTICE, "names: a shard does not keep this proxy's families and databases: %.150s", reply->str);
+    }
+    answered(((struct shard *)ctx)->check);
+}
+
+static const char *settings_in(const char *code) {
+    return strlen(code) >= sizeof(head) ? code + sizeof(head) : "the default ones;";
+}
+
+static void on_listed(void *ctx, const redisReply *reply) {
+    struct kw_fingerprint *check = ((struct shard *)ctx)->check;
+    const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
+    const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
+    if (code && strcmp(code, check->code.data) != 0) {
+        kw_log(KW_LOG_WARNING,
+               "names: this proxy ends, because its families and databases are not those that the shards were used "
+               "with. Here: %.300s there: %.300s correct them, or see docs/families.md for how to change them",
+               settings_in(check->code.data), settings_in(code));
+        _exit(1);
+    }
+    answered(check);
+}
+
+static void on_up(void *ctx) {
+    struct shard *shard = ctx;
+    if (shard->asked) return;
+    shard->asked = true;
+    ask(shard);
+    answered(shard->check);
+}
+
+static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
+    on_up(ctx); /* the question fails at once */
+}
+
+struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
+                                            const struct kw_settings *settings, void (*agreed)(void *ctx), void *ctx) {
+    struct kw_fingerprint *check = kw_calloc(1, sizeof(*check) + topology->node_count * sizeof(check->shards[0]));
+    check->agreed = agreed;
+    check->ctx = ctx;
+    check->auth.user = check->user = kw_strdup(settings->cluster_username);
+    check->auth.password = check->password = kw_strdup(settings->cluster_password);
+    kw_str_append_text(&check->code, head);
+    print_settings(&check->code, settings);
+    check->writes = check->code.len >= sizeof(head);
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (node->slot_count == 0) continue;
+        struct shard *shard = &check->shards[check->count++];
+        struct kw_control_link_options options = {.host = node->host,
+                                                  .port = node->port,
+                                                  .auth = &check->auth,
+                                                  .on_up = on_up,
+                                                  .on_down = on_down,
+                                                  .ctx = shard};
+        *shard = (struct shard){.check = check, .link = kw_control_link_new(loop, &options)};
+    }
+    check->waiting = check->count;
+    return check;
+}
+
+void kw_fingerprint_free(struct kw_fingerprint *check) {
+    if (!check) return;
+    end(check);
+    kw_str_deinit(&check->code);
+    kw_free(check->user);
+    kw_free(check->password);
+    kw_free(check);
+}
