@@ -32,7 +32,8 @@ struct proxy {
 static int help(void) {
     (void)fputs("usage: keyway-cli databases [OPTION ...]\n"
                 "\n"
-                "Shows the keys of each database that has some, its shard, and its share of that shard's keys.\n"
+                "Shows the keys of each database that has some, its shard, its share of that shard's keys,\n"
+                "and how many commands this proxy has served there.\n"
                 "\n",
                 stdout);
     kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
@@ -40,7 +41,7 @@ static int help(void) {
 }
 
 static void print(const redisReply *databases) {
-    static const char *const titles[] = {"database", ">keys", "shard", ">share"};
+    static const char *const titles[] = {"database", ">keys", "shard", ">share", ">commands"};
     struct kw_cli_grid grid;
     struct kw_str out = {0};
     kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
@@ -52,6 +53,7 @@ static void print(const redisReply *databases) {
         kw_cli_grid_number(&grid, keys);
         kw_cli_grid_text(&grid, kw_cli_map_text(row, "shard"));
         kw_cli_grid_format(&grid, "%lld %%", share);
+        kw_cli_grid_number(&grid, kw_cli_map_int(row, "commands", 0));
         bool spread = strcmp(kw_cli_map_text(row, "shard"), "all") == 0;
         if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,

@@ -39,7 +39,7 @@ static const struct {
     {"z--", " scan "},
     {"d--", " dbsize "},
     {"r--", " randomkey "},
-    {"!--", " flushall flushdb migrate move msetex select swapdb "},
+    {"!--", " fenced flushall flushdb migrate move msetex select swapdb "},
 };
 
 static void class_of(const struct kw_command *cmd, char out[CLASS_BYTES]) {

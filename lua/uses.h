@@ -28,6 +28,7 @@ struct kw_script_use {
     uint64_t reported;        /* `calls` at the last report: see proxy/commands/script_texts.c */
     uint16_t age;             /* grows when the row is given to another script */
     bool function;
+    uint8_t reach;             /* see reach.h; 0: not needed so far */
     char name[KW_SCRIPT_NAME]; /* SHA-1, or the function's name */
     uint64_t calls, errors, slow;
     uint64_t total_us, max_us;

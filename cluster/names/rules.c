@@ -53,6 +53,7 @@ static const struct {
     {KW_NAMES_PREFIXES, "client|tracking"},
     {KW_NAMES_SORT, "sort sort_ro"},
     {KW_NAMES_COPY, "copy"},
+    {KW_NAMES_FENCED, "fenced"},
     {KW_NAMES_SELECT, "select"},
     {KW_NAMES_DATABASE, "dbsize keys randomkey scan"},
 };

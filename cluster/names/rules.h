@@ -21,9 +21,12 @@ enum kw_name_rule {
     KW_NAMES_PREFIXES, /* CLIENT TRACKING */
     KW_NAMES_SORT,     /* keys, and patterns behind BY and GET */
     KW_NAMES_COPY,     /* keys, and a number of a database */
+    KW_NAMES_FENCED,   /* those of the command behind its own words */
     KW_NAMES_SELECT,   /* a number of a database */
     KW_NAMES_DATABASE, /* none in the request, but it goes through the whole database */
 };
+
+enum { KW_FENCED_WORDS = 3 }; /* FENCED name token, in front of a command */
 
 enum kw_name_rule kw_name_rule(const struct kw_command *cmd);
 

@@ -5,6 +5,7 @@
  */
 #include "proxy/commands/database.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -16,6 +17,7 @@
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
+#include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/thread/server.h"
@@ -104,66 +106,74 @@ static void flush_database(struct kw_session *session, const struct kw_command *
 
 /* ---- KEYWAY DATABASES */
 
-struct sizes {
-    unsigned databases;
-    int resp;
+struct census {
+    struct {
+        long long keys, of_shard; /* its own, and all of its shard */
+        char shard[KW_TOPO_ADDR_SIZE];
+        long long commands;
+    } rows[KW_DATABASES_MAX];
 };
 
-static void print_database(struct kw_str *out, int resp, unsigned database, long long keys, const char *shard,
-                           long long of_shard) {
-    const struct kw_space *space = kw_space_of(database);
-    kw_str_resp_map(out, resp, 5);
-    kw_str_resp_text(out, "database");
-    kw_str_resp_int(out, database);
-    kw_str_resp_text(out, "keys");
-    kw_str_resp_int(out, keys);
-    kw_str_resp_text(out, "slot");
-    kw_str_resp_int(out, space && !space->spread ? (long long)space->slot : -1);
-    kw_str_resp_text(out, "shard");
-    kw_str_resp_text(out, shard);
-    kw_str_resp_text(out, "share-percent");
-    kw_str_resp_int(out, of_shard > 0 ? keys * 100 / of_shard : 0);
+static void put_pair(struct kw_str *out, const char *name, long long number) {
+    kw_str_resp_text(out, name);
+    kw_str_resp_int(out, number);
+}
+
+static void print_census(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
+    const struct census *census = context;
+    unsigned databases = kw_server_limits(worker->server)->databases;
+    kw_str_resp_array(out, databases);
+    for (unsigned n = 0; n < databases; n++) {
+        bool whole = n > 0 && kw_space_is_whole(kw_space_of(n));
+        long long keys = census->rows[n].keys > 0 ? census->rows[n].keys : 0;
+        long long among = census->rows[whole ? n : 0].of_shard;
+        kw_str_resp_map(out, resp, 6);
+        put_pair(out, "database", n);
+        put_pair(out, "keys", keys);
+        put_pair(out, "slot", whole ? (long long)kw_space_of(n)->slot : -1);
+        kw_str_resp_text(out, "shard");
+        kw_str_resp_text(out, whole ? census->rows[n].shard : "all");
+        put_pair(out, "share-percent", among > 0 ? keys * 100 / among : 0);
+        put_pair(out, "commands", census->rows[n].commands > 0 ? census->rows[n].commands : 0);
+    }
+}
+
+static void count_commands(struct kw_worker *worker, void *context) {
+    struct census *census = context;
+    census->rows[0].commands += (long long)worker->stats.requests;
+    for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
+        census->rows[n].commands += (long long)worker->stats.in_database[n];
+        census->rows[0].commands -= (long long)worker->stats.in_database[n];
+    }
 }
 
 /* Each shard has replied with the number of its keys, and of those in each numbered database. */
 static bool sized(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
-    const struct sizes *wanted = group->context;
-    long long all = 0, others = 0, keys[KW_DATABASES_MAX] = {0}, of_shard[KW_DATABASES_MAX] = {0};
-    const char *shards[KW_DATABASES_MAX] = {0};
+    struct census *census = kw_calloc(1, sizeof(*census));
     for (uint32_t i = 0; i < group->part_count; i++) {
         struct kw_outq *reply = &group->parts[i]->reply;
         if (kw_take_header(worker, reply, '*') != KW_DATABASES_MAX) continue;
         long long here = kw_take_header(worker, reply, ':');
-        all += here;
+        census->rows[0].keys += here;
+        census->rows[0].of_shard += here;
         for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
             long long size = kw_take_header(worker, reply, ':');
-            const struct kw_space *space = kw_space_of(n);
-            const struct kw_node *owner = space->spread ? NULL : kw_worker_owner(worker, space->slot);
-            others += size;
-            keys[n] += size;
-            if (owner && owner == group->parts[i]->target) of_shard[n] = here;
-            if (owner) shards[n] = owner->addr;
+            const struct kw_node *owner = kw_worker_owner(worker, kw_space_of(n)->slot);
+            census->rows[0].keys -= size;
+            census->rows[n].keys += size;
+            if (!owner || owner != group->parts[i]->target) continue;
+            census->rows[n].of_shard = here;
+            snprintf(census->rows[n].shard, sizeof(census->rows[n].shard), "%s", owner->addr);
         }
     }
-    struct kw_str out = {0};
-    kw_str_resp_array(&out, wanted->databases);
-    print_database(&out, wanted->resp, 0, all > others ? all - others : 0, "all", all);
-    for (unsigned n = 1; n < wanted->databases; n++) {
-        bool spread = kw_space_of(n)->spread;
-        const char *shard = spread ? "all" : shards[n] ? shards[n] : "";
-        print_database(&out, wanted->resp, n, keys[n], shard, spread ? all : of_shard[n]);
-    }
-    kw_request_reply_text(worker, parent, out.data, out.len);
-    kw_str_deinit(&out);
-    return true;
+    parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
+    kw_visit_start(worker, parent, &(struct kw_visit){count_commands, print_census, kw_free, census});
+    return false;
 }
 
 void kw_cmd_keyway_databases(struct kw_command_call *call) {
-    struct sizes *sizes = kw_calloc(1, sizeof(*sizes));
-    sizes->databases = kw_server_limits(call->session->worker->server)->databases;
-    sizes->resp = call->resp;
-    struct kw_broadcast_options options = {.merge = sized, .plain = true, .context = sizes, .free_context = kw_free};
+    struct kw_broadcast_options options = {.merge = sized, .plain = true};
     struct kw_str frame = {0};
     kw_served_put_0(&frame, kw_served_sizes_0, NULL, NULL, 0);
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);

@@ -13,6 +13,7 @@
 #include "cluster/catalog/client_user.h"
 #include "cluster/names/rules.h"
 #include "lua/calls.h"
+#include "lua/reach.h"
 #include "lua/scripts.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/database.h"
@@ -214,6 +215,12 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
 /* An EVALSHA records which scripts are known now. See lua/scripts.h. */
 static void note_call(struct kw_worker *worker, struct kw_request *req) {
     req->script_use = worker->script_use;
+    /* Slots may be moving, or shut: see request/bundle.h. */
+    bool unsteady = worker->any_open || worker->server->move || kw_server_limits(worker->server)->cross_slot;
+    if (unsteady && req->slot >= 0 && kw_script_texts_reach(worker) & KW_REACH_RETURNS) {
+        req->guard = KW_GUARD_WANTED;
+        req->flags |= KW_REQF_MULTIKEY;
+    }
     if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->flags |= KW_REQF_EVALSHA;
     req->moment = kw_scripts_moment(worker->server->scripts);
@@ -492,6 +499,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
 __attribute__((noinline)) static bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_named_command named;
+    unsigned database = session->pipeline.database;
     struct kw_str error = {0};
     if (kw_name_rule(cmd) == KW_NAMES_COPY && !session->transaction &&
         kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
@@ -505,6 +513,7 @@ __attribute__((noinline)) static bool run_renamed(struct kw_session *session, co
     bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
     kw_named_command_end(&named);
     session->worker->names_durable = 0;
+    session->worker->stats.in_database[database] += taken;
     return taken;
 }
 
@@ -576,6 +585,7 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
     if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
     bool taken = run(session, cmd, frame, argc);
+    worker->script_use = 0; /* what Keyway serves by a script of its own has none */
     if (taken) kw_script_texts_taken(session);
     return taken;
 }

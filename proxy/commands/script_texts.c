@@ -11,14 +11,21 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/names/space.h"
 #include "lua/calls.h"
+#include "lua/functions.h"
+#include "lua/library.h"
+#include "lua/reach.h"
 #include "lua/scripts.h"
 #include "lua/uses.h"
+#include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/meta/leader.h"
+#include "proxy/names/family.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
 
 enum {
     FETCH_MS = 500,
@@ -34,9 +41,11 @@ enum {
     /* Some applications write a new text for each EVAL: these are not all worth a write to every disk. */
     STORES_BURST = 200,
     STORE_EACH_US = 50 * 1000,
+    FUNCTIONS_US = 100 * 1000, /* how long the libraries that a node has listed are believed */
+    CHANGING_US = 1000 * 1000, /* not at all, so soon after a change has begun here */
 };
 
-enum what { FETCH, STORE, FLUSH, REMOVE, REPORT };
+enum what { FETCH, STORE, FLUSH, REMOVE, REPORT, FUNCTIONS };
 
 struct kw_script_ask {
     struct kw_script_ask *next;
@@ -45,6 +54,11 @@ struct kw_script_ask {
     enum what what;
     uint64_t generation; /* of the registry, when it was sent */
     char sha1[KW_SHA1_HEX + 1];
+    /* FUNCTIONS are asked of one shard after the other, until one has the function with this name. */
+    struct kw_own_call own;
+    struct kw_str name; /* own */
+    unsigned shard;
+    uint64_t asked_us;
 };
 
 static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
@@ -55,8 +69,7 @@ static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
 
 typedef bool on_answer(void *ctx, const char *reply, size_t len);
 
-static struct kw_script_ask *ask(struct kw_worker *worker, enum what what, const char *sha1, const struct kw_arg *argv,
-                                 size_t argc, unsigned timeout_ms, on_answer *fn) {
+static struct kw_script_ask *add_ask(struct kw_worker *worker, enum what what, const char *sha1) {
     struct kw_script_ask *one = kw_calloc(1, sizeof(*one));
     one->worker = worker;
     one->what = what;
@@ -64,6 +77,12 @@ static struct kw_script_ask *ask(struct kw_worker *worker, enum what what, const
     memcpy(one->sha1, sha1, strlen(sha1));
     one->next = worker->script_asks;
     worker->script_asks = one;
+    return one;
+}
+
+static struct kw_script_ask *ask(struct kw_worker *worker, enum what what, const char *sha1, const struct kw_arg *argv,
+                                 size_t argc, unsigned timeout_ms, on_answer *fn) {
+    struct kw_script_ask *one = add_ask(worker, what, sha1);
     struct kw_leader_ask question = {
         .argv = argv, .argc = argc, .resp = 2, .timeout_ms = timeout_ms, .fn = fn, .ctx = one};
     kw_leader_ask(kw_worker_leader(worker), &question);
@@ -103,6 +122,7 @@ static void finish(struct kw_script_ask *one, const char *refusal) {
         session->wait_script = false;
         kw_session_resume(session);
     }
+    kw_str_deinit(&one->name);
     kw_free(one);
 }
 
@@ -183,6 +203,47 @@ static struct kw_script_ask *fetch(struct kw_worker *worker, const char *sha1) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"GET", 3}, {sha1, KW_SHA1_HEX}};
     struct kw_script_ask *same = find_ask(worker, FETCH, sha1);
     return same ? same : ask(worker, FETCH, sha1, argv, KW_ARRAY_LEN(argv), FETCH_MS, on_fetched);
+}
+
+/* ---- getting the libraries of functions from a node */
+
+/* False: no shard is left that can be asked. */
+static bool ask_next_shard(struct kw_script_ask *one) {
+    static const char list[] = "*3\r\n$8\r\nFUNCTION\r\n$4\r\nLIST\r\n$8\r\nWITHCODE\r\n";
+    struct kw_node *node;
+    bool more;
+    while (!one->worker->stopping && (node = kw_nth_shard(one->worker, one->shard++, &more))) {
+        struct kw_link *link = node->failed ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
+        if (link && kw_link_send_call(link, list, sizeof(list) - 1, &one->own) == 0) return true;
+    }
+    return false;
+}
+
+static void on_listed(struct kw_own_call *own, char *text, size_t len) {
+    struct kw_script_ask *one = KW_CONTAINER_OF(own, struct kw_script_ask, own);
+    struct kw_worker *worker = one->worker;
+    struct kw_functions *functions = text ? kw_functions_new(text, len) : NULL;
+    bool ends = kw_functions_has(functions, &(struct kw_arg){one->name.data, one->name.len}) || !ask_next_shard(one);
+    kw_free(text);
+    if (ends && functions && one->asked_us >= worker->functions_us) {
+        kw_functions_free(worker->functions);
+        worker->functions = functions;
+        worker->functions_us = one->asked_us;
+    } else {
+        kw_functions_free(functions);
+    }
+    if (ends) finish(one, NULL);
+}
+
+/* NULL: nobody can be asked. */
+static struct kw_script_ask *list_functions(struct kw_worker *worker, const struct kw_arg *name) {
+    struct kw_script_ask *one = add_ask(worker, FUNCTIONS, "");
+    one->own.answered = on_listed;
+    one->asked_us = kw_worker_now_us(worker);
+    kw_str_append(&one->name, name->data, name->len);
+    if (ask_next_shard(one)) return one;
+    finish(one, NULL);
+    return NULL;
 }
 
 /* ---- the commands */
@@ -275,15 +336,51 @@ static enum kw_script_turn turn_of_exists(struct kw_session *session, const stru
     return last ? wait_for(session, last) : KW_TURN_RUNS;
 }
 
-static void note_function(struct kw_worker *worker, const struct kw_arg *name) {
-    if (!name->data) return;
-    const struct kw_script_use *use = kw_script_use_of_function(worker->script_uses, name, kw_worker_now_us(worker));
-    worker->script_use = kw_script_use_ref(worker->script_uses, use);
+/* Whether the function may have to run as a script: with other names of keys, or over several slots. */
+static bool needs_code(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                       size_t argc) {
+    const struct kw_space *space = kw_space_of(session->pipeline.space);
+    if (space && !kw_library_has(&argv[1])) {
+        struct kw_family_found found;
+        struct kw_str error = {0};
+        bool maps =
+            !space->families || kw_family_way(space->families, cmd, argv, argc, &found, &error) == KW_FAMILY_MAP;
+        kw_str_deinit(&error);
+        if (maps) return true;
+    }
+    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return false;
+    struct kw_plan plan;
+    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    return session->transaction || plan.crosses;
 }
 
-/* SCRIPT and its subcommands. */
+static enum kw_script_turn turn_of_function(struct kw_session *session, const struct kw_command *cmd,
+                                            const struct kw_arg *argv, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_arg *name = &argv[1];
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (!name->data) return KW_TURN_RUNS;
+    const struct kw_script_use *use = kw_script_use_of_function(worker->script_uses, name, now_us);
+    worker->script_use = kw_script_use_ref(worker->script_uses, use);
+    if (was_asked(session) || !needs_code(session, cmd, argv, argc)) return KW_TURN_RUNS;
+    bool known = worker->functions_us > worker->server->functions_changed_us + CHANGING_US &&
+                 kw_functions_has(worker->functions, name);
+    if (known && now_us - worker->functions_us < FUNCTIONS_US) return KW_TURN_RUNS;
+    if (session->pipeline.queue_head) { /* FUNCTION LOAD may be among those before it */
+        session->pipeline.wait_idle = true;
+        return KW_TURN_WAITS;
+    }
+    struct kw_script_ask *one = known ? find_ask(worker, FUNCTIONS, "") : NULL;
+    if (!one) one = list_functions(worker, name);
+    return one ? wait_for(session, one) : KW_TURN_RUNS;
+}
+
+/* SCRIPT, FUNCTION, and whatever else no script may call. */
 static enum kw_script_turn turn_of_script(struct kw_session *session, const struct kw_command *cmd,
                                           const struct kw_arg *argv, size_t argc) {
+    if (cmd->parent && cmd->flags & KW_CMD_WRITE) { /* FUNCTION LOAD and its like */
+        session->worker->server->functions_changed_us = kw_worker_now_us(session->worker);
+    }
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) return turn_of_load(session, &argv[2]);
     if (kw_script_is_flush(cmd, argv, argc)) return turn_of_flush(session);
     if (cmd->serving->handler == KW_HANDLER_script_exists) return turn_of_exists(session, argv + 2, argc - 2);
@@ -299,12 +396,23 @@ enum kw_script_turn kw_script_texts_turn(struct kw_session *session, const struc
     }
     if (!calls) return session->transaction ? KW_TURN_RUNS : turn_of_script(session, cmd, argv, argc);
     if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) return turn_of_digest(session, &argv[1]);
-    if (!(cmd->traits & KW_TRAIT_SCRIPT_TEXT)) {
-        note_function(worker, &argv[1]);
-    } else if (!session->transaction && argv[1].data && kw_script_takes_text(&argv[2], argc)) {
+    if (!(cmd->traits & KW_TRAIT_SCRIPT_TEXT)) return turn_of_function(session, cmd, argv, argc);
+    if (!session->transaction && argv[1].data && kw_script_takes_text(&argv[2], argc)) {
         note_text(worker, &argv[1]); /* a queued one is remembered at EXEC: it may never run */
     }
     return KW_TURN_RUNS;
+}
+
+unsigned kw_script_texts_reach(struct kw_worker *worker) {
+    struct kw_scripts *scripts = scripts_of(worker);
+    struct kw_script_use *use = worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+    struct kw_str text = {0};
+    if (!use || use->function) return KW_REACH_UNKNOWN;
+    if (!use->reach && kw_scripts_find(scripts, use->name, KW_SHA1_HEX, kw_scripts_moment(scripts), &text)) {
+        use->reach = (uint8_t)kw_script_reach(text.data ? text.data : "", text.len);
+    }
+    kw_str_deinit(&text);
+    return use->reach ? use->reach : KW_REACH_UNKNOWN;
 }
 
 void kw_script_texts_taken(struct kw_session *session) {
@@ -363,7 +471,9 @@ void kw_script_texts_free(struct kw_worker *worker) {
     while (worker->script_asks) {
         struct kw_script_ask *one = worker->script_asks;
         worker->script_asks = one->next;
+        kw_str_deinit(&one->name);
         kw_free(one);
     }
     kw_script_uses_free(worker->script_uses);
+    kw_functions_free(worker->functions);
 }

@@ -44,4 +44,7 @@ void kw_script_texts_tick(struct kw_worker *worker);
 /* The worker has ended. */
 void kw_script_texts_free(struct kw_worker *worker);
 
+/* Which keys the script of the command that is being handled may touch: see lua/reach.h. */
+unsigned kw_script_texts_reach(struct kw_worker *worker);
+
 #endif

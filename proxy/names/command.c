@@ -30,7 +30,7 @@ static bool (*const ways[])(struct kw_mapping *mapping) = {
     [KW_NAMES_SCRIPT] = kw_map_script,     [KW_NAMES_FUNCTION] = kw_map_function,
     [KW_NAMES_PREFIXES] = kw_map_prefixes, [KW_NAMES_SORT] = kw_map_sort,
     [KW_NAMES_COPY] = kw_map_copy,         [KW_NAMES_SELECT] = kw_map_select,
-    [KW_NAMES_DATABASE] = kw_map_whole,
+    [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = kw_map_fenced,
 };
 
 static bool map(struct kw_mapping *mapping) {

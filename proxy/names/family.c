@@ -4,13 +4,9 @@
  */
 #include "proxy/names/family.h"
 
-#include <string.h>
-
 #include "cluster/catalog/command.h"
 #include "cluster/names/family.h"
 #include "cluster/names/rules.h"
-
-enum { FENCED_WORDS = 3 }; /* FENCED name token, in front of a command */
 
 static enum kw_family_way judge_name(const struct kw_families *families, const struct kw_arg *name,
                                      struct kw_family_found *found, struct kw_str *error) {
@@ -73,9 +69,9 @@ enum kw_family_way kw_family_way(const struct kw_families *families, const struc
     enum kw_name_rule rule = kw_name_rule(cmd);
     if (rule == KW_NAMES_PREFIXES) return judge_prefixes(families, argv, argc, error);
     enum kw_family_way way = judge_keys(families, cmd, argv, argc, found, error);
-    if (rule == KW_NAMES_UNKNOWN && strcmp(cmd->name, "fenced") == 0 && argc > FENCED_WORDS) {
-        const struct kw_command *inner = kw_command_resolve(argv + FENCED_WORDS, argc - FENCED_WORDS);
-        if (inner) way = judge_keys(families, inner, argv + FENCED_WORDS, argc - FENCED_WORDS, found, error);
+    if (rule == KW_NAMES_FENCED && argc > KW_FENCED_WORDS) {
+        const struct kw_command *inner = kw_command_resolve(argv + KW_FENCED_WORDS, argc - KW_FENCED_WORDS);
+        if (inner) way = judge_keys(families, inner, argv + KW_FENCED_WORDS, argc - KW_FENCED_WORDS, found, error);
     }
     if (way != KW_FAMILY_MAP || rule != KW_NAMES_UNKNOWN) return way;
     kw_str_resp_error(error, "ERR '%s' is not supported through Keyway for keys of families", cmd->name);

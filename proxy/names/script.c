@@ -1,11 +1,13 @@
 /* Scripts and functions of clients: see mapping.h, and lua/mapped_line.h. */
 #include <stdio.h>
+#include <string.h>
 
 #include "cluster/catalog/command.h"
 #include "cluster/names/family.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
 #include "lua/calls.h"
+#include "lua/functions.h"
 #include "lua/library.h"
 #include "lua/mapper.h"
 #include "proxy/names/mapping.h"
@@ -14,8 +16,7 @@
 #include "proxy/thread/worker.h"
 
 /* In a transaction the error comes in its place among the replies. */
-static bool no_such_script(struct kw_mapping *mapping) {
-    static const char error[] = "NOSCRIPT No matching script. Please use EVAL.";
+static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
     if (!mapping->session->transaction) return kw_mapping_fail(mapping, error);
     struct kw_str text = {0};
     bool whole = kw_space_is_whole(mapping->space), keyless = !whole && kw_arg_is(&mapping->argv[2], "0");
@@ -55,7 +56,7 @@ bool kw_map_script(struct kw_mapping *mapping) {
     if (mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
         fit = kw_script_map_text(mapper, &script, &why);
     } else if (!kw_script_map_digest(mapper, &script, &fit, &why)) {
-        return no_such_script(mapping);
+        return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
     }
     if (fit == KW_SCRIPT_REFUSED) {
         kw_str_resp_error(mapping->error,
@@ -101,17 +102,23 @@ static bool fences_one_key(const struct kw_mapping *mapping) {
     return cmd && kw_name_rule(cmd) == KW_NAMES_KEYS && cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1;
 }
 
+/* It may make names of its own, which only the line in front of a script can map. */
+static bool map_as_script(struct kw_mapping *mapping) {
+    struct kw_worker *worker = mapping->worker;
+    if (!kw_script_takes_text(&mapping->argv[2], mapping->argc)) return true; /* a node says what is wrong */
+    const char *sha1 = kw_functions_script(worker->functions, &mapping->argv[1], worker->server->scripts);
+    const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
+    if (!sha1) return fail_when_run(mapping, "ERR Function not found");
+    worker->argv[0] = (struct kw_arg){call, strlen(call)};
+    worker->argv[1] = (struct kw_arg){sha1, strlen(sha1)};
+    mapping->cmd = kw_command_lookup(call, strlen(call));
+    return kw_map_script(mapping);
+}
+
 /* The functions of Keyway's library touch only the keys that they are given, so these are all there is to map. */
 bool kw_map_function(struct kw_mapping *mapping) {
     const struct kw_arg *name = &mapping->argv[1];
-    if (!kw_library_has(name)) {
-        kw_str_resp_error(mapping->error,
-                          "ERR '%s' is not supported through Keyway %s, except with the functions of its own library: "
-                          "others may use names that are not among their keys. Use EVAL",
-                          mapping->cmd->name,
-                          mapping->space->families ? "for keys of families" : "in databases 1 to 15");
-        return false;
-    }
+    if (!kw_library_has(name)) return map_as_script(mapping);
     if (kw_arg_is(name, "kw_fenced") && !fences_one_key(mapping)) {
         return kw_mapping_fail(mapping, "ERR kw_fenced runs only commands with one key in databases 1 to 15");
     }

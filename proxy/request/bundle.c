@@ -1,8 +1,13 @@
 /* See bundle.h. */
 #include "proxy/request/bundle.h"
 
+#include <stdio.h>
+#include <string.h>
+
 #include "base/base.h"
 #include "base/error.h"
+#include "cluster/names/space.h"
+#include "lua/across/texts.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/slots.h"
 #include "proxy/thread/pipeline.h"
@@ -28,6 +33,19 @@ static bool fits(const struct kw_request *req) {
     if (req->flags & alone || req->skip_total || req->parent || req->target || req->attempts) return false;
     if (req->flags & KW_REQF_SCRIPT && kw_server_limits(worker->server)->script_kill_us) return false;
     return req->cmd->origin != KW_COMMAND_LEARNED && !(req->cmd->flags & KW_CMD_NO_MULTI);
+}
+
+/* Whether it can go with a guard, if only by itself. */
+static bool takes_guard(const struct kw_request *req) {
+    return req->guard == KW_GUARD_WANTED && !req->target;
+}
+
+static int send_guard(struct kw_link *link, int slot) {
+    /* Unlike EXISTS, this does not count as a miss. */
+    char text[64];
+    int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$12\r\n" KW_ACROSS_PREFIX "%.3s}\r\n",
+                       kw_across_tag((unsigned)slot));
+    return kw_link_send_internal(link, text, (size_t)len, 0, NULL);
 }
 
 /* Those that may go together, in order; `first` is one of them. */
@@ -59,13 +77,17 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
     static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
     struct kw_request *opener = NULL;
     uint32_t script = 0;
+    bool guarded = false;
     for (unsigned i = 0; i < count; i++) {
         script |= members[i]->flags & KW_REQF_SCRIPT;
+        guarded |= takes_guard(members[i]);
         if (members[i]->flags & KW_REQF_EVALSHA) kw_script_ensure(link, members[i], NULL, 0);
     }
     if (kw_link_send_internal(link, multi, sizeof(multi) - 1, KW_REQF_BUNDLE | script, &opener)) return NULL;
     opener->part_index = count;
-    opener->skip = count + 1;
+    opener->skip = 1 + count + guarded;
+    opener->guard = guarded ? KW_GUARD_WANTED : KW_GUARD_NONE;
+    if (count == 1) opener->cmd = members[0]->cmd;
     link->repeated++; /* some may have waited for long */
     return opener;
 }
@@ -74,17 +96,22 @@ bool kw_bundle_send(struct kw_link *link, struct kw_request *first) {
     static const char exec[] = "*1\r\n$4\r\nEXEC\r\n";
     struct kw_request *members[MOST];
     struct kw_pipeline *pipeline = first->pipeline;
-    if (first->slot < 0 || pipeline->tracking || kw_slots_is_open(link->worker, (unsigned)first->slot)) return false;
-    unsigned count = collect(first, members), sent = 0;
-    if (count < 2) {
+    if (first->slot < 0 || pipeline->tracking) return false;
+    bool alone = first->flags & KW_REQF_READONLY || kw_slots_is_open(link->worker, (unsigned)first->slot);
+    unsigned count = alone ? 0 : collect(first, members), sent = 0;
+    if (count >= 2) {
+        pipeline->bundle_hopes = HOPES;
+    } else {
         if (pipeline->bundle_hopes > 0) pipeline->bundle_hopes--;
-        return false;
+        if (!takes_guard(first)) return false;
+        members[0] = first;
+        count = 1;
     }
-    pipeline->bundle_hopes = HOPES;
     struct kw_request *opener = begin(link, members, count);
     if (!opener) return false;
     while (sent < count && send_member(link, members[sent]) == 0) sent++;
-    if (sent < count || kw_link_send_unanswered(link, exec, sizeof(exec) - 1)) {
+    if (sent < count || (opener->guard && send_guard(link, first->slot)) ||
+        kw_link_send_unanswered(link, exec, sizeof(exec) - 1)) {
         /* Without EXEC nothing runs. What is on the link is parked again when that is lost. */
         if (sent < count) kw_dispatch_park(members[sent], 0);
         kw_link_close(link, "out of memory");
@@ -101,18 +128,38 @@ static void share_time(struct kw_link *link, const struct kw_request *opener) {
     for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
 }
 
-void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text) {
+/*
+ * The slot is not whole. One with very many keys may stay so for long: after half of its time a script takes its
+ * chance, as that of any cluster client does. But not in a numbered database, which promises to be like one Redis.
+ */
+static void hold(struct kw_worker *worker, struct kw_request *req) {
+    enum { PAUSE_MOST_US = 10 * 1000 };
+    uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
+    bool database = req->space && kw_space_is_whole(kw_space_of(req->space));
+    if (!database && waited_us > kw_server_limits(worker->server)->request_timeout_us / 2) req->guard = KW_GUARD_NONE;
+    kw_request_reply_error(
+        worker, req, "TRYAGAIN Slot %d has been moving for all of request-timeout; the script did not run", req->slot);
+    kw_dispatch_park(req, waited_us / 4 < PAUSE_MOST_US ? waited_us / 4 : PAUSE_MOST_US);
+}
+
+void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
     if (text[0] == '*') {
         share_time(link, opener);
         return;
     }
-    for (uint32_t i = 0; i < opener->part_index; i++) {
+    bool halved = len > 9 && (memcmp(text, "-ASK ", 5) == 0 || memcmp(text, "-TRYAGAIN", 9) == 0);
+    for (uint32_t i = 0; i < opener->part_index + (opener->guard != KW_GUARD_NONE); i++) {
         struct kw_request *req = kw_link_pop(link);
         if (!req->pipeline) {
-            kw_request_free(link->worker, req); /* its client has gone */
+            kw_request_free(link->worker, req); /* the guard, or its client has gone */
             continue;
         }
-        req->attempts++;
+        if (req->attempts == 0) req->attempts++;
+        if (req->guard && halved) {
+            hold(link->worker, req);
+            continue;
+        }
+        if (req->guard) req->guard = KW_GUARD_SPARED; /* alone it gets the node's reason, and follows that */
         kw_dispatch_park(req, 0);
     }
 }

@@ -8,12 +8,17 @@
  * Behind the header of EXEC's reply, what comes is what the commands would have been answered anyhow. So an internal
  * request takes everything up to there, and the commands take their replies as always.
  *
+ * A script fails halfway when it touches a missing key of a slot that is moving, or shut. So one that may do this
+ * (KW_GUARD_WANTED) goes in a bundle even when it is alone, with a guard behind it: a command for a key that is never
+ * there. The node refuses that in such a slot, and with it the whole; the script waits until the slot is whole again.
+ *
  * Worker's thread.
  */
 #ifndef KW_PROXY_REQUEST_BUNDLE_H
 #define KW_PROXY_REQUEST_BUNDLE_H
 
 #include <stdbool.h>
+#include <stddef.h>
 
 struct kw_link;
 struct kw_request;
@@ -24,7 +29,8 @@ struct kw_request;
  */
 bool kw_bundle_send(struct kw_link *link, struct kw_request *first);
 
-/* `text` begins the reply to a bundle's EXEC. The link's next requests are its commands. */
-void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text);
+/* `text` begins the reply to a bundle's EXEC, or the first error before it. The link's next requests are its commands.
+ */
+void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text, size_t len);
 
 #endif

@@ -158,11 +158,11 @@ static bool may_go_at_once(struct kw_pipeline *pipeline, const struct kw_request
     if (pipeline->active_head == req) {
         pipeline->route_seq = worker->route_seq;
         if (KW_LIKELY(!(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
-        return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_hopes;
+        return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_hopes && req->guard != KW_GUARD_WANTED;
     }
     if (pipeline->parked > 0 || pipeline->route_seq != worker->route_seq || (req->flags & KW_REQF_EXCLUSIVE))
         return false;
-    if (pipeline->multikey > 0 && held_by_multikey(pipeline, req)) return false;
+    if (pipeline->multikey > 0 && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req))) return false;
     if (KW_UNLIKELY(kw_request_is_message(req)) && pipeline->writes > 0) return false;
     return !worker->any_open || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
 }
@@ -229,7 +229,7 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
     }
     if (prefer && prefer != link) return false;
     const uint32_t several = KW_REQF_MULTIKEY | KW_REQF_READONLY;
-    if ((req->flags & several) == KW_REQF_MULTIKEY && kw_bundle_send(link, req)) return true;
+    if (((req->flags & several) == KW_REQF_MULTIKEY || req->guard) && kw_bundle_send(link, req)) return true;
     struct kw_pipeline *pipeline = req->pipeline;
     kw_dispatch_unpark(req);
     if (req->start_us + 1000 < kw_worker_now_us(worker)) link->repeated++;

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/names/space.h"
 #include "lua/calls.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/dispatch.h"
@@ -125,6 +126,12 @@ static uint64_t locked_us(struct kw_worker *worker, const struct kw_request *req
     return 1000ULL << (doubled < 4 ? doubled : 4);
 }
 
+/* At the slot's next owner it would miss the keys that have not come yet: a script, or a step of FLUSHDB. */
+static bool needs_whole_slot(const struct kw_request *req) {
+    if (req->parent) return req->parent->cmd->key_spec_count == 0;
+    return req->guard || (req->flags & KW_REQF_SCRIPT && req->space && kw_space_is_whole(kw_space_of(req->space)));
+}
+
 static bool refused(struct kw_link *link, struct kw_request *req, const struct refusal *row, const char *text,
                     size_t len) {
     struct kw_worker *worker = link->worker;
@@ -141,7 +148,8 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
      * until its slot has moved.
      */
     bool alone = !req->skip_total && !(req->flags & (KW_REQF_WATCH | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO));
-    bool ask = row->action == ACT_ASK && node && alone;
+    bool ask = row->action == ACT_ASK && node && alone && !needs_whole_slot(req);
+    if (req->guard) req->guard = KW_GUARD_WANTED;
     bool locks = kw_server_limits(worker->server)->cross_slot;
     bool sent_back = req->ask && row->action == ACT_MOVED && req->slot >= 0 && node &&
                      node == kw_worker_owner(worker, (unsigned)req->slot);

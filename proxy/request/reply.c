@@ -63,7 +63,7 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
     if (KW_UNLIKELY(req->flags & KW_REQF_SETUP) && kw_link_set_up_later(link, req, text, len)) return;
     if (req->flags & KW_REQF_BUNDLE) {
-        kw_bundle_answered(link, req, text);
+        kw_bundle_answered(link, req, text, len);
     } else if (req->flags & KW_REQF_PROBE) {
         kw_upload_probed(link, text, len);
     } else if (req->flags & KW_REQF_WAIT) {
@@ -272,15 +272,17 @@ static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_c
 /* A reply before the one that counts: +OK of MULTI, +QUEUED. The first error among them is kept, to be judged later. */
 static void queued_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
                          bool done) {
-    if (req->pipeline && req->reply_type == '-' && !(req->flags & KW_REQF_QUEUE_ERROR))
-        keep_piece(link, req, chunk, off, len);
+    bool opens_bundle = req->flags & KW_REQF_INTERNAL && req->flags & KW_REQF_BUNDLE;
+    if (req->reply_type == '-' && !(req->flags & KW_REQF_QUEUE_ERROR)) {
+        if (req->pipeline) keep_piece(link, req, chunk, off, len);
+        /* Without memory it is taken for any other refusal. */
+        if (opens_bundle) (void)kw_outq_copy_try(&req->reply, link->worker->pool, chunk->data + off, len, OWN_READ_MAX);
+    }
     if (!done) return;
     if (req->reply_type == '-') req->flags |= KW_REQF_QUEUE_ERROR;
     req->reply_type = 0;
     req->skip--;
-    if (req->skip == 0 && req->flags & KW_REQF_INTERNAL && req->flags & KW_REQF_BUNDLE) {
-        kw_reply_scan_unwrap(&link->scan);
-    }
+    if (req->skip == 0 && opens_bundle) kw_reply_scan_unwrap(&link->scan);
 }
 
 /* Takes bytes that answer no request: a push, or an error that the link's owner knows. False: nobody expects them. */

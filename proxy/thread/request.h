@@ -87,6 +87,13 @@ enum kw_request_flag {
 /* Internal: its whole reply goes to `call`. The last bit, which is too large for an enum. */
 #define KW_REQF_CALL (1U << 31)
 
+/* Whether a script may run only at a node that has all of its slot: see request/bundle.h. */
+enum kw_guard {
+    KW_GUARD_NONE,
+    KW_GUARD_WANTED,
+    KW_GUARD_SPARED, /* this once it goes without one */
+};
+
 /* A command of the proxy itself whose whole reply is wanted. */
 struct kw_own_call {
     /* `text` is own; NULL: the link was lost before the reply was whole. Called once; may not use the link. */
@@ -138,6 +145,7 @@ struct kw_request {
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
     char reply_type;     /* first byte of the reply */
     uint8_t space;       /* whose names the frame has: see cluster/names/space.h */
+    uint8_t guard;       /* enum kw_guard */
     uint8_t replicas;    /* with KW_REQF_DURABLE: how many must have what it writes */
 };
 

@@ -75,6 +75,7 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
         count_error(sum, from->errors[i].name, strlen(from->errors[i].name), from->errors[i].count);
     }
     sum->requests += from->requests;
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) sum->in_database[i] += from->in_database[i];
     sum->connections += from->connections;
     sum->redirects += from->redirects;
     sum->output_limit_closed += from->output_limit_closed;

@@ -11,6 +11,7 @@
 
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "cluster/names/space.h"
 
 enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24, KW_STATS_TIMES = 64 };
 
@@ -34,6 +35,7 @@ struct kw_stats {
     uint64_t times[KW_STATS_TIMES]; /* how many commands took up to 2^i microseconds, without those that may block */
     uint64_t error_replies;         /* of all errors together */
     uint64_t requests;
+    uint64_t in_database[KW_DATABASES_MAX]; /* those of clients in database 1, 2...; all others are of database 0 */
     uint64_t connections;
     uint64_t redirects;
     uint64_t output_limit_closed;

@@ -181,8 +181,10 @@ struct kw_worker {
     unsigned script_writes;             /* texts on their way to the metadata service */
     uint64_t script_turn_us;            /* when the next text may go there beside its EVAL */
     uint64_t script_report_us;
-    struct kw_tracker *trackers; /* list; sessions own them */
-    struct kw_session **targets; /* own array; clients to which others redirect their invalidations */
+    struct kw_functions *functions; /* own; NULL: none was needed as a script; see lua/functions.h */
+    uint64_t functions_us;          /* when a node was asked for them */
+    struct kw_tracker *trackers;    /* list; sessions own them */
+    struct kw_session **targets;    /* own array; clients to which others redirect their invalidations */
     size_t target_count;
     _Atomic size_t load; /* clients, with those still in the mailbox; read by the main thread */
 };

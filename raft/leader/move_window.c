@@ -14,6 +14,7 @@ enum {
     SLOTS_MOST = 256,
     SLOTS_VALKEY = 64, /* it waits for its replicas at each SETSLOT */
     KEYS_MOST = 5000,
+    DATABASE_KEYS_MOST = 50000,
     PIECE_SLOTS = 128,
     PIECE_KEYS = 500,
 };
@@ -26,25 +27,26 @@ static bool is_whole(const struct kw_moves *moves) {
 }
 
 /*
- * Slots with a key that would block the nodes for too long stay where they are. So do numbered databases: a script
- * there may touch any key, and fails where it misses one that has moved already. `named`: a key that may be of one.
+ * Slots with a key that would block the nodes for too long stay where they are. So do large numbered databases, whose
+ * scripts wait while they move. `row`: as KW_SCRIPT_MEASURE has it.
  */
-static void judge_slot(struct kw_moves *moves, unsigned slot, long long bytes, const char *key,
-                       const redisReply *named) {
-    unsigned database = kw_space_owner(named->str, named->len);
-    if (moves->op.large || (bytes <= kw_moves_bytes_most(moves) && database == 0)) {
+static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const *row) {
+    long long keys = row[1]->integer, bytes = row[2]->integer;
+    unsigned database = kw_space_owner(row[4]->str, row[4]->len);
+    bool crowded = database && keys > DATABASE_KEYS_MOST;
+    if (moves->op.large || (bytes <= kw_moves_bytes_most(moves) && !crowded)) {
         kw_slot_set_add(&moves->fit, slot);
         return;
     }
     kw_slot_set_add(&moves->refused, slot);
-    if (database)
+    if (crowded)
         snprintf(moves->why, sizeof(moves->why),
-                 "slot %u stays, since it is database %u, whose scripts could fail halfway. Move it when it is quiet",
-                 slot, database);
+                 "slot %u stays, since it is database %u with %lld keys, whose scripts would wait for seconds", slot,
+                 database, keys);
     else
         snprintf(moves->why, sizeof(moves->why),
-                 "slot %u stays, since its key '%.100s' has %lld KB and would block a node for too long", slot, key,
-                 bytes / 1024);
+                 "slot %u stays, since its key '%.100s' has %lld KB and would block a node for too long", slot,
+                 row[3]->str, bytes / 1024);
 }
 
 static void on_measured(void *ctx, const redisReply *reply) {
@@ -54,7 +56,7 @@ static void on_measured(void *ctx, const redisReply *reply) {
         redisReply *const *row = reply->element + i;
         moves->looked = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
         moves->fit_keys += (unsigned)row[1]->integer;
-        judge_slot(moves, moves->looked - 1, row[2]->integer, row[3]->str, row[4]);
+        judge_slot(moves, moves->looked - 1, row);
     }
     moves->progress.measured = good && is_whole(moves);
     kw_moves_answered(moves, good);

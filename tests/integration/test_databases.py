@@ -62,9 +62,35 @@ class Databases(harness.ProxyTest):
 
     def test_fewer_databases(self):
         c = self.start_proxy({"databases": 1}).client()
+        self.addCleanup(c.ok, "FUNCTION", "DELETE", "keyway_names")
         self.assertError(c("SELECT", 1), "ERR DB index is out of range")
         self.assertEqual(c("SET", "{db3q}a", 1), b"OK")
         self.assertEqual(c("KEYS", "*"), [b"{db3q}a"])
+
+    def test_the_shards_say_which_names_keys_have(self):
+        """There is no metadata service here."""
+        first = {"databases-spread": "1,2", "family": ["jobs", "preset", "bullmq"]}
+        self.start_proxy(first)
+        harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to have them")
+        self.c.ok("FLUSHALL")
+        self.cluster.nodes[0]("FUNCTION", "FLUSH")  # one shard that has them is enough
+        for others in ({}, {**first, "databases-spread": "1"}, {**first, "databases": 8}, {**first, "family": ["jobs", "{bull}:*"]}):
+            proxy = harness.Proxy(self.cluster, others, wait=False)
+            self.assertEqual(proxy.wait(), 1, others)
+            self.assertIn("there: databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
+        self.start_proxy({"databases-spread": "2,1", "family": ["jobs", "bull:{*}:*"]})
+        harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "that shard to have them again")
+        self.c.ok("FUNCTION", "DELETE", "keyway_names")
+        self.start_proxy({})
+
+    def test_traffic(self):
+        def commands():
+            return [dict(zip(row[::2], row[1::2]))[b"commands"] for row in self.other.ok("KEYWAY", "DATABASES")]
+
+        before = commands()
+        self.c.pipeline([("GET", "a")] * 40)
+        self.other.pipeline([("GET", "a")] * 20)
+        self.assertEqual([now - was for now, was in zip(commands(), before)][:5], [21, 0, 0, 40, 0])
 
     # ---- names
 
@@ -177,9 +203,25 @@ class Databases(harness.ProxyTest):
         for inner in (["RENAME", "b"], ["BLPOP", 0], ["SORT", "STORE", "b"], ["GEORADIUS", 0, 0, 1, "m", "STORE", "b"], ["XREAD"], ["nosuch"]):
             self.assertError(c("FCALL", "kw_FENCED", 2, "a", "fence", 6, *inner), "ERR kw_fenced runs only commands with one key")
 
-    def test_other_functions_are_refused(self):
+    def test_functions_that_make_names(self):
+        library = """#!lua name=mine
+            local function count(keys, args) return {keys[1], redis.call('INCRBY', keys[1] .. ':' .. args[1], %d)} end
+            redis.register_function('count', count)
+            redis.register_function{function_name='look', flags={'no-writes'}, callback=function(keys) return redis.call('GET', 'a:x') end}"""
+        c, elsewhere = self.c, self.start_proxy().client()
+        self.addCleanup(self.client().ok, "FUNCTION", "FLUSH")
+        self.assertEqual(c.pipeline([("FUNCTION", "LOAD", library % 1), ("FCALL", "Count", 1, "a", "x")])[1], [b"a", 1])
+        self.assertEqual((c("FCALL_RO", "look", 0), c("KEYS", "*"), self.other("DBSIZE")), (b"1", [b"a:x"], 0))
+        self.assertError(c("FCALL_RO", "count", 1, "a", "x"), "ERR Can not execute a script with write flag")
+        self.assertEqual(c.pipeline([("FUNCTION", "LOAD", "REPLACE", library % 10), ("FCALL", "count", 1, "a", "x")])[1], [b"a", 11])
+        replies = c.pipeline([("MULTI",), ("FCALL", "none", 0), ("FCALL", "look", 0), ("EXEC",)])[-1]
+        self.assertEqual(replies, [harness.ReplyError("ERR Function not found"), b"11"])
         for name in ("f", "", "kw_boar", "kw_board_addd", BIG):
-            self.assertError(self.c("FCALL", name, 1, "a"), "ERR 'fcall' is not supported through Keyway in databases 1 to 15")
+            self.assertError(c("FCALL", name, 1, "a"), "ERR Function not found")
+        elsewhere.ok("SELECT", 3)
+        self.assertEqual(elsewhere("FCALL", "look", 0), b"11")
+        c.ok("FUNCTION", "DELETE", "mine")
+        harness.wait_until(lambda: elsewhere("FCALL", "look", 0) != b"11", 5, "another proxy to forget it")
 
     # ---- from one to another
 

@@ -92,10 +92,16 @@ class Families(harness.ProxyTest):
             self.assertError(self.c(*command), "NOTAG 'board:7:top' has no hash tag, which family 'board' requires: 'board:{7}:top'")
         self.assertError(self.c.pipeline([("MULTI",), ("GET", "{rq}:a"), ("EXEC",)])[-1], "EXECABORT")
 
+    def test_functions_and_fences(self):
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1] .. 'b') end)")
+        self.addCleanup(self.client().ok, "FUNCTION", "DELETE", "mine")
+        self.assertEqual(self.c("FCALL", "f", 1, "rq:a"), 1)
+        self.assertEqual(self.c("FENCED", "l", 1, "INCR", "rq:ab"), 2)
+        self.assertEqual(self.c("GET", "rq:ab"), b"2")
+
     def test_unknown_commands_are_refused(self):
-        self.assertError(self.c("FCALL", "f", 1, "rq:a"), "ERR 'fcall' is not supported through Keyway for keys of families")
-        self.assertError(self.c("FCALL", "f", 1, "a"), "ERR Function not found")
-        self.assertError(self.c("FENCED", "l", 1, "SET", "rq:a", 1), "ERR 'fenced' is not supported")
+        for key in ("a", "rq:a"):
+            self.assertError(self.c("FCALL", "none", 1, key), "ERR Function not found")
         self.assertError(self.c("SORT", "rq:l", "BY", "w*"), "ERR SORT by other keys")
 
     # ---- transactions, scripts, databases

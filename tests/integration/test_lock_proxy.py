@@ -157,13 +157,26 @@ class Clients(LockProxyTest):
             self.assertIsNone(c("LOCK", "ACQUIRE", "u", "OWNER", "bob", "PX", LONG))
 
     def test_a_grant_to_nobody_is_taken_back(self):
-        """Clients leave in the moment when they get the lock: it is free at once, not when its lease ends."""
+        """
+        Clients leave in the moment when they get the lock: it is free at once, not when its lease ends. Their proxy stands still
+        meanwhile, so that it finds both at once, in either order: a grant that it had written before would rightly stay.
+        """
+        theirs = Proxy(self.cluster.addresses(), service(workers=1))
+        self.addCleanup(theirs.stop)
+        self.addCleanup(theirs.proc.send_signal, signal.SIGCONT)
         for i in range(30):
             self.c.ok("LOCK", "ACQUIRE", "m", "OWNER", "ann", "PX", LONG)
-            gone = self.waiter("m", "bob")
-            self.c.cmd("LOCK", "RELEASE", "m", "OWNER", "ann")
+            gone = theirs.client()
+            gone.cmd("LOCK", "ACQUIRE", "m", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
+            wait_until(lambda: self.waiters("m") == 1, 10, "bob to wait")
+            theirs.proc.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, theirs.pid, os.WSTOPPED)
+            if i % 2:
+                gone.close()
+            self.assertEqual(self.c("LOCK", "RELEASE", "m", "OWNER", "ann"), 1)
+            self.assertEqual(self.info("m")["held_by"][0]["owner"], "bob")
             gone.close()
-            self.assertEqual(self.c.read(), 1)
+            theirs.proc.send_signal(signal.SIGCONT)
             token = self.c("LOCK", "ACQUIRE", "m", "OWNER", "cat", "PX", LONG, "WAIT", 10000)
             self.assertIsInstance(token, int, i)
             self.c.ok("LOCK", "RELEASE", "m", "OWNER", "cat")
@@ -207,7 +220,7 @@ class KeptAlive(LockProxyTest):
 class Events(LockProxyTest):
     def warm_up(self, client):
         """The leader is told of a worker's first subscriber while the node confirms it: perhaps a moment later."""
-        name = "warm %d" % client.sock.fileno()
+        name = "warm %d" % time.monotonic_ns()
         client.cmd("SUBSCRIBE", "__lock__:" + name)
         self.assertIn(b"subscribe", client.read())
 
@@ -249,6 +262,7 @@ class Events(LockProxyTest):
         self.assertEqual(three.read(10), harness.Push([b"message", b"__lock__:e2", b"granted %d ann" % token]))
         old = self.meta.leader()
         old.kill()  # the next leader tells of it, too
+        self.warm_up(three)
         self.c.ok("LOCK", "RELEASE", "e2", "OWNER", "ann")
         self.assertEqual(three.read(10)[2], b"released %d ann" % token)
 
@@ -327,8 +341,14 @@ class Fenced(LockProxyTest):
             ("1 NONE x", "ERR unknown command 'NONE'"),
         ):
             self.assertError(self.c("FENCED", "l", *words.split()), error)
-        if self.c("SELECT", 3) == b"OK":
-            self.assertError(self.c("FENCED", "l", 1, "SET", "k", "v"), "ERR 'fenced' is not supported")
+
+    def test_in_a_numbered_database(self):
+        self.c.ok("SELECT", 3)
+        self.assertEqual(self.c("FENCED", "l", 9, "MSET", "a", 1, "b", 2), b"OK")
+        self.assertError(self.c("FENCED", "l", 7, "DEL", "b"), "STALETOKEN")
+        self.assertEqual((self.c("MGET", "a", "b"), self.c("DBSIZE")), ([b"1", b"2"], 2))
+        self.assertIsNone(self.client()("GET", "a"))
+        self.assertError(self.c("FENCED", "l", 9, "LMPOP", 1, "a", "LEFT"), "ERR 'lmpop' cannot be fenced")
 
     def count(self, mode, enough):
         """Holders in processes of their own, each frozen while it holds the lock until another has it."""

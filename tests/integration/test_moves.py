@@ -408,23 +408,58 @@ class Moves(harness.ProxyTest):
         node.start()
         self.check_whole()
 
-    def test_a_numbered_database_stays_unless_asked(self):
-        with self.proxy.client() as c:
-            c.ok("SELECT", 3)
-            c.pipeline([("SET", "%d" % i, i) for i in range(500)])
-            source = next(node for node in self.primaries() if node["address"].endswith(":%d" % self.owner(6232)))
-            target = next(node for node in self.primaries() if node["id"] != source["id"])
-            order = ("reshard", "--slots", "16384", "--from", source["id"], "--to", target["id"])
-            code, _, err = self.cli(*order)
-            self.assertEqual(code, 1)
-            self.assertIn("1 slot stays where it was: slot 6232 stays, since it is database 3", err)
-            code, out, err = self.cli(*order, "--large")
-            self.assertEqual((code, err), (0, ""), out)
-            self.assertEqual(self.share(source["id"]), 0)
-            self.assertEqual(c.ok("MGET", *range(500)), [b"%d" % i for i in range(500)])
-            c.ok("FLUSHDB")
-        code, out, err = self.cli("rebalance")
-        self.assertEqual((code, err), (0, ""), out)
+    def send_away(self, slot, *options):
+        source = next(node for node in self.primaries() if node["address"].endswith(":%d" % self.owner(slot)))
+        target = next(node for node in self.primaries() if node["id"] != source["id"])
+        return self.cli("reshard", "--only", str(slot), "--from", source["id"], "--to", target["id"], *options)
+
+    def move_under(self, slot, database, prefix, steps):
+        """A slot with many keys moves twice, while a client for each of the steps does it again and again, always with that reply."""
+        names, stop, rounds = ["%s%d" % (prefix, i) for i in range(3000)], threading.Event(), [0] * len(steps)
+
+        def repeat(nth, command, reply):
+            with self.proxy.client() as c:
+                c.ok("SELECT", database)
+                while not stop.is_set():
+                    self.assertEqual(c.pipeline([command] * (1 + rounds[nth] % 3)), [reply] * (1 + rounds[nth] % 3))
+                    rounds[nth] += 1
+
+        c = self.client()
+        c.ok("SELECT", database)
+        c.pipeline([("SET", name, 1) for name in names])
+        self.addCleanup(stop.set)
+        clients = [harness.Worker(repeat, nth, *step) for nth, step in enumerate(steps)]
+        wait_until(lambda: all(rounds), 10, "all clients to be at work")
+        for _ in range(2):
+            self.assertEqual(self.send_away(slot)[::2], (0, ""))
+        stop.set()
+        for client in clients:
+            client.finish()
+        self.assertEqual(c("DEL", *names), len(names))
+
+    def test_a_database_moves_under_load(self):
+        count = "local n = 0 for i = 0, 2999, 100 do n = n + redis.call('GET', i) end return n"
+        steps = [(("EVAL", count, 0), 30), (("EVAL", count, 1, "7"), 30), (("DBSIZE",), 3000), (("MGET", 1, 2999), [b"1", b"1"])]
+        self.move_under(6232, 3, "", steps)
+
+    def test_no_script_fails_halfway(self):
+        """In a slot that moves a node lets no script touch a missing key, not even one that it has just deleted."""
+        anew = "redis.call('DEL', KEYS[1]) return redis.call('INCR', KEYS[1])"
+        others = "return redis.call('GET', '{many}1') + redis.call('GET', '{many}2999')"
+        steps = [(("EVAL", anew, 1, "{many}1500"), 1), (("EVAL_RO", others, 1, "{many}7"), 2)]
+        self.move_under(harness.slot_of("many"), 0, "{many}", steps)
+
+    def test_a_large_database_stays_unless_asked(self):
+        c = self.client()
+        c.ok("SELECT", 3)
+        for first in range(0, 51000, 1000):
+            c.ok("MSET", *[word for i in range(first, first + 1000) for word in (i, i)])
+        code, _, err = self.send_away(6232)
+        self.assertEqual(code, 1)
+        self.assertIn("1 slot stays where it was: slot 6232 stays, since it is database 3 with 51", err)
+        self.assertEqual(self.send_away(6232, "--large")[::2], (0, ""))
+        self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
+        c.ok("FLUSHDB")
         self.check_whole()
 
     # ---- somebody dies in the middle

@@ -1,0 +1,22 @@
+/*
+ * Which keys a script may touch, as far as its text tells. A node checks the keys that a script has declared before it
+ * runs it. Of any other it finds out halfway that it is elsewhere, and what was written until then stays. Any thread.
+ */
+#ifndef KW_LUA_REACH_H
+#define KW_LUA_REACH_H
+
+#include <stddef.h>
+
+enum kw_reach {
+    KW_REACH_READ = 1 << 0,    /* always set: so 0 may stand for a text that nobody has looked at */
+    KW_REACH_ROAMS = 1 << 1,   /* it may touch keys that are not among its KEYS */
+    KW_REACH_RETURNS = 1 << 2, /* it may touch a key after it has deleted it, or taken its last element */
+    KW_REACH_JOINS = 1 << 3,   /* one of its commands may have several keys */
+    KW_REACH_NODE = 1 << 4,    /* it calls what concerns a whole node, such as SCAN or INFO */
+    KW_REACH_UNKNOWN = KW_REACH_READ | KW_REACH_ROAMS | KW_REACH_RETURNS | KW_REACH_JOINS,
+};
+
+/* The flags for this text. In doubt one is set. A script that changes its table KEYS is not noticed. */
+unsigned kw_script_reach(const char *text, size_t len);
+
+#endif

@@ -1,0 +1,59 @@
+/* What the text of a script tells of the keys that it touches. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "base/base.h"
+#include "lua/reach.h"
+
+static const struct {
+    unsigned reach;
+    const char *text;
+} rows[] = {
+    {0, ""},
+    {0, "return redis.call('GET', KEYS[1]) .. redis.sha1hex('x') -- redis.call('GET', 'other')"},
+    {0, "local a, n, b = KEYS[1], tonumber(ARGV[1], 10), KEYS[2] redis.call('DECRBY', a, n) redis.pcall('INCR', b)"},
+    {0, "for i, key in ipairs(KEYS) do if key == 'x' then redis.call('SET', key, ARGV[i]) end end"},
+    {0, "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end"},
+    {0, "redis.call('PUBLISH', 'channel', redis.call('TIME')[1])"},
+    {KW_REACH_RETURNS, "redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, 1) redis.call('ZADD', KEYS[1], 2, 'x')"},
+    {KW_REACH_RETURNS, "while redis.call('LPOP', KEYS[1]) do end"},
+    {KW_REACH_RETURNS, "redis.call('RPUSH', KEYS[1], redis.call('LPOP', KEYS[1]))"},
+    {KW_REACH_JOINS, "redis.call('MSET', KEYS[1], 'a', KEYS[#KEYS], 'b')"},
+    {KW_REACH_JOINS, "return redis.call('MGET', unpack(KEYS))"},
+    {KW_REACH_NODE, "return redis.call('DBSIZE')"},
+    {KW_REACH_UNKNOWN, "redis.call('GET', KEYS[1] .. ':x')"},
+    {KW_REACH_UNKNOWN, "redis.call('RENAME', KEYS[1], ARGV[1])"},
+    {KW_REACH_UNKNOWN, "local k = KEYS[1] k = k .. 'x' redis.call('GET', k)"},
+    {KW_REACH_UNKNOWN, "local k = KEYS[2] or 'x' redis.call('GET', k)"},
+    {KW_REACH_UNKNOWN, "local k = KEYS[1] local function f(a, k) redis.call('GET', k) end"},
+    {KW_REACH_UNKNOWN, "for _, k in ipairs(ARGV) do redis.call('GET', k) end"},
+    {KW_REACH_UNKNOWN, "local call = redis.call call('GET', 'x')"},
+    {KW_REACH_UNKNOWN, "redis['call']('GET', 'x')"},
+    {KW_REACH_UNKNOWN, "return redis.call(unpack(ARGV))"},
+};
+
+static void test_texts(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+        unsigned reach = kw_script_reach(rows[i].text, strlen(rows[i].text));
+        if (reach != (rows[i].reach | KW_REACH_READ)) fail_msg("%u for: %s", reach, rows[i].text);
+    }
+}
+
+/* Clients send whatever they like. */
+static void test_any_piece_of_them(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+        for (size_t end = strlen(rows[i].text); end > 0; end--) {
+            for (size_t at = 0; at < end; at++) assert_true(kw_script_reach(rows[i].text + at, end - at));
+        }
+    }
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_texts), cmocka_unit_test(test_any_piece_of_them)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
