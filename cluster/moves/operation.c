@@ -12,10 +12,8 @@
 #include "base/base.h"
 
 static const char *const steps[KW_MOVE_STEPS] = {
-    [KW_MOVE_READY] = "ready",
-    [KW_MOVE_OPEN] = "open",
-    [KW_MOVE_CLAIM] = "claim",
-    [KW_MOVE_ENDED] = "ended",
+    [KW_MOVE_READY] = "ready",   [KW_MOVE_OPEN] = "open",   [KW_MOVE_CLAIM] = "claim",
+    [KW_MOVE_ATOMIC] = "atomic", [KW_MOVE_ENDED] = "ended",
 };
 
 void kw_move_op_deinit(struct kw_move_op *op) {
@@ -46,7 +44,7 @@ void kw_move_op_print(struct kw_str *out, const struct kw_move_op *op) {
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->large) kw_str_append_text(out, " large=yes");
-    if (op->step == KW_MOVE_OPEN || op->step == KW_MOVE_CLAIM) {
+    if (kw_move_op_has_window(op)) {
         kw_str_append_text(out, " window=");
         kw_slot_set_print(out, &op->window);
     }
@@ -124,7 +122,7 @@ static bool parse(struct kw_move_op *op, const char *at, const char *end) {
         }
         if (!parse_word(op, at, stop)) return false;
     }
-    bool open = op->step == KW_MOVE_OPEN || op->step == KW_MOVE_CLAIM;
+    bool open = kw_move_op_has_window(op);
     return !open || (op->leg_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT);
 }
 

@@ -18,10 +18,11 @@
 #define KW_MOVE_KEY "move"
 
 enum kw_move_step {
-    KW_MOVE_READY, /* no slot is open: it may end here */
-    KW_MOVE_OPEN,  /* the window's keys are on their way: it must go on */
-    KW_MOVE_CLAIM, /* the target has all keys of the window, and becomes its owner */
-    KW_MOVE_ENDED, /* what came of it: kept until the next one */
+    KW_MOVE_READY,  /* no slot is open: it may end here */
+    KW_MOVE_OPEN,   /* the window's keys are on their way: it must go on */
+    KW_MOVE_CLAIM,  /* the target has all keys of the window, and becomes its owner */
+    KW_MOVE_ATOMIC, /* in place of these two: the nodes move the window themselves, and all at once */
+    KW_MOVE_ENDED,  /* what came of it: kept until the next one */
     KW_MOVE_STEPS,
 };
 
@@ -44,6 +45,10 @@ struct kw_move_op {
     unsigned leg_count;
     char why[KW_MOVE_WHY_SIZE]; /* the last slot was given up, or the whole ended; "": nothing to tell */
 };
+
+static inline bool kw_move_op_has_window(const struct kw_move_op *op) {
+    return op->step != KW_MOVE_READY && op->step != KW_MOVE_ENDED;
+}
 
 void kw_move_op_deinit(struct kw_move_op *op);
 void kw_move_op_copy(struct kw_move_op *to, const struct kw_move_op *from);

@@ -4,6 +4,10 @@
  *   MEASURE - RECORD open - BEGIN - ACCEPT - MARK - SEND, CONFIRM, SEND, CONFIRM ... - CLEAR -
  *   RECORD claim - TAKE - TELL - SETTLE - RECORD ready
  *
+ * Where the nodes have an atomic migration of their own:
+ *
+ *   MEASURE - RECORD atomic - SURVEY, SURVEY ... - SETTLE - RECORD ready
+ *
  * What each failure would break, and why it does not:
  *   The target dies with keys that only it had: until CONFIRM the source keeps copies; BEGIN and ACCEPT bring them
  * back. The source dies: its successor is promoted and marked in one step (raft/leader/takeover.h). The source dies
@@ -88,6 +92,17 @@ static void claim(struct kw_move_next *next, const struct kw_move_world *world) 
     }
 }
 
+/* A successor of the target may not know that the source has given the window away. Then it is told, as always. */
+static void survey(struct kw_move_next *next, const struct kw_move_world *world) {
+    if (world->progress.empty) {
+        claim(next, world);
+    } else if (!world->nodes_known || !world->source_up || !world->target_up) {
+        wait_for(next, LOOK_AGAIN_MS, "a primary does not answer");
+    } else {
+        say(next, world->progress.unable ? KW_MOVE_RECORD : KW_MOVE_SURVEY);
+    }
+}
+
 void kw_move_plan(struct kw_move_next *next, const struct kw_move_world *world) {
     *next = (struct kw_move_next){.action = KW_MOVE_WAIT};
     if (!world->op || world->op->step == KW_MOVE_ENDED) return;
@@ -100,6 +115,8 @@ void kw_move_plan(struct kw_move_next *next, const struct kw_move_world *world) 
         prepare(next, world);
     } else if (world->op->step == KW_MOVE_OPEN) {
         carry(next, world);
+    } else if (world->op->step == KW_MOVE_ATOMIC) {
+        survey(next, world);
     } else {
         claim(next, world);
     }

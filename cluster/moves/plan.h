@@ -26,6 +26,7 @@ struct kw_move_progress {
     bool unconfirmed;  /* keys were moved that no replica of the target is known to have */
     bool empty;        /* the source has none left */
     bool cleared;      /* nor copies for the worst case */
+    bool unable;       /* ATOMIC: the nodes have failed again and again; the window is where it was */
     bool claimed;      /* CLAIM, from here on: the target says that it owns the window */
     bool told;         /* the source knows it, and the other primaries */
     bool settled;      /* no node has a higher epoch */
@@ -51,6 +52,7 @@ enum kw_move_action {
     KW_MOVE_SEND,    /* some of its keys */
     KW_MOVE_CONFIRM, /* wait until a replica of the target has them */
     KW_MOVE_CLEAR,   /* see that the source has none left, and drop its copies */
+    KW_MOVE_SURVEY,  /* ask how far an atomic migration is, and begin it where there is none */
     KW_MOVE_TAKE,    /* the target owns the window */
     KW_MOVE_TELL,    /* tell the others */
     KW_MOVE_SETTLE,  /* the target's epoch must be the highest */

@@ -26,6 +26,7 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struc
     int source = moves ? kw_handover_primary(map, op.legs[0].from) : -1;
     int target = moves ? kw_handover_primary(map, op.legs[0].to) : -1;
     *gone = (struct kw_slot_set){0};
+    if (op.step == KW_MOVE_ATOMIC) *gone = op.window;
     if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
         (op.step == KW_MOVE_CLAIM || !valkey)) {
         unsigned slot = kw_slot_set_next(&op.window, 0);

@@ -20,9 +20,12 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
 
 /*
  * What the script that promotes `replica` (takeover.c) has to know of slots of its shard that are on their way:
- *   "open ID SLOT ..."   some of their keys are at node ID already. Valkey's replicas know it, and a script there must
- * not change slots. "claim ID SLOT ..."  node ID has all keys, and may own them: they are `gone` from this shard. "none
- * - "            there are no such slots.
+ *
+ *   "open ID SLOT ..."   some of their keys are at node ID already. Not for Valkey, whose replicas know it
+ *   "claim ID SLOT ..."  node ID has all keys, and may own them
+ *   "none - "            there are no such slots
+ *
+ * `gone` are slots whose owner may not be that of the map any more.
  */
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struct kw_meta_state *state,
                        const char *replica, bool valkey);

@@ -24,7 +24,7 @@
 #define VALUE_OF                                                                                                       \
     "local function value_of(key)\n"                                                                                   \
     "  local dump = redis.pcall('DUMP', key)\n"                                                                        \
-    "  return type(dump) == 'string' and redis.call('PEXPIRETIME', key) .. ' ' .. dump\n"                              \
+    "  return type(dump) == 'string' and string.format('%.0f ', redis.call('PEXPIRETIME', key)) .. dump\n"             \
     "end\n"
 
 static const char *const scripts[KW_SCRIPTS] = {
@@ -53,7 +53,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     "for word in string.gmatch(ARGV[9], '\\n([^\\n]+)') do call[#call + 1] = word end\n"
     "call[#call + 1] = 'KEYS'\n"
     "local head, old, moved, bytes = #call, redis.pcall('HKEYS', spare), 0, 0\n"
-    "local safe = not old.err and #old > 0\n"
+    "local safe, expiries = not old.err and #old > 0, {}\n"
     "for _, name in ipairs(safe and old or {}) do if name ~= '' then redis.call('HDEL', spare, name) end end\n"
     "for i = 10, #ARGV do\n"
     "  local keys = {}\n"
@@ -70,8 +70,9 @@ static const char *const scripts[KW_SCRIPTS] = {
     "    while #call > head do call[#call] = nil end\n"
     "    for _, key in ipairs(keys) do\n"
     "      local dump = safe and redis.pcall('DUMP', key)\n"
-    "      if type(dump) == 'string' then redis.call('HSET', spare, key, redis.call('PEXPIRETIME', key) .. ' ' .. "
-    "dump) end\n"
+    "      local at = type(dump) == 'string' and string.format('%.0f', redis.call('PEXPIRETIME', key))\n"
+    "      if at then redis.call('HSET', spare, key, at .. ' ' .. dump) end\n"
+    "      if at and at ~= '-1' then expiries[#expiries + 1], expiries[#expiries + 2] = key, at end\n"
     "      call[#call + 1] = key\n"
     "    end\n"
     "    local done = redis.pcall(unpack(call))\n"
@@ -82,7 +83,12 @@ static const char *const scripts[KW_SCRIPTS] = {
     "  if moved >= most or bytes >= room then break end\n"
     "end\n"
     "if safe then redis.call('HSET', spare, '', run .. ' -1') end\n"
-    "return {moved, bytes}",
+    "return {moved, expiries}",
+    [KW_SCRIPT_EXACT] =
+        ON_TIME "for i = 3, #ARGV, 2 do\n"
+                "  local off = math.abs(redis.call('PEXPIRETIME', ARGV[i]) - ARGV[i + 1])\n"
+                "  if off > 0 and off <= tonumber(ARGV[2]) then redis.call('PEXPIREAT', ARGV[i], ARGV[i + 1]) end\n"
+                "end",
     [KW_SCRIPT_PICK] = ON_TIME VALUE_OF
     "local spare, most, room, at = ARGV[2], tonumber(ARGV[4]), tonumber(ARGV[5]), 6\n"
     "local old, kept, bytes = redis.pcall('HKEYS', spare), {'HSET', spare, '', ARGV[3] .. ' 16384'}, 0\n"

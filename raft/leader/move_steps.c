@@ -62,6 +62,7 @@ static void note_progress(struct kw_moves *moves) {
     case KW_MOVE_MARK: progress->marked = true; break;
     case KW_MOVE_SEND: pause_ms = respite_ms(moves); break;
     case KW_MOVE_CONFIRM: progress->unconfirmed = !moves->heard; break;
+    case KW_MOVE_SURVEY: pause_ms = progress->empty ? 0 : AGAIN_MS; break;
     case KW_MOVE_TAKE: progress->claimed = true; break;
     case KW_MOVE_TELL: progress->told = true; break;
     case KW_MOVE_SETTLE:
@@ -138,7 +139,7 @@ static void set_slots(struct kw_moves *moves, struct kw_move_end *end, const str
     for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) set_slot(moves, end, slot, state, id);
 }
 
-static struct kw_topo_view *view_of(const redisReply *reply) {
+struct kw_topo_view *kw_moves_view(const redisReply *reply) {
     struct kw_topo_view *view = NULL;
     bool text = reply && reply->type == REDIS_REPLY_STRING;
     return text && kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1") == 0 ? view : NULL;
@@ -173,7 +174,7 @@ static void on_begun(void *ctx, const redisReply *reply) {
  */
 static void on_owners(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    struct kw_topo_view *view = view_of(reply);
+    struct kw_topo_view *view = kw_moves_view(reply);
     const struct kw_slot_set *window = &moves->op.window;
     struct kw_slot_set unknown = {0};
     unsigned slot = view ? kw_slot_set_next(window, 0) : KW_SLOT_COUNT;
@@ -254,6 +255,19 @@ static void mark(struct kw_moves *moves) {
     if (moves->barred) bar_locks(moves, 0);
 }
 
+/* MIGRATE says how long a key has to live, not until when: so it lives longer by the time of its way. */
+static void mend_expiries(struct kw_moves *moves, const redisReply *expiries) {
+    struct kw_move_call asking = {0}, call = {0};
+    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EXACT);
+    kw_move_call_number(&call, respite_ms(moves) + 1);
+    for (size_t i = 0; i < expiries->elements; i++) {
+        kw_move_call_word(&call, expiries->element[i]->str, expiries->element[i]->len);
+    }
+    kw_move_call_text(&asking, "ASKING");
+    kw_moves_say(moves, &moves->to, &asking, on_answer);
+    kw_moves_say(moves, &moves->to, &call, on_answer);
+}
+
 static void on_sent(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2;
@@ -262,6 +276,7 @@ static void on_sent(void *ctx, const redisReply *reply) {
     moves->progress.empty = good && moved == 0;
     moves->progress.unconfirmed = moved > 0;
     if (good) adapt(moves, (unsigned)moved);
+    if (good && reply->element[1]->elements) mend_expiries(moves, reply->element[1]);
     kw_moves_answered(moves, good);
 }
 
@@ -347,7 +362,7 @@ static void take(struct kw_moves *moves) {
 /* A node with a higher epoch would win where both claim a slot. */
 static void on_epoch(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    struct kw_topo_view *view = view_of(reply);
+    struct kw_topo_view *view = kw_moves_view(reply);
     unsigned slots;
     if (view) {
         kw_topo_view_self_claims(view, &slots, &moves->epoch);
@@ -366,7 +381,7 @@ static void on_epoch(void *ctx, const redisReply *reply) {
 /* A replica that is promoted takes the slots of which it has not heard that they are another's. */
 static void on_heard(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    struct kw_topo_view *view = view_of(reply);
+    struct kw_topo_view *view = kw_moves_view(reply);
     const char *owner = view ? kw_topo_view_owner(view, kw_slot_set_last(&moves->op.window)) : NULL;
     bool late = kw_clock_ms() - moves->step_ms >= HEARD_MS;
     if (view && !late && (!owner || strcmp(owner, moves->to.id) != 0)) moves->heard = false;
@@ -411,6 +426,7 @@ void kw_moves_act(struct kw_moves *moves) {
         confirm(moves, &moves->from);
         break;
     case KW_MOVE_CLEAR: clear(moves); break;
+    case KW_MOVE_SURVEY: kw_moves_survey(moves); break;
     case KW_MOVE_TAKE: take(moves); break;
     case KW_MOVE_TELL: set_slots(moves, &moves->from, &moves->op.window, "NODE", moves->to.id); break;
     case KW_MOVE_SETTLE: settle(moves); break;

@@ -14,6 +14,8 @@ enum {
     SLOTS_MOST = 256,
     SLOTS_VALKEY = 64, /* it waits for its replicas at each SETSLOT */
     KEYS_MOST = 5000,
+    SLOTS_ATOMIC = 1024, /* each window costs a fork, and in the end the source deletes all its keys at once */
+    KEYS_ATOMIC = 20000,
     DATABASE_KEYS_MOST = 50000,
     PIECE_SLOTS = 128,
     PIECE_KEYS = 500,
@@ -21,8 +23,8 @@ enum {
 
 /* Whether the window is large enough, or has all slots that are left. */
 static bool is_whole(const struct kw_moves *moves) {
-    unsigned most = kw_moves_is_valkey(moves, &moves->to) ? SLOTS_VALKEY : SLOTS_MOST;
-    return kw_slot_set_count(&moves->fit) >= most || moves->fit_keys >= KEYS_MOST ||
+    unsigned most = moves->atomic ? SLOTS_ATOMIC : kw_moves_is_valkey(moves, &moves->to) ? SLOTS_VALKEY : SLOTS_MOST;
+    return kw_slot_set_count(&moves->fit) >= most || moves->fit_keys >= (moves->atomic ? KEYS_ATOMIC : KEYS_MOST) ||
            kw_slot_set_next(&moves->op.legs[0].slots, moves->looked) == KW_SLOT_COUNT;
 }
 
@@ -34,7 +36,7 @@ static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const 
     long long keys = row[1]->integer, bytes = row[2]->integer;
     unsigned database = kw_space_owner(row[4]->str, row[4]->len);
     bool crowded = database && keys > DATABASE_KEYS_MOST;
-    if (moves->op.large || (bytes <= kw_moves_bytes_most(moves) && !crowded)) {
+    if (moves->op.large || moves->atomic || (bytes <= kw_moves_bytes_most(moves) && !crowded)) {
         kw_slot_set_add(&moves->fit, slot);
         return;
     }
@@ -74,6 +76,7 @@ static void begin(struct kw_moves *moves) {
     struct kw_move_call state = {0};
     moves->fit = moves->refused = (struct kw_slot_set){0};
     moves->looked = moves->fit_keys = 0;
+    moves->atomic = kw_moves_are_atomic(moves);
     kw_move_call_text(&state, "CLUSTER");
     kw_move_call_text(&state, "INFO");
     kw_moves_say(moves, &moves->to, &state, on_state);

@@ -180,15 +180,19 @@ static bool record_next(struct kw_moves *moves) {
             kw_log(KW_LOG_NOTICE, "moves: %s", next.why);
         }
         next.window = moves->fit;
-        if (kw_slot_set_count(&next.window)) next.step = KW_MOVE_OPEN;
+        if (kw_slot_set_count(&next.window)) next.step = moves->atomic ? KW_MOVE_ATOMIC : KW_MOVE_OPEN;
         break;
     case KW_MOVE_OPEN:
         next.step = KW_MOVE_CLAIM;
         next.keys += moves->keys;
         break;
     default:
+        if (moves->progress.unable) {
+            next.step = KW_MOVE_READY;
+            break;
+        }
         map = kw_map_move(kw_moves_map(moves), &next.window, (unsigned)to, moves->epoch);
-        kw_move_op_done(&next, 0);
+        kw_move_op_done(&next, next.step == KW_MOVE_ATOMIC ? moves->fit_keys : 0);
         break;
     }
     bool sent = record(moves, &next, map);
@@ -312,6 +316,7 @@ static void take_op(struct kw_moves *moves) {
     if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
     moves->op_version = version;
     log_change(moves, &before);
+    if (moves->op.step == KW_MOVE_ENDED) moves->survey.begun = 0;
     if (before.step != moves->op.step || moves->op.step == KW_MOVE_READY) { /* cancelling does not disturb a window */
         uint64_t quiet_ms = moves->progress.quiet_ms;
         moves->progress = (struct kw_move_progress){.quiet_ms = quiet_ms};

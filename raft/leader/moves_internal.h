@@ -22,6 +22,12 @@ struct kw_move_batch {
     struct kw_move_call restore, drop; /* own */
 };
 
+/* What the nodes say of their own migration: move_atomic.c. */
+struct kw_move_survey {
+    bool kept;      /* the source owns the window still */
+    unsigned begun; /* migrations since the last one that succeeded */
+};
+
 struct kw_moves {
     uv_loop_t *loop;
     struct kw_moves_options options;
@@ -38,11 +44,13 @@ struct kw_moves {
     unsigned long long keys; /* of the window, moved so far */
     unsigned most;           /* keys of the next call of MIGRATE */
     struct kw_move_batch batch;
+    struct kw_move_survey survey;
     char spare[40];              /* its name, of this window */
     struct kw_move_call repairs; /* own; the words of REPAIR */
     unsigned repair_count;
     struct kw_slot_set fit, refused; /* by MEASURE: the next window; slots that stay, and the reason for the last one */
     unsigned looked, fit_keys;       /* ... slots below this one were looked at; keys of the window */
+    bool atomic;                     /* ... the nodes are to move it themselves */
     char why[KW_MOVE_WHY_SIZE];
     bool barred;    /* by BEGIN: nothing in the window is locked until it is marked */
     bool heard;     /* by CONFIRM and SETTLE: the replicas have what they need to know; by BEGIN: nothing is locked */
@@ -94,6 +102,8 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
                   kw_control_link_reply_fn *fn);
 bool kw_moves_is_good(const redisReply *reply);
 void kw_moves_answered(struct kw_moves *moves, bool good);
+/* Of a reply to CLUSTER NODES. Own; NULL: it is none. */
+struct kw_topo_view *kw_moves_view(const redisReply *reply);
 
 /* ---- steps in files of their own */
 
@@ -101,5 +111,8 @@ void kw_moves_answered(struct kw_moves *moves, bool good);
 void kw_moves_measure(struct kw_moves *moves);
 /* SEND, move_batch.c: keys of small slots, many at a time. */
 void kw_moves_send_batch(struct kw_moves *moves);
+/* SURVEY, move_atomic.c; and whether the next window goes that way. */
+void kw_moves_survey(struct kw_moves *moves);
+bool kw_moves_are_atomic(const struct kw_moves *moves);
 
 #endif

@@ -62,6 +62,7 @@ static void print_expected(struct kw_str *out, const struct kw_map *map, int sha
         if (map->owner[slot] >= 0) kw_slot_set_add(map->owner[slot] == shard ? &slots : &others, slot);
     }
     kw_slot_set_subtract(&slots, gone);
+    kw_slot_set_subtract(&others, gone);
     kw_str_printf(out, "%llu %u ,", (unsigned long long)map->highest_epoch, kw_slot_set_count(&slots));
     kw_slot_set_print(out, &slots);
     kw_str_append_text(out, " ,");

@@ -1,10 +1,12 @@
 """
 `./dev bench reshard`: a fourth shard joins three and gets its share of the slots, while clients read and write at half of what
-the machine can do. Keyway's own way, `keyway-cli shard add`, and `redis-cli --cluster rebalance` take turns on the same data.
-The load goes through a Keyway proxy both times, so that nothing but the way of moving is different.
+the machine can do; then it leaves again. Keyway's own way, `keyway-cli shard add`, and `redis-cli --cluster rebalance` take turns on the same data.
+The load goes through a Keyway proxy both times, so that nothing but the way of moving is different. Before and after, every
+key is looked at: its name, and of those that the load does not write the digest and the expiry.
 """
 
 import argparse
+import collections
 import json
 import os
 import statistics
@@ -20,8 +22,8 @@ DESCRIPTION = """Three shards become four under load: how long it takes, and wha
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 GOSSIP_MS = 15000
 CONNECTIONS = 16
-QUIET_S = 5
-CHUNK_S = 2  # the load runs in pieces of this length until the slots have moved
+QUIET_CHUNKS = 3
+CHUNK_S = 1  # the load runs in pieces of this length until the slots have moved
 
 
 def parse(words):
@@ -29,6 +31,7 @@ def parse(words):
     parser.add_argument("--runs", type=int, default=3, help="of each way (%(default)s)")
     parser.add_argument("--keys", type=int, default=1000000, help="(%(default)s)")
     parser.add_argument("--size", type=int, default=100, help="bytes of a value (%(default)s)")
+    parser.add_argument("--mixed-mb", type=int, default=20, help="of strings, hashes, lists, sets, sorted sets and streams beside them (%(default)s)")
     parser.add_argument("--json", default=JSON, help="where the figures go (%(default)s)")
     return parser.parse_args(words)
 
@@ -46,7 +49,7 @@ class Load:
 
 
 class Keyway:
-    name = "keyway-cli shard add"
+    names = {"add": "keyway-cli shard add", "remove": "keyway-cli shard remove"}
 
     def __init__(self, cluster, fresh):
         self.fresh = fresh
@@ -54,8 +57,8 @@ class Keyway:
         self.meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
         self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
 
-    def command(self):
-        return [harness.bin_path("keyway-cli"), "shard", "add", self.fresh.addr, "--meta", ",".join(self.meta.addresses())]
+    def command(self, what):
+        return [harness.bin_path("keyway-cli"), "shard", what, self.fresh.addr, "--meta", ",".join(self.meta.addresses())]
 
     def close(self):
         self.proxy.stop()
@@ -63,16 +66,17 @@ class Keyway:
 
 
 class RedisCli:
-    name = "redis-cli --cluster rebalance"
+    names = {"add": "redis-cli --cluster rebalance", "remove": "redis-cli --cluster rebalance, weight 0"}
 
     def __init__(self, cluster, fresh):
-        self.cluster = cluster
+        self.cluster, self.fresh = cluster, fresh
         cluster.nodes[0]("CLUSTER", "MEET", fresh.machine.host, fresh.port, fresh.bus_port)
         harness.wait_until(lambda: len(fresh("CLUSTER", "NODES").splitlines()) == 4, 30, "the nodes to meet")
         self.proxy = harness.Proxy([node.addr for node in cluster.nodes])
 
-    def command(self):
-        return ["redis-cli", "--cluster", "rebalance", self.cluster.nodes[0].addr, "--cluster-use-empty-masters"]
+    def command(self, what):
+        how = ["--cluster-use-empty-masters"] if what == "add" else ["--cluster-weight", self.fresh("CLUSTER", "MYID").decode() + "=0"]
+        return ["redis-cli", "--cluster", "rebalance", self.cluster.nodes[0].addr, *how]
 
     def close(self):
         self.proxy.stop()
@@ -93,39 +97,69 @@ class Move(threading.Thread):
         self.seconds = time.monotonic() - began
 
 
-def keys_of(nodes):
-    return sum(node("DBSIZE") for node in nodes)
+# A value of about 50 KB, of the type that its number says; every other one expires.
+MIXED = """
+local n, key, pad = tonumber(ARGV[1]), KEYS[1], ARGV[2]
+for i = 1, 50 do
+  local v = i .. pad:sub(i * 1000 - 999, i * 1000)
+  redis.call(unpack(({{'APPEND', key, v}, {'HSET', key, i, v}, {'RPUSH', key, v}, {'SADD', key, v}, {'ZADD', key, i, v}, {'XADD', key, i, 'f', v}})[n % 6 + 1]))
+end
+if n % 12 < 6 then redis.call('PEXPIREAT', key, 4e12 + n) end"""
+
+
+def fill_mixed(proxy, megabytes):
+    pad = os.urandom(25000).hex()
+    with proxy.client() as c:
+        for first in range(0, megabytes * 20, 20):
+            assert c.pipeline([("EVAL", MIXED, 1, "mixed:%d" % n, n, pad) for n in range(first, first + 20)]) == [None] * 20
+
+
+def census(nodes):
+    """How often each name is there, with its digest where the load leaves it alone; and the expiries."""
+    found, expiries = collections.Counter(), {}
+    for node in nodes:
+        with node.client() as c:
+            cursor = None
+            while cursor != b"0":
+                cursor, names = c.ok("SCAN", cursor or 0, "COUNT", 500)
+                mixed = [name for name in names if name.startswith(b"mixed:")]
+                digests = dict(zip(mixed, c.ok("DEBUG", "DIGEST-VALUE", *mixed))) if mixed else {}
+                expiries.update(zip(mixed, c.pipeline([("PEXPIRETIME", name) for name in mixed])))
+                found.update(name + digests.get(name, b"") for name in names)
+    return found, expiries
 
 
 def run(way_class, options):
-    """One run on a cluster of its own."""
+    """One run on a cluster of its own: the figures of the shard's coming, and of its leaving."""
     cluster = harness.Cluster(3, 0, GOSSIP_MS)
-    config = {"cluster-node-timeout": GOSSIP_MS, "cluster-require-full-coverage": "no"}
+    config = {"cluster-node-timeout": GOSSIP_MS, "cluster-require-full-coverage": "no", "cluster-allow-replica-migration": "no"}
     with harness.Server(config=config, cluster=True) as fresh:
         way = way_class(cluster, fresh)
         try:
             load = Load(way.proxy, options)
+            fill_mixed(way.proxy, options.mixed_mb)
             most = load.run("--fill", "--seconds", CHUNK_S)
             rate = int(most["per_second"] / 2)
-            quiet = load.run("--seconds", QUIET_S, "--rate", rate)
-            before = keys_of(cluster.nodes)
-            move = Move(way.command())
-            pieces = []
-            while move.is_alive():
-                pieces.append(load.run("--seconds", CHUNK_S, "--rate", rate))
-            return {
-                "way": way.name,
-                "seconds": move.seconds,
-                "failed": move.failed,
-                "rate": rate,
-                "quiet_p99_us": quiet["p99_us"],
-                "p99_us": statistics.median(piece["p99_us"] for piece in pieces),
-                "worst_p99_us": max(piece["p99_us"] for piece in pieces),
-                "errors": sum(piece["errors"] for piece in pieces),
-                "missing": sum(piece["nils"] for piece in pieces),
-                "keys_before": before,
-                "keys_after": keys_of(cluster.nodes + [fresh]),
-            }
+            after = census(cluster.nodes)
+            for what, name in way.names.items():
+                quiet = [load.run("--seconds", CHUNK_S, "--rate", rate) for _ in range(QUIET_CHUNKS)]
+                move = Move(way.command(what))
+                pieces = []
+                while move.is_alive():
+                    pieces.append(load.run("--seconds", CHUNK_S, "--rate", rate))
+                before, after = after, census(cluster.nodes + [fresh])
+                yield {
+                    "way": name,
+                    "seconds": move.seconds,
+                    "failed": move.failed,
+                    "rate": rate,
+                    "quiet_p99_us": statistics.median(piece["p99_us"] for piece in quiet),
+                    "p99_us": statistics.median(piece["p99_us"] for piece in pieces),
+                    "worst_p99_us": max(piece["p99_us"] for piece in pieces),
+                    "errors": sum(piece["errors"] + piece["nils"] for piece in pieces),
+                    "wrong": len(before[0] - after[0]) + len(after[0] - before[0]),
+                    "shifted": len(before[1].items() - after[1].items()),
+                }
         finally:
             way.close()
             cluster.stop()
@@ -134,14 +168,14 @@ def run(way_class, options):
 def render(stored):
     """A line for each way, of the medians of its runs."""
     runs = stored["runs"]
-    lines = ["| | seconds | p99, ms | quiet p99, ms | worst p99, ms | failed requests | keys missing |", "|---|---|---|---|---|---|---|"]
-    for way in (Keyway, RedisCli):
-        own = [run for run in runs if run["way"] == way.name]
+    lines = ["| | seconds | p99, ms | quiet p99, ms | worst p99, ms | failed requests | keys lost, doubled or changed | expiries shifted |", "|---|---|---|---|---|---|---|---|"]
+    for title in [way.names[what] for what in Keyway.names for way in (Keyway, RedisCli)]:
+        own = [run for run in runs if run["way"] == title]
         middle = {name: statistics.median(run[name] for run in own) for name in ("seconds", "p99_us", "quiet_p99_us", "worst_p99_us")}
-        missing = sum(run["missing"] + run["keys_before"] - run["keys_after"] for run in own)
+        wrong, shifted = (sum(run[name] for run in own) for name in ("wrong", "shifted"))
         failed = sum(run["errors"] + run["failed"] for run in own)
         cells = ["%.1f" % middle["seconds"]] + ["%.1f" % (middle[name] / 1e3) for name in ("p99_us", "quiet_p99_us", "worst_p99_us")]
-        lines.append("| `%s` | %s | %d | %d |" % (way.name, " | ".join(cells), failed, missing))
+        lines.append("| `%s` | %s | %d | %d | %d |" % (title, " | ".join(cells), failed, wrong, shifted))
     return "\n".join(lines)
 
 
@@ -150,10 +184,11 @@ def main(words):
     runs = []
     for nth in range(options.runs):
         for way in (Keyway, RedisCli) if nth % 2 == 0 else (RedisCli, Keyway):
-            runs.append(run(way, options))
-            print("%(way)s: %(seconds).1f s, p99 %(p99_us).0f us, %(errors)d errors" % runs[-1], flush=True)
+            for one in run(way, options):
+                runs.append(one)
+                print("%(way)s: %(seconds).1f s, p99 %(p99_us).0f us, %(errors)d errors" % one, flush=True)
     stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "runs": runs}
     with open(options.json, "w") as f:
         json.dump(stored, f, indent=1)
-    print("\n%d keys of %d bytes, medians of %d runs each\n" % (options.keys, options.size, options.runs))
+    print("\n%d keys of %d bytes and %d MB of mixed types, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.runs))
     print(render(stored))

@@ -302,7 +302,7 @@ class Moves(harness.ProxyTest):
         code, out, err = self.cli("rebalance", "--weights", weights, "--dry-run", "--json")
         self.assertEqual((code, err), (0, ""), out)
         moved = sum(leg["slot_count"] for leg in json.loads(out))
-        self.assertEqual(moved, 8192 - self.primaries()[2]["slots"])
+        self.assertEqual(moved, sum(max(0, share - node["slots"]) for share, node in zip((4096, 4096, 8192), self.primaries())))
         self.cli("rebalance", "--large")
         self.check_whole()
 
@@ -350,6 +350,8 @@ class Moves(harness.ProxyTest):
         return next(place[1] for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
 
     def test_a_key_that_is_too_large_stays(self):
+        if self.is_atomic():
+            self.skipTest("these nodes move slots of any size")
         source, target = self.primaries()[:2]
         slot = self.last_slot(source)
         tag = next("t%d" % i for i in range(10**6) if harness.slot_of("t%d" % i) == slot)
@@ -449,7 +451,36 @@ class Moves(harness.ProxyTest):
         steps = [(("EVAL", anew, 1, "{many}1500"), 1), (("EVAL_RO", others, 1, "{many}7"), 2)]
         self.move_under(harness.slot_of("many"), 0, "{many}", steps)
 
+    def test_expiries_are_exact(self):
+        """Also of keys that go by MIGRATE: large ones, and those of a full slot."""
+        c, names = self.client(), ["{exact}%d" % i for i in range(400)]
+        c.pipeline([("SET", name, os.urandom(20000), "PXAT", self.expiry(i)) for i, name in enumerate(names)])
+        self.assertEqual(self.send_away(harness.slot_of("exact"))[::2], (0, ""))
+        self.assertEqual(c.pipeline([("PEXPIRETIME", name) for name in names]), [self.expiry(i) for i in range(len(names))])
+        c.ok("DEL", *names)
+
+    def is_atomic(self):
+        return int(self.cluster.nodes[0].info("server").get("valkey_version", "0").split(".")[0]) >= 9
+
+    def test_the_nodes_own_migration(self):
+        if not self.is_atomic():
+            self.skipTest("this is for Valkey 9: ./dev compat-servers")
+        c, slot = self.client(), harness.slot_of("huge")
+        c.ok("SET", "huge", os.urandom(5 << 20))
+        before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)
+        self.assertEqual(self.send_away(slot)[::2], (0, ""))
+        self.assertEqual(sum(node.calls("cluster|setslot") for node in self.cluster.nodes), before)
+        self.assertEqual(c.pipeline([("STRLEN", "huge"), ("SET", "huge", "small")]), [5 << 20, b"OK"])
+        for node in self.cluster.nodes:  # where it fails the keys are carried
+            node("ACL", "SETUSER", "default", "-cluster|migrateslots")
+            self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+        self.assertEqual(self.send_away(slot)[::2], (0, ""))
+        self.assertEqual(c("GETDEL", "huge"), b"small")
+        self.check_whole()
+
     def test_a_large_database_stays_unless_asked(self):
+        if self.is_atomic():
+            self.skipTest("these nodes move slots of any size")
         c = self.client()
         c.ok("SELECT", 3)
         for first in range(0, 51000, 1000):
