@@ -94,6 +94,11 @@ void kw_str_resp_text(struct kw_str *str, const char *text) {
     kw_str_resp_bulk(str, text, strlen(text));
 }
 
+void kw_str_resp_count(struct kw_str *str, unsigned long long count) {
+    char line[KW_RESP_HEADER_MAX];
+    kw_str_resp_bulk(str, line + 1, kw_resp_header(line, ':', count) - 3);
+}
+
 void kw_str_resp_int(struct kw_str *str, long long value) {
     if (value >= 0) {
         header(str, ':', (size_t)value);

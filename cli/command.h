@@ -22,6 +22,7 @@ int kw_cli_command_create(int argc, char **argv);
 int kw_cli_command_attach(int argc, char **argv);
 int kw_cli_command_detach(int argc, char **argv);
 int kw_cli_command_failover(int argc, char **argv);
+int kw_cli_command_advice(int argc, char **argv);
 int kw_cli_command_databases(int argc, char **argv);
 int kw_cli_command_families(int argc, char **argv);
 int kw_cli_command_node(int argc, char **argv);

@@ -35,6 +35,7 @@ static const struct kw_cli_command commands[] = {
     {"snapshot", "save all shards as they are at one moment", kw_cli_command_snapshot},
     {"lock", "the locks: who holds them, who waits, take one away", kw_cli_command_lock},
     {"databases", "where the databases are, and how large", kw_cli_command_databases},
+    {"advice", "which keys keep meeting over slots, and what would make it free", kw_cli_command_advice},
     {"families", "keys that belong together: list, set, delete, check them", kw_cli_command_families},
     {"library", "the bundled functions: load them, list them", kw_cli_command_library},
     {"meta", "the metadata nodes: list, add, remove, transfer, backup, restore", kw_cli_command_meta},

@@ -2,6 +2,7 @@
 #ifndef KW_CLUSTER_SLOT_H
 #define KW_CLUSTER_SLOT_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 enum { KW_SLOT_COUNT = 16384 };
@@ -17,5 +18,13 @@ unsigned kw_slot_of_key(const char *key, size_t len);
  * is any, else the whole key. `*tag` points into `key`.
  */
 void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag_len);
+
+/* Whether a part of the name decides its slot. */
+static inline bool kw_slot_has_tag(const char *key, size_t len) {
+    const char *tag;
+    size_t tag_len;
+    kw_slot_hash_tag(key, len, &tag, &tag_len);
+    return tag_len != len;
+}
 
 #endif

@@ -7,12 +7,14 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
+#include "lua/reach.h"
 #include "lua/scripts.h"
 
 struct function {
     const redisReply *name, *flags, *code; /* borrowed from the list */
     uint64_t known;                        /* kw_scripts_changes() when its script was made; 0: never */
     char sha1[KW_SHA1_HEX + 1];
+    unsigned reach; /* 0: not needed so far */
 };
 
 struct kw_functions {
@@ -71,8 +73,10 @@ static struct function *find(const struct kw_functions *functions, const struct 
     return NULL;
 }
 
-bool kw_functions_has(const struct kw_functions *functions, const struct kw_arg *name) {
-    return find(functions, name) != NULL;
+unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name) {
+    struct function *row = find(functions, name);
+    if (row && !row->reach) row->reach = kw_library_reach(row->code->str, row->code->len);
+    return row ? row->reach : 0;
 }
 
 /* Names of functions have nothing but letters, digits and underscores. */

@@ -18,8 +18,8 @@ struct kw_scripts;
 struct kw_functions *kw_functions_new(const char *reply, size_t len);
 void kw_functions_free(struct kw_functions *functions);
 
-/* Whether there is such a function. `functions` may be NULL, here and below. */
-bool kw_functions_has(const struct kw_functions *functions, const struct kw_arg *name);
+/* Which keys it may touch (reach.h); 0: there is no such function. `functions` may be NULL, here and below. */
+unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name);
 
 /*
  * The SHA-1 of the script that does what the function does; `scripts` knows its text. Borrowed from `functions`; NULL:

@@ -18,6 +18,7 @@ enum { TOKENS_MAX = 4000 };
 struct text {
     struct kw_lua_token *tokens; /* own */
     size_t count;
+    bool library;
 };
 
 /* Before the first token and behind the last one there is nothing. */
@@ -27,6 +28,10 @@ static bool is(const struct text *text, size_t at, const char *word) {
 
 static bool is_kind(const struct text *text, size_t at, enum kw_lua_kind kind) {
     return at < text->count && text->tokens[at].kind == kind;
+}
+
+static bool is_keys(const struct text *text, size_t at) {
+    return is(text, at, "KEYS") || (text->library && is(text, at, "keys"));
 }
 
 /* The comma, or the closing bracket, that ends what begins here. */
@@ -41,7 +46,7 @@ static size_t end_of_item(const struct text *text, size_t at) {
 
 /* What stands behind KEYS[...], where that is a whole expression; 0: it is none. */
 static size_t behind_key(const struct text *text, size_t at) {
-    if (!is(text, at, "KEYS") || !is(text, at + 1, "[")) return 0;
+    if (!is_keys(text, at) || !is(text, at + 1, "[")) return 0;
     at = end_of_item(text, at + 2) + 1;
     bool ends = is(text, at, ",") || is(text, at, ")") || is(text, at, ";");
     bool goes_on = is_kind(text, at, KW_LUA_SIGN) ? !ends : is(text, at, "and") || is(text, at, "or");
@@ -49,7 +54,7 @@ static size_t behind_key(const struct text *text, size_t at) {
 }
 
 static bool is_of_keys(const struct text *text, size_t at, const char *function) {
-    return is(text, at, function) && is(text, at + 1, "(") && is(text, at + 2, "KEYS") && is(text, at + 3, ")");
+    return is(text, at, function) && is(text, at + 1, "(") && is_keys(text, at + 2) && is(text, at + 3, ")");
 }
 
 /* Whether the variable gets a value here that may be no key. */
@@ -129,9 +134,9 @@ static unsigned reach_of_text(const struct text *text) {
     return deleted && jumps ? reach | KW_REACH_RETURNS : reach;
 }
 
-unsigned kw_script_reach(const char *text, size_t len) {
+static unsigned reach_of(const char *text, size_t len, bool library) {
     struct kw_lua_scan scan = {text, text + len};
-    struct text whole = {kw_calloc(len < TOKENS_MAX ? len + 1 : TOKENS_MAX, sizeof(*whole.tokens)), 0};
+    struct text whole = {kw_calloc(len < TOKENS_MAX ? len + 1 : TOKENS_MAX, sizeof(*whole.tokens)), 0, library};
     struct kw_lua_token token;
     while (whole.count < TOKENS_MAX && (token = kw_lua_next(&scan)).kind != KW_LUA_END) {
         whole.tokens[whole.count++] = token;
@@ -139,4 +144,12 @@ unsigned kw_script_reach(const char *text, size_t len) {
     unsigned reach = whole.count < TOKENS_MAX ? reach_of_text(&whole) : KW_REACH_UNKNOWN;
     kw_free(whole.tokens);
     return reach;
+}
+
+unsigned kw_script_reach(const char *text, size_t len) {
+    return reach_of(text, len, false);
+}
+
+unsigned kw_library_reach(const char *text, size_t len) {
+    return reach_of(text, len, true);
 }

@@ -19,4 +19,7 @@ enum kw_reach {
 /* The flags for this text. In doubt one is set. A script that changes its table KEYS is not noticed. */
 unsigned kw_script_reach(const char *text, size_t len);
 
+/* The same for all functions of a library together. Their first parameter is taken to be called keys, or KEYS. */
+unsigned kw_library_reach(const char *text, size_t len);
+
 #endif

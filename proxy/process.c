@@ -30,6 +30,7 @@
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
+#include "lua/across/advice.h"
 #include "lua/scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/families.h"
@@ -109,6 +110,7 @@ static void settings_changed(struct kw_process *process) {
                                "cluster clients have a port of their own, see the directive cluster-port");
         process->settings->cluster_emulation = KW_EMULATION_NO;
     }
+    process->settings->cross_slot %= 2; /* off and on are other words for no and yes */
     struct kw_limits *limits = kw_limits_new(process->settings);
     /* The old ones stay: a worker may be reading them. They are few and small. */
     limits->older = atomic_load(&process->server.limits);
@@ -456,6 +458,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->server.lock_prefix = settings->lock_prefix;
     process->settings = settings;
     process->server.scripts = kw_scripts_new();
+    process->server.advice = kw_advice_new();
     kw_pause_init(&process->server.alert);
     process->server.receivers = kw_receivers_new();
     atomic_init(&process->server.next_client_id, 1);
@@ -497,6 +500,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_listener_free(process->listener);
     kw_listener_free(process->cluster_listener);
     kw_scripts_free(process->server.scripts);
+    kw_advice_free(process->server.advice);
     kw_pause_deinit(&process->server.alert);
     kw_receivers_free(process->server.receivers);
     kw_limits_free(atomic_load(&process->server.limits));

@@ -16,6 +16,7 @@
 #include "cluster/topology/discovery.h"
 
 static const char *const no_yes[] = {"no", "yes", NULL};
+static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
@@ -115,7 +116,9 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("node-links", node_links, KW_CONFIG_MUTABLE, "1", 1, 8, "connections", "Shared links to each node, of each worker", kw_apply_limits),
     ENUM("read-from", read_from, "primary", read_from_names, "Where reads go: primary, prefer-replica, replica, or nearest by measured latency", kw_apply_limits),
     INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "How many replicas must have a write before its client gets the reply, so that no failover loses it; where fewer have it within request-timeout the reply is -INDOUBT, and where fewer are there the write is refused with -NOREPLICAS; a write then takes one more way to the replicas and back; 0 is none, as with one Redis", kw_apply_limits),
-    ENUM("cross-slot", cross_slot, "no", no_yes, "Whether scripts, transactions and set operations whose keys lie in several slots are done in one atomic step, at the price of two round trips and more; needs meta-nodes and Redis nodes, see docs/cross-slot.md; the first proxy with yes makes it a setting of the whole", kw_apply_cross_slot),
+    ENUM("cross-slot", cross_slot, "no", no_yes_off_on, "Whether scripts, transactions and set operations whose keys lie in several slots are done in one atomic step, at the price of two round trips and more; what writes needs meta-nodes and Redis nodes, see docs/cross-slot.md; the first proxy with yes makes it a setting of the whole", kw_apply_cross_slot),
+    BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Largest value that travels to another shard for such work, which goes to the shard of its largest value; with two larger ones on different shards it is refused"),
+    ENUM("mset-atomic", mset_atomic, "no", no_yes, "With cross-slot: whether MSET over several slots is one atomic step, too; else it is split, which costs far less", kw_apply_limits),
     INT("databases", databases, 0, "16", 1, 16, "databases", "Databases that clients may SELECT; 0 is spread over all shards, each other one lies whole on one shard, where every command may combine its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 that are spread over all shards like database 0: those that are only a cache; the same at all proxies, and set before the first key there", valid_spread, NULL),
     TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
@@ -185,6 +188,8 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .durable = (unsigned)settings->durable,
         .databases = (unsigned)settings->databases,
         .cross_slot = settings->cross_slot,
+        .cross_slot_max_bytes = settings->cross_slot_max_bytes,
+        .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .cluster_emulation = settings->cluster_emulation == KW_EMULATION_YES,
         .needs_password = settings->requirepass[0] != '\0',
         .slowlog_slower_us = settings->slowlog_slower_us,

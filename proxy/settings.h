@@ -44,6 +44,8 @@ struct kw_settings {
     int read_from;
     long long durable;
     int cross_slot;
+    long long cross_slot_max_bytes;
+    int mset_atomic;
     long long databases;
     char *databases_spread;
     char *families;
@@ -89,6 +91,8 @@ struct kw_limits {
     unsigned durable; /* replicas that must have a write before its client hears of it; 0: none */
     unsigned databases;
     bool cross_slot; /* commands over several slots are served in one step */
+    bool mset_atomic;
+    long long cross_slot_max_bytes;
     bool needs_password;
     bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */
     struct kw_proxies proxies; /* own; empty: this proxy alone */

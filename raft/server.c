@@ -300,6 +300,7 @@ static void start_leader_work(struct kw_meta_server *server) {
     struct kw_moves_options moves = {.replica = server->replica,
                                      .failover = server->failover,
                                      .auth = &server->nodes_auth,
+                                     .together_s = &settings->move_together_s,
                                      .max_block_ms = &settings->move_max_block_ms};
     server->moves = kw_moves_new(&server->loop, &moves);
     server->leases = kw_leases_new(&server->loop, server->replica);

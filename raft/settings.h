@@ -31,6 +31,7 @@ struct kw_meta_settings {
     bool failover, keep_lost;
     long long down_after_ms;
     long long move_max_block_ms;
+    long long move_together_s;
     char *cluster_username;
     char *cluster_password;
     int loglevel;

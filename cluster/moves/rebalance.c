@@ -19,13 +19,16 @@ static bool has_database(unsigned slot) {
 }
 
 /* Moves the highest slots of `left`, and those in which a whole database lies last: its scripts notice it. */
-static void give(struct kw_move_op *op, const char *from, const char *to, struct kw_slot_set *left, unsigned slots) {
+static void give(struct kw_move_op *op, const struct kw_move_shard *from, const char *to, struct kw_slot_set *left,
+                 unsigned slots) {
     if (slots == 0) return;
-    struct kw_move_leg *leg = kw_move_op_add(op, from, to);
+    struct kw_move_leg *leg = kw_move_op_add(op, from->id, to);
     op->total += slots;
     for (int round = 0; round < 2; round++) {
         for (unsigned slot = KW_SLOT_COUNT; slots > 0 && slot-- > 0;) {
-            if (!kw_slot_set_has(left, slot) || (round == 0 && has_database(slot))) continue;
+            if (!kw_slot_set_has(left, slot) ||
+                (round == 0 && (has_database(slot) || kw_slot_set_has(&from->settled, slot))))
+                continue;
             kw_slot_set_remove(left, slot);
             kw_slot_set_add(&leg->slots, slot);
             slots--;
@@ -36,7 +39,7 @@ static void give(struct kw_move_op *op, const char *from, const char *to, struct
 void kw_reshard(struct kw_move_op *op, const struct kw_move_shard *from, const struct kw_move_shard *to,
                 unsigned slots) {
     struct kw_slot_set left = from->slots;
-    give(op, from->id, to->id, &left, slots < from->count ? slots : from->count);
+    give(op, from, to->id, &left, slots < from->count ? slots : from->count);
 }
 
 /* ---- shares */
@@ -113,7 +116,7 @@ void kw_rebalance(struct kw_move_op *op, const struct kw_move_shard *shards, uns
             while (parts[to].has >= parts[to].share) to++;
             uint64_t spare = parts[from].has - parts[from].share, room = parts[to].share - parts[to].has;
             unsigned slots = (unsigned)(spare < room ? spare : room);
-            give(op, shards[from].id, shards[to].id, &left, slots);
+            give(op, &shards[from], shards[to].id, &left, slots);
             parts[from].has -= slots;
             parts[to].has += slots;
         }

@@ -11,9 +11,10 @@
 struct kw_move_shard {
     const char *id; /* of its primary; borrowed */
     struct kw_slot_set slots;
-    unsigned count;  /* of `slots` */
-    unsigned weight; /* of its share, beside those of the others, in thousandths; 0: 1000 */
-    bool leaves;     /* it is to have none */
+    unsigned count;             /* of `slots` */
+    unsigned weight;            /* of its share, beside those of the others, in thousandths; 0: 1000 */
+    struct kw_slot_set settled; /* it gives these last: they are together with others */
+    bool leaves;                /* it is to have none */
 };
 
 enum { KW_WEIGHT_MAX = 1000 * 1000 };

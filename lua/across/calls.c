@@ -12,8 +12,11 @@
 /* ---- writing */
 
 static void put_number(struct kw_str *out, long long number) {
-    char text[24];
-    kw_str_resp_bulk(out, text, (size_t)snprintf(text, sizeof(text), "%lld", number));
+    if (number >= 0) {
+        kw_str_resp_count(out, (unsigned long long)number);
+    } else {
+        kw_str_resp_text(out, number == -1 ? "-1" : "-2"); /* it does not expire; it is not there */
+    }
 }
 
 static void put_arg(struct kw_str *out, const struct kw_arg *arg) {
@@ -47,17 +50,19 @@ static size_t count_lot(const struct kw_across *plan, uint32_t lot) {
 }
 
 static void write_lock(const struct kw_across *plan, uint32_t lot, const char *other, bool whole, struct kw_str *out) {
-    put_head(out, KW_ACROSS_LOCK, 3 + 3 * count_lot(plan, lot), other, whole);
+    put_head(out, KW_ACROSS_LOCK, 4 + 3 * count_lot(plan, lot), other, whole);
     kw_str_resp_text(out, plan->id);
     put_number(out, plan->home_slot);
     put_number(out, plan->deadline_ms);
+    put_number(out, kw_across_bytes_most(plan));
     for (size_t i = 0; i < plan->key_count; i++) {
         if (plan->keys[i].lot == lot) put_key(out, &plan->keys[i]);
     }
 }
 
 static void write_peek(const struct kw_across *plan, uint32_t lot, const char *other, bool whole, struct kw_str *out) {
-    put_head(out, KW_ACROSS_PEEK, 3 * count_lot(plan, lot), other, whole);
+    put_head(out, KW_ACROSS_PEEK, 1 + 3 * count_lot(plan, lot), other, whole);
+    put_number(out, kw_across_bytes_most(plan));
     for (size_t i = 0; i < plan->key_count; i++) {
         if (plan->keys[i].lot == lot) put_key(out, &plan->keys[i]);
     }
@@ -213,8 +218,7 @@ static void take_values(struct cursor *in, struct kw_across_answer *answer, size
     }
 }
 
-/* Errors of a node that runs nothing now, or does not serve the slot any more. */
-static bool is_passing(const char *text, size_t len) {
+bool kw_across_is_passing(const char *text, size_t len) {
     static const char *const passing[] = {"-BUSY ",     "-LOADING ", "-CLUSTERDOWN ", "-MASTERDOWN ", "-READONLY ",
                                           "-TRYAGAIN ", "-MOVED ",   "-ASK ",         "-NOREPLICAS "};
     for (size_t i = 0; i < KW_ARRAY_LEN(passing); i++) {
@@ -233,8 +237,9 @@ static const struct {
     const char *word;
     enum kw_across_said said;
 } words[] = {
-    {"OK", KW_SAID_OK},     {"READ", KW_SAID_READ},     {"BUSY", KW_SAID_BUSY},   {"MOVED", KW_SAID_MOVED},
-    {"LATE", KW_SAID_LATE}, {"COMMIT", KW_SAID_COMMIT}, {"ABORT", KW_SAID_ABORT}, {"NEED", KW_SAID_NEED},
+    {"OK", KW_SAID_OK},       {"READ", KW_SAID_READ}, {"BUSY", KW_SAID_BUSY},
+    {"MOVED", KW_SAID_MOVED}, {"LATE", KW_SAID_LATE}, {"COMMIT", KW_SAID_COMMIT},
+    {"ABORT", KW_SAID_ABORT}, {"NEED", KW_SAID_NEED}, {"HEAVY", KW_SAID_HEAVY},
 };
 
 static enum kw_across_said find_word(const struct kw_arg *word) {
@@ -250,7 +255,7 @@ void kw_across_read(char *text, size_t len, struct kw_across_answer *answer) {
     struct cursor in = {text, text + len, false};
     *answer = (struct kw_across_answer){.text = text, .said = KW_SAID_ERROR, .reply = {text, len}};
     if (len && text[0] == '-') {
-        if (is_passing(text, len)) answer->said = KW_SAID_NOT_NOW;
+        if (kw_across_is_passing(text, len)) answer->said = KW_SAID_NOT_NOW;
         return;
     }
     size_t count = take_array(&in);
@@ -271,7 +276,15 @@ void kw_across_read(char *text, size_t len, struct kw_across_answer *answer) {
         answer->key = take(&in);
         answer->lock = take(&in);
         break;
-    case KW_SAID_NEED: answer->key = take(&in); break;
+    case KW_SAID_NEED:
+        answer->key = take(&in);
+        count = make_room(&in, answer, count - 2);
+        while (answer->item_count < count && !in.bad) answer->items[answer->item_count++].key = take(&in);
+        break;
+    case KW_SAID_HEAVY:
+        answer->key = take(&in);
+        answer->bytes = take_number(&in);
+        break;
     case KW_SAID_LATE: answer->clock_ms = take_number(&in); break;
     default: break;
     }

@@ -18,6 +18,9 @@ void kw_across_write(const struct kw_across *plan, const struct kw_across_call *
 /* `text` is a node's whole reply, and is the answer's from here on. Free answer->items with kw_free. */
 void kw_across_read(char *text, size_t len, struct kw_across_answer *answer);
 
+/* Whether it is the error of a node that runs nothing now, or does not serve the slot any more. */
+bool kw_across_is_passing(const char *text, size_t len);
+
 /* Whether the node does not know the script, so that the call has to be sent again with its text. */
 bool kw_across_lacks_script(const char *text, size_t len);
 

@@ -21,12 +21,10 @@ local function look(slot,tag)
   if has==1 then call('HDEL',locks,'') call('CLUSTER','SETSLOT',slot,'STABLE') locked[slot]=true end
   seen[slot]=locks return true
 end
--- Values of more than 32 MB do not travel: the node would do nothing else for about a second.
-local function weigh(k)
-  local size=call('MEMORY','USAGE',k,'SAMPLES',5) or 0
-  if size>32*2^20 then
-    error({err=string.format("CROSSSLOT the value of '%s' has %d MB, too many to travel to another shard: a common hash tag in all names would fix it",k:sub(1,100),size/2^20)})
-  end
+-- A value of more than `most` bytes does not travel: the work is to come to it. Answers what the step says then.
+local function weigh(k,most)
+  local size=try('MEMORY','USAGE',k,'SAMPLES','5')
+  return type(size)=='number' and size>tonumber(most) and {'HEAVY',k,size}
 end
 -- The old value of a locked key. Replicas are not told: readers there go on with it.
 local function old(k,tag) return own(tag,'h'..k) end

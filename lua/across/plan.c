@@ -14,7 +14,11 @@ enum {
     PAUSE_LAST_US = 20 * 1000,
     NOBODY_US = 10 * 1000,       /* the slot has no owner, or the node says "not now" */
     LEAVE_US = 10 * 1000 * 1000, /* then sweeps finish it */
-    PEEKS = 2,                   /* vain attempts to read without locks */
+    REPELLED = 6,                /* then it insists */
+    STUCK_US = 100 * 1000,
+    INSISTS_KEYS = 256,      /* more cannot be locked one after the other before the deadline */
+    LIGHT_BYTES = 16 * 1024, /* such a value travels in less time than it takes to begin anew at its shard */
+    PEEKS = 2,               /* vain attempts to read without locks */
 };
 
 struct kw_across_text_kept {
@@ -115,12 +119,30 @@ static void enter(struct kw_across *plan, enum kw_across_phase phase) {
     plan->lot_count = plan->sent = plan->answered = 0;
 }
 
+/* The lowest slot with a key that is still to be locked; KW_SLOT_COUNT: none. */
+static unsigned next_slot(const struct kw_across *plan) {
+    unsigned slot = KW_SLOT_COUNT;
+    for (size_t i = 0; i < plan->key_count; i++) {
+        const struct kw_across_key *key = &plan->keys[i];
+        if (key->foreign && !key->held && key->slot < slot) slot = key->slot;
+    }
+    return slot;
+}
+
+static bool sort_next_slot(struct kw_across *plan) {
+    unsigned slot = next_slot(plan), shard = plan->map.shard(plan->map.ctx, slot);
+    for (size_t i = 0; shard && i < plan->key_count; i++) {
+        plan->keys[i].lot = plan->keys[i].slot == slot ? lot_of(plan, shard, (uint16_t)slot) : UINT32_MAX;
+    }
+    return shard != 0;
+}
+
 /* The calls of the phase. False: not yet. */
 static bool make_lots(struct kw_across *plan) {
     switch (plan->phase) {
     case KW_ACROSS_PEEKING:
-    case KW_ACROSS_CHECKING:
-    case KW_ACROSS_LOCKING: return sort_keys(plan, is_foreign);
+    case KW_ACROSS_CHECKING: return sort_keys(plan, is_foreign);
+    case KW_ACROSS_LOCKING: return plan->insists ? sort_next_slot(plan) : sort_keys(plan, is_foreign);
     case KW_ACROSS_RELEASING:
     case KW_ACROSS_UNLOCKING: return sort_keys(plan, is_held);
     default: break;
@@ -164,12 +186,12 @@ static uint64_t draw(struct kw_across *plan) {
     return plan->random;
 }
 
-/* Nobody waits while it holds a lock, so there is no deadlock; those who met go on after different pauses. */
+/* Those who met go on after different pauses. */
 static void rest(struct kw_across *plan, const struct kw_across_now *now) {
     unsigned doubled = plan->attempts < 8 ? plan->attempts : 8;
     uint64_t most = (uint64_t)PAUSE_FIRST_US << doubled;
     enter(plan, KW_ACROSS_REST);
-    plan->again_us = now->us + draw(plan) % (most < PAUSE_LAST_US ? most : PAUSE_LAST_US);
+    plan->again_us = plan->wiser ? 0 : now->us + draw(plan) % (most < PAUSE_LAST_US ? most : PAUSE_LAST_US);
 }
 
 /* Chooses the home shard. False: not now. */
@@ -182,19 +204,21 @@ static bool begin(struct kw_across *plan, const struct kw_across_now *now) {
         if (plan->lots[i].keys > plan->lots[home].keys) home = i;
     }
     if (plan->home >= 0) home = plan->keys[plan->home].lot;
-    plan->home_slot = plan->home >= 0 ? plan->keys[plan->home].slot : plan->lots[home].slot;
-    alone = plan->lot_count == 1;
+    /* A script may have declared no key: it begins anywhere. */
+    if (plan->key_count) plan->home_slot = plan->home >= 0 ? plan->keys[plan->home].slot : plan->lots[home].slot;
+    alone = plan->lot_count <= 1;
+    plan->peeks = plan->reads && !alone && (plan->vain < PEEKS || plan->lockless);
+    plan->insists = !alone && !plan->peeks && plan->repelled >= REPELLED && plan->key_count <= INSISTS_KEYS;
     for (size_t i = 0; i < plan->key_count; i++) {
         struct kw_across_key *key = &plan->keys[i];
-        key->foreign = key->lot != home;
+        key->foreign = key->lot != home || (plan->insists && !plan->home_bytes);
         key->held = false;
         key->what = '=';
         key->value = (struct kw_arg){0};
     }
     snprintf(plan->id, sizeof(plan->id), "%s.%x", plan->name, ++plan->attempts);
     plan->deadline_ms = now->wall_ms + plan->skew_ms + KW_ACROSS_TTL_MS;
-    plan->again = false;
-    plan->peeks = plan->reads && !alone && plan->vain < PEEKS;
+    plan->again = plan->wiser = false;
     kw_str_clear(&plan->read);
     enter(plan, alone ? KW_ACROSS_WORKING : plan->peeks ? KW_ACROSS_PEEKING : KW_ACROSS_LOCKING);
     return true;
@@ -234,8 +258,43 @@ bool kw_across_read_lock(const struct kw_arg *lock, struct kw_across_old *old) {
 }
 
 static void meet(struct kw_across *plan, const struct kw_across_answer *answer, const struct kw_across_now *now) {
+    char before[sizeof(plan->old.id)];
+    memcpy(before, plan->old.id, sizeof(before));
     plan->old.key = answer->key;
-    plan->met = kw_across_read_lock(&answer->lock, &plan->old) && now->wall_ms > plan->old.deadline_ms;
+    bool known = kw_across_read_lock(&answer->lock, &plan->old);
+    plan->met = known && now->wall_ms > plan->old.deadline_ms;
+    /* To insist helps against many that come and go. Behind one that is stuck it would only hold up others. */
+    if (known && strcmp(before, plan->old.id) != 0) {
+        plan->repelled++;
+        plan->repelled_us = now->us;
+    } else if (now->us - plan->repelled_us > STUCK_US) {
+        plan->repelled = 0;
+    }
+}
+
+long long kw_across_bytes_most(const struct kw_across *plan) {
+    long long most = plan->home_bytes ? 2 * plan->home_bytes : LIGHT_BYTES;
+    return plan->max_bytes && plan->max_bytes < most ? plan->max_bytes : most;
+}
+
+/* The work goes to the largest value. One that is too large to travel, and is not that one, ends it. */
+static void take_heavy(struct kw_across *plan, const struct kw_across_answer *answer) {
+    if (plan->max_bytes && plan->home_bytes > plan->max_bytes && answer->bytes > plan->max_bytes) {
+        const struct kw_arg *home = &plan->keys[plan->home].name;
+        char text[512];
+        snprintf(
+            text, sizeof(text),
+            "CROSSSLOT '%.*s' and '%.*s' are on different shards, and both are larger than cross-slot-max-bytes: a "
+            "common hash tag in their names, a family or a database would fix it",
+            home->len < 100 ? (int)home->len : 100, home->data, answer->key.len < 100 ? (int)answer->key.len : 100,
+            answer->key.data);
+        answer_error(plan, text);
+    } else if (answer->bytes > plan->home_bytes) {
+        const struct kw_across_key *key = add_copy(plan, &answer->key);
+        plan->home = (int)(key - plan->keys);
+        plan->home_bytes = answer->bytes;
+        plan->wiser = true;
+    }
 }
 
 static void take_lock(struct kw_across *plan, uint32_t lot, const struct kw_across_answer *answer,
@@ -251,7 +310,10 @@ static void take_lock(struct kw_across *plan, uint32_t lot, const struct kw_acro
         key->expiry_ms = answer->items[nth++].expiry_ms;
     }
     if (done) return;
+    if (answer->said == KW_SAID_HEAVY) take_heavy(plan, answer);
     if (answer->said == KW_SAID_BUSY) meet(plan, answer, now);
+    bool has_time = now->wall_ms + plan->skew_ms < plan->deadline_ms - KW_ACROSS_TTL_MS / 2;
+    if (answer->said == KW_SAID_BUSY && plan->insists && plan->repelled && has_time) return;
     if (answer->said == KW_SAID_ERROR && !plan->peeks) {
         answer_client(plan, answer->reply.data, answer->reply.len);
     } else {
@@ -298,7 +360,7 @@ static bool has_locks(const struct kw_across *plan) {
 /* Locks are given back; then comes the next attempt, or the end. */
 static void release(struct kw_across *plan, const struct kw_across_now *now) {
     if (plan->reply.len) plan->again = false;
-    plan->vain += plan->peeks && plan->again;
+    plan->vain += plan->peeks && plan->again && !plan->wiser;
     if (has_locks(plan)) {
         enter(plan, KW_ACROSS_RELEASING);
     } else if (plan->again) {
@@ -306,6 +368,13 @@ static void release(struct kw_across *plan, const struct kw_across_now *now) {
     } else {
         enter(plan, KW_ACROSS_OVER);
     }
+}
+
+static void take_need(struct kw_across *plan, const struct kw_across_answer *answer) {
+    size_t before = plan->key_count;
+    add_copy(plan, &answer->key);
+    for (size_t i = 0; i < answer->item_count; i++) add_copy(plan, &answer->items[i].key);
+    plan->wiser = plan->key_count > before;
 }
 
 static void take_work(struct kw_across *plan, const struct kw_across_answer *answer, const struct kw_across_now *now) {
@@ -332,12 +401,11 @@ static void take_work(struct kw_across *plan, const struct kw_across_answer *ans
         break;
     case KW_SAID_BUSY: meet(plan, answer, now); break;
     case KW_SAID_LATE: plan->skew_ms = answer->clock_ms - now->wall_ms; break;
-    case KW_SAID_NEED: add_copy(plan, &answer->key); break;
+    case KW_SAID_NEED: take_need(plan, answer); break;
     case KW_SAID_ERROR: answer_client(plan, answer->reply.data, answer->reply.len); break;
     default: break;
     }
     release(plan, now);
-    if (answer->said == KW_SAID_NEED) plan->again_us = 0;
 }
 
 static void take_check(struct kw_across *plan, const struct kw_across_answer *answer, bool last,
@@ -395,7 +463,7 @@ void kw_across_take(struct kw_across *plan, uint32_t lot, struct kw_across_answe
         if (plan->again || plan->reply.len) {
             release(plan, now);
         } else {
-            enter(plan, KW_ACROSS_WORKING);
+            enter(plan, plan->insists && next_slot(plan) < KW_SLOT_COUNT ? KW_ACROSS_LOCKING : KW_ACROSS_WORKING);
         }
         return;
     case KW_ACROSS_WORKING: take_work(plan, answer, now); return;
@@ -468,6 +536,8 @@ struct kw_across *kw_across_new(struct kw_across_job *job, const char *name, con
     plan->word_count = job->word_count;
     plan->mode = job->mode;
     plan->reads = job->reads;
+    plan->lockless = job->lockless;
+    plan->max_bytes = job->max_bytes;
     plan->give_up_us = give_up_us;
     plan->leave_us = give_up_us + LEAVE_US;
     return plan;

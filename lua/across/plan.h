@@ -10,6 +10,9 @@
  *
  *   REST -> PEEK -> WORK -> CHECK -> OVER                 the client has its reply after CHECK
  *
+ * Work that has met locks again and again insists: it locks its keys one slot after the other, lowest first, and keeps
+ * what it has while it waits for the next. All others give way as before, so nobody waits in a circle.
+ *
  * A plan for what somebody else has left behind begins with RESOLVE. Not thread-safe.
  */
 #ifndef KW_LUA_ACROSS_PLAN_H
@@ -21,6 +24,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
+#include "lua/across/direct.h"
 #include "lua/across/texts.h"
 
 enum { KW_ACROSS_ID = 40, KW_ACROSS_TTL_MS = 1000 };
@@ -42,9 +46,12 @@ struct kw_across_job {
     size_t key_count;
     struct kw_str words; /* moves to the plan: the last arguments of WORK, in RESP; see work.lua */
     size_t word_count;
-    const char *mode; /* static; see work.lua */
-    int home;         /* index of the key whose shard should do the work; -1: that with the most keys */
-    bool reads;       /* it writes nothing, so it may run twice */
+    const char *mode;        /* static; see work.lua */
+    int home;                /* index of the key whose shard should do the work; -1: that with the most keys */
+    bool reads;              /* it writes nothing, so it may run twice */
+    bool lockless;           /* with `reads`: it may lock nothing, however often it has to run */
+    long long max_bytes;     /* of a value that travels; 0: no limit */
+    struct kw_direct direct; /* for whoever drives the plan: a cheaper form of WORK, where all keys are at one shard */
 };
 
 enum kw_across_phase {
@@ -85,6 +92,7 @@ enum kw_across_said {
     KW_SAID_MOVED,
     KW_SAID_LATE,
     KW_SAID_NEED,
+    KW_SAID_HEAVY,
     KW_SAID_COMMIT,
     KW_SAID_ABORT,
     KW_SAID_ERROR,   /* `reply` is the node's error; the step may have done a part */
@@ -93,7 +101,7 @@ enum kw_across_said {
 };
 
 struct kw_across_item {
-    struct kw_arg key; /* only with COMMIT */
+    struct kw_arg key; /* with COMMIT; with NEED, of the keys behind the first */
     char what;
     long long expiry_ms;
     struct kw_arg value;
@@ -102,9 +110,10 @@ struct kw_across_item {
 /* All that it has is borrowed from `text`. */
 struct kw_across_answer {
     enum kw_across_said said;
-    struct kw_arg key;  /* BUSY, NEED */
+    struct kw_arg key;  /* BUSY, NEED, HEAVY */
     struct kw_arg lock; /* BUSY */
     long long clock_ms; /* LATE */
+    long long bytes;    /* HEAVY */
     struct kw_across_item *items;
     size_t item_count;
     struct kw_arg reply; /* in RESP: for the client */
@@ -142,10 +151,17 @@ struct kw_across {
     bool reads, foreign_work;   /* foreign_work: it is somebody else's: nobody waits for a reply */
     struct kw_across_lot *lots; /* own; the calls of this phase */
     uint32_t lot_count, lot_cap, sent, answered;
-    bool peeks;     /* this attempt locks nothing */
-    unsigned vain;  /* attempts of this kind after which keys were touched, or locked */
-    bool again;     /* RELEASE is followed by a new attempt */
-    bool committed; /* there is a record to forget */
+    bool peeks;    /* this attempt locks nothing */
+    unsigned vain; /* attempts of this kind after which keys were touched, or locked */
+    bool lockless;
+    unsigned repelled;    /* how many others' locks it has met */
+    uint64_t repelled_us; /* when it first met the last one */
+    bool insists;         /* this attempt waits for locks */
+    long long max_bytes;
+    long long home_bytes; /* of the value for whose sake `home` was chosen; 0: none is large */
+    bool again;           /* RELEASE is followed by a new attempt */
+    bool wiser;           /* ... at once, since it has learnt of further keys, or of a better home */
+    bool committed;       /* there is a record to forget */
     bool met;
     struct kw_across_old old;
     uint64_t again_us, give_up_us, leave_us;
@@ -176,6 +192,9 @@ void kw_across_tick(struct kw_across *plan, const struct kw_across_now *now);
  * Work at one shard is as safe as any other script.
  */
 bool kw_across_wants_replica(const struct kw_across *plan);
+
+/* How large a value may be that this attempt takes to the home shard. */
+long long kw_across_bytes_most(const struct kw_across *plan);
 
 /* Whether the plan still needs the links on which PEEK was sent. */
 static inline bool kw_across_keeps_links(const struct kw_across *plan) {

@@ -99,6 +99,7 @@ static void make(void) {
         if (i == KW_ACROSS_WORK) {
             put_commands(&text);
             kw_str_append_text(&text, kw_across_shapes);
+            kw_str_append_text(&text, kw_across_spelled);
         }
         kw_str_append_text(&text, kw_across_head);
         kw_str_append_text(&text, bodies[i]);

@@ -72,6 +72,7 @@ extern const char kw_across_shapes[];
 
 /* The parts, made from the files. */
 extern const char kw_across_head[], kw_across_tail[], kw_across_lock[], kw_across_work[], kw_across_resolve[],
-    kw_across_unlock[], kw_across_forget[], kw_across_sweep[], kw_across_open[], kw_across_bar[], kw_across_peek[];
+    kw_across_unlock[], kw_across_forget[], kw_across_sweep[], kw_across_open[], kw_across_bar[], kw_across_peek[],
+    kw_across_spelled[], kw_across_marks[];
 
 #endif

@@ -4,7 +4,7 @@
 -- mode: m = the reply is a list of replies (EXEC), c = careful: what is written can be undone, since the script may touch keys
 -- that it has not declared, 3 = the client speaks RESP3.
 -- -> OK number {what, expiry, value}... reply | READ the same, when nothing was written | BUSY key lock | MOVED | LATE time |
---    NEED key (it was not declared and is not here: nothing has happened)
+--    NEED key... (they were not declared and are not here: nothing has happened)
 local id,hslot,htag,nh,nf,mode=ARGV[2],ARGV[4],ARGV[5],tonumber(ARGV[6]),tonumber(ARGV[7]),ARGV[8]
 local find,sub,lower,gmatch,match=string.find,string.sub,string.lower,string.gmatch,string.match
 local careful,many,resp3=find(mode,'c',1,true),find(mode,'m',1,true),find(mode,'3',1,true)
@@ -25,6 +25,7 @@ end
 -- ---- one command, with every key where it is
 local repl,need,wrote,undo,shown,changed,temps,direct,reads=redis.REPL_ALL,nil,false,{},{},{},0,false,false
 local function stop(text) error({err=text}) end
+local gathers=false -- the script goes on without the keys that it lacks, so that all of them are fetched at once
 -- Whether the slot of a key is another node's, or shut: then this one refuses what is missing there.
 local function is_shut(k)
   local from=find(k,'{',1,true) local to=from and find(k,'}',from+1,true)
@@ -37,7 +38,7 @@ local function place(k,writes)
   if not home[k] then
     local slot=tostring(call('CLUSTER','KEYSLOT',k)) local locks=seen[slot]
     if locks and call('HEXISTS',locks,k)==1 or not locks and is_shut(k) then
-      if careful or not wrote then need=k end
+      if careful or not wrote then need=need or {'NEED'} need[#need+1]=k end
       stop('ERR the script touches the key \''..k..'\', which it has not declared, after it has written')
     end
     home[k]=slot
@@ -109,9 +110,10 @@ local function together(a,n,keys,names)
   return r
 end
 local function run_at(a,n)
-  if need then stop('ERR a key is missing') end
+  if need and not gathers then stop('ERR a key is missing') end
   local c=a[1] if type(c)~='string' then return try(unpack(a,1,n)) end
   c=lower(c)
+  if find(SPELLED,' '..c..' ',1,true) then local r=spelled(c,a,n,run_at,direct) if r~=nil then return r end end
   local at,to=find(COMMANDS,'\n'..c..' ',1,true)
   if not at and type(a[2])=='string' then at,to=find(COMMANDS,'\n'..c..'|'..lower(a[2])..' ',1,true) end
   if not at then
@@ -149,18 +151,21 @@ local user={}
 for name,value in pairs(redis) do user[name]=value end
 local function where(r) -- the line in the user's script, as Redis says it
   local _,text=pcall(error,'',4) r.at=match(text,':(%d+):') r.ours=true return r end
-function user.pcall(...) return run({...},select('#',...)) end
+function user.pcall(...)
+  if gathers then local ok,r=pcall(run,{...},select('#',...)) return ok and r end
+  return run({...},select('#',...))
+end
 function user.call(...) local r=run({...},select('#',...)) if type(r)=='table' and r.err then error(where(r)) end return r end
 function user.set_repl(x) repl=x redis.set_repl(x) end
 function user.acl_check_cmd(c) return type(c)=='string' and find(COMMANDS,'\n'..lower(c),1,true)~=nil end
-local before='local redis,KEYS,ARGV,_G,load,loadstring,__redis__err__handler=... '
+local before='local redis,server,KEYS,ARGV,_G,load,loadstring,__redis__err__handler,__server__err__handler=... '
 local explain=__redis__err__handler
 local function script(text,sha,keys,args,only)
-  reads=only
+  reads,gathers=only,sub(text,1,9)=='--keyway\n'
   local f,why=loadstring(before..text:gsub('^#![^\n]*',''),'@user_script')
   if not f then return {err='ERR Error compiling script (new function): '..why} end
-  local good,r=xpcall(function() return f(user,keys,args) end,explain)
-  redis.setresp(2) repl=redis.REPL_ALL loud() reads=false
+  local good,r=xpcall(function() return f(user,user,keys,args) end,explain)
+  redis.setresp(2) repl=redis.REPL_ALL loud() reads,gathers=false,false
   if good then if r==nil then return false end return r end
   local line=r.at or r.line
   if r.ours and not r.at then -- "return redis.call(...)" leaves no trace of its line
@@ -178,12 +183,12 @@ local function mark(a,n,r)
     if find(' incr decr incrby decrby ',' '..c..' ',1,true) then return {ok=id..'~:'..call('GET',a[2])} end
   end
   if resp3 then return r end
-  if r==false and (find(' lmpop zmpop xread xreadgroup ',' '..c..' ',1,true) or n==3 and (c=='lpop' or c=='rpop')) then return nothing end
+  if r==false and (find(' lmpop zmpop xread xreadgroup blpop brpop bzpopmin bzpopmax blmpop bzmpop ',' '..c..' ',1,true) or n==3 and (c=='lpop' or c=='rpop')) then return nothing end
   if c=='geopos' and type(r)=='table' and not r.err then for i=1,#r do if r[i]==false then r[i]=nothing end end end
   return r
 end
 
--- What WATCH compares: a digest of the value and its expiry.
+-- What WATCH compares: a digest of the value and its expiry, as marks.lua makes it.
 local function digest(k)
   local value,expiry
   if copy[k] then for i=1,nf do if F[i][1]==k then value,expiry=F[i][3],F[i][4] end end
@@ -197,7 +202,8 @@ local count=tonumber(ARGV[p]) p=p+1
 for i=1,count do
   local n,a=tonumber(ARGV[p]),{} for j=1,n do a[j]=ARGV[p+j] end p=p+n+1
   local ok,r
-  if a[1]=='=watch' then
+  if a[1]=='=status' then ok,r=true,{ok=a[2]}
+  elseif a[1]=='=watch' then
     ok,r=true,{} for j=2,n do r[#r+1]=a[j] r[#r+1]=digest(a[j]) end
   elseif a[1]=='=marks' then
     ok,r=true,nil for j=2,n,2 do stale=stale or digest(a[j])~=a[j+1] end
@@ -224,7 +230,7 @@ local function clean()
 end
 if need then
   for k,d in pairs(undo) do put(k,d[1],d[2]) end
-  clean() return {'NEED',need}
+  clean() return need
 end
 if stale then reply=false if not resp3 then reply={ok=id..'~*-1'} end elseif many then reply=replies else reply=replies[1] end
 local out,rec={wrote and 'OK' or 'READ',nf},{nf}

@@ -14,6 +14,7 @@
 #include "proxy/across/engine_internal.h"
 #include "proxy/across/wait.h"
 #include "proxy/across/watched.h"
+#include "proxy/request/complete.h"
 #include "proxy/request/visit.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
@@ -31,8 +32,12 @@ struct run {
     kw_across_change *change;    /* may be NULL */
     struct kw_across_done *done; /* in place of a client; NULL: none, or it has the reply */
     bool resp3;
-    struct kw_watched *watched; /* own */
-    unsigned open;              /* calls that are not answered */
+    unsigned replicas;            /* that a family of its keys asks for */
+    uint64_t client_id, start_us; /* 0: it is nobody's */
+    struct kw_request *held;      /* silent; keeps the client's next command back until the end; NULL: none */
+    struct kw_direct direct;      /* own */
+    struct kw_watched *watched;   /* own */
+    unsigned open;                /* calls that are not answered */
 };
 
 /* A step on its way. */
@@ -42,9 +47,10 @@ struct call {
     struct kw_across_engine *engine;
     struct run *run;
     struct kw_across_call what;
-    bool waits; /* for a replica */
-    bool whole; /* it was sent with its script */
-    char *text; /* own; the reply; NULL: it is lost */
+    bool waits;  /* for a replica */
+    bool whole;  /* it was sent with its script */
+    bool direct; /* see lua/across/direct.h */
+    char *text;  /* own; the reply; NULL: it is lost */
     size_t len;
 };
 
@@ -53,7 +59,7 @@ struct batch {
     struct kw_own_call own;
     struct batch *next;
     struct kw_link *link; /* borrowed until the WAIT is sent */
-    struct kw_across_engine *engine;
+    unsigned replicas;
     struct call *calls;
 };
 
@@ -79,8 +85,9 @@ struct kw_across_engine *kw_across_engine(struct kw_worker *worker) {
 /* ---- calls */
 
 /* How many replicas must have a write before its client hears of it: see the setting durable. */
-static unsigned durable(const struct kw_across_engine *engine) {
-    return kw_server_limits(engine->worker->server)->durable;
+static unsigned durable(const struct call *call) {
+    unsigned all = kw_server_limits(call->engine->worker->server)->durable;
+    return call->run->plan->lockless ? 0 : all > call->run->replicas ? all : call->run->replicas;
 }
 
 static void put_ready(struct call *call) {
@@ -100,7 +107,7 @@ static void on_answer(struct kw_own_call *own, char *text, size_t len) {
 static void on_waited(struct kw_own_call *own, char *text, size_t len) {
     struct batch *batch = KW_CONTAINER_OF(own, struct batch, own);
     size_t count = text && text[0] == ':' ? kw_digits(text + 1, text + len) : 0;
-    bool good = count != SIZE_MAX && count >= (durable(batch->engine) > 1 ? durable(batch->engine) : 1);
+    bool good = count != SIZE_MAX && count >= batch->replicas;
     while (batch->calls) {
         struct call *call = batch->calls;
         batch->calls = call->next;
@@ -119,17 +126,17 @@ static struct batch *batch_for(struct kw_across_engine *engine, struct kw_link *
         if (batch->link == link) return batch;
     }
     struct batch *batch = kw_calloc(1, sizeof(*batch));
-    *batch = (struct batch){{on_waited}, engine->batches, link, engine, NULL};
+    *batch = (struct batch){{on_waited}, engine->batches, link, 1, NULL};
     return engine->batches = batch;
 }
 
 static void send_waits(struct kw_across_engine *engine) {
     char text[64];
-    unsigned replicas = durable(engine) > 1 ? durable(engine) : 1;
-    int len = snprintf(text, sizeof(text), "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$3\r\n%d\r\n", replicas, WAIT_MS);
     while (engine->batches) {
         struct batch *batch = engine->batches;
         engine->batches = batch->next;
+        int len =
+            snprintf(text, sizeof(text), "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$3\r\n%d\r\n", batch->replicas, WAIT_MS);
         if (kw_link_send_call(batch->link, text, (size_t)len, &batch->own) == 0) continue;
         kw_link_close(batch->link, "out of memory");
         on_waited(&batch->own, NULL, 0);
@@ -161,18 +168,32 @@ static bool send_watched(struct call *call, struct kw_node *node) {
     return sent;
 }
 
+static bool goes_direct(const struct run *run) {
+    const struct kw_across *plan = run->plan;
+    bool direct = run->direct.text.len && plan->attempts == 1 && plan->phase == KW_ACROSS_WORKING;
+    for (size_t i = 0; direct && i < plan->key_count; i++) direct = !plan->keys[i].foreign;
+    return direct;
+}
+
 /* False: nothing was sent. */
 static bool send_call(struct kw_across_engine *engine, struct call *call) {
     struct kw_worker *worker = engine->worker;
     struct kw_node *node = kw_worker_owner(worker, call->what.slot);
     if (!node || node->failed) return false;
     if (call->what.step == KW_ACROSS_PEEK || call->what.step == KW_ACROSS_CHECK) return send_watched(call, node);
+    static const enum kw_link_kind kinds[2][2] = {{KW_LINK_ACROSS, KW_LINK_ACROSS3}, {KW_LINK_SHARED, KW_LINK_SHARED3}};
+    const struct run *run = call->run;
     bool shows = call->what.step == KW_ACROSS_WORK || call->what.step == KW_ACROSS_RESOLVE;
-    struct kw_link *link = kw_link_pick(node, call->run->resp3 && shows ? KW_LINK_ACROSS3 : KW_LINK_ACROSS, 0);
+    call->waits = durable(call) > 0 || (kw_across_wants_replica(run->plan) && has_replica(node));
+    call->direct = !call->waits && goes_direct(run);
+    struct kw_link *link = kw_link_pick(node, kinds[call->direct][run->resp3 && shows], 0);
     if (!link) return false;
     struct kw_str frame = {0};
-    kw_across_write(call->run->plan, &call->what, kw_across_other(worker, node), call->whole, &frame);
-    call->waits = durable(engine) > 0 || (kw_across_wants_replica(call->run->plan) && has_replica(node));
+    if (call->direct) {
+        kw_direct_write(&run->direct, call->whole, &frame);
+    } else {
+        kw_across_write(run->plan, &call->what, kw_across_other(worker, node), call->whole, &frame);
+    }
     int err = kw_link_send_call(link, frame.data, frame.len, &call->own);
     kw_str_deinit(&frame);
     if (err) return false;
@@ -180,16 +201,21 @@ static bool send_call(struct kw_across_engine *engine, struct call *call) {
         struct batch *batch = batch_for(engine, link);
         call->next = batch->calls;
         batch->calls = call;
+        if (batch->replicas < durable(call)) batch->replicas = durable(call);
     }
     return true;
 }
 
 /* ---- plans */
 
+bool kw_across_is_lockless(const struct kw_worker *worker) {
+    return !worker->server->follow || (worker->topology && strcmp(worker->topology->server_name, "valkey") == 0);
+}
+
 /* Until locks are allowed nobody has any slot, as it were: so the work waits. */
 static unsigned shard_of(void *ctx, unsigned slot) {
     const struct kw_worker *worker = ctx;
-    return worker->server->may_lock ? worker->owner[slot] : 0;
+    return worker->server->may_lock || !worker->server->follow ? worker->owner[slot] : 0;
 }
 
 static struct run *add_run(struct kw_across_engine *engine, struct kw_across *plan) {
@@ -217,6 +243,7 @@ void kw_across_help(struct kw_across_engine *engine, const struct kw_across_old 
 }
 
 static void answer_client(struct kw_worker *worker, struct run *run) {
+    if ((run->done || run->client) && run->plan->reply.len) kw_across_count(worker->across, run->plan, run->start_us);
     if (run->done && run->plan->reply.len) {
         struct kw_across_done *done = run->done;
         run->done = NULL;
@@ -268,6 +295,7 @@ static void take(struct kw_across_engine *engine, struct call *call) {
         if (send_call(engine, call)) return;
         answer.said = KW_SAID_NOT_NOW;
     } else if (call->text) {
+        if (call->direct && call->text[0] == '-') kw_direct_mend_error(&run->direct, call->text, call->len);
         kw_across_read(call->text, call->len, &answer);
     }
     if (answer.said == KW_SAID_MOVED || answer.said == KW_SAID_NOT_NOW)
@@ -287,6 +315,11 @@ static void end_run(struct kw_across_engine *engine, struct run *run) {
     }
     engine->worker->async_requests--;
     kw_watched_release(&run->watched);
+    kw_direct_deinit(&run->direct);
+    if (run->held) {
+        run->held->flags &= ~(uint32_t)KW_REQF_ASYNC;
+        kw_request_complete(engine->worker, run->held);
+    }
     kw_across_free(run->plan);
     kw_free(run);
 }
@@ -334,8 +367,12 @@ static struct run *begin(struct kw_across_engine *engine, struct kw_across_job *
     char name[32];
     snprintf(name, sizeof(name), "%.10s%x-%llx", worker->server->facts.run_id, worker->index,
              (unsigned long long)++engine->names);
+    job->lockless = kw_across_is_lockless(worker);
+    job->max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes;
     struct run *run = add_run(engine, kw_across_new(job, name, &map, give_up_us));
     run->resp3 = resp3;
+    run->start_us = kw_worker_now_us(worker);
+    run->direct = job->direct;
     return run;
 }
 
@@ -349,8 +386,20 @@ void kw_across_start(struct kw_worker *worker, struct kw_request *client, struct
     uint64_t give_up_us = client->start_us + kw_server_limits(worker->server)->request_timeout_us;
     struct run *run = begin(kw_across_engine(worker), job, kw_request_resp(client) == 3, give_up_us);
     run->client = client;
+    run->client_id = client->pipeline ? client->pipeline->id : 0;
+    run->replicas = client->replicas;
     run->change = change;
     worker->async_requests++; /* for the client's request; the run has its own */
+}
+
+bool kw_across_holds_back(struct kw_pipeline *pipeline) {
+    struct run *run = pipeline->worker->across ? pipeline->worker->across->runs : NULL;
+    while (run && (run->client_id != pipeline->id || run->held)) run = run->next;
+    if (!run) return false;
+    run->held = kw_request_new_async(pipeline, NULL);
+    run->held->flags |= KW_REQF_SILENT;
+    pipeline->wait_idle = true;
+    return true;
 }
 
 void kw_across_tick_all(struct kw_worker *worker) {
@@ -362,7 +411,7 @@ void kw_across_tick_all(struct kw_worker *worker) {
     }
     engine->woken |= engine->runs != NULL;
     kw_across_waits_tick(engine);
-    if (!worker->draining && !worker->stopping) kw_across_sweep_on(engine);
+    if (!worker->draining && !worker->stopping && !kw_across_is_lockless(worker)) kw_across_sweep_on(engine);
 }
 
 void kw_across_stop(struct kw_worker *worker) {

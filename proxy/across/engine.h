@@ -11,6 +11,7 @@
 #include "lua/across/plan.h"
 
 struct kw_request;
+struct kw_pipeline;
 struct kw_worker;
 
 /* Changes the reply before the client gets it. `client` may have lost its pipeline. */
@@ -22,6 +23,15 @@ typedef void kw_across_change(struct kw_request *client, struct kw_str *reply);
  */
 void kw_across_start(struct kw_worker *worker, struct kw_request *client, struct kw_across_job *job,
                      kw_across_change *change);
+
+/*
+ * Whether work is still being finished of which the client has its reply. If so, its next command waits for the end:
+ * one that counts or lists keys would see Keyway's own, and miss those that are locked.
+ */
+bool kw_across_holds_back(struct kw_pipeline *pipeline);
+
+/* Whether nothing may be locked here: the nodes are Valkey's, or there is no metadata service. */
+bool kw_across_is_lockless(const struct kw_worker *worker);
 
 /* Takes the answers of this loop turn, and sends what is next. Call it when worker->across is set, before links are
  * flushed. */

@@ -1,4 +1,4 @@
-/* What engine.c and sweep.c share. */
+/* What the files of this folder share. */
 #ifndef KW_PROXY_ACROSS_ENGINE_INTERNAL_H
 #define KW_PROXY_ACROSS_ENGINE_INTERNAL_H
 
@@ -6,6 +6,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "cluster/slot.h"
 #include "lua/across/plan.h"
 
 struct kw_node;
@@ -31,6 +32,10 @@ struct kw_across_engine {
         unsigned slot;
         uint64_t seen_us;       /* 0: not in use */
     } shut[KW_ACROSS_SHUT_MAX]; /* slots that were found shut without a lock */
+    struct kw_across_partner {
+        uint16_t anchor, score;
+    } partners[KW_SLOT_COUNT]; /* see meetings.c */
+    uint64_t round_us;
 };
 
 /* The worker's; made when it is first needed. */
@@ -52,6 +57,9 @@ const char *kw_across_other(const struct kw_worker *worker, const struct kw_node
 
 /* Finishes, or undoes, what somebody has left behind. */
 void kw_across_help(struct kw_across_engine *engine, const struct kw_across_old *old);
+
+/* Counts the keys of a plan that has its reply. */
+void kw_across_count(struct kw_across_engine *engine, const struct kw_across *plan, uint64_t start_us);
 
 /* The next slots to look at; called about ten times a second. */
 void kw_across_sweep_on(struct kw_across_engine *engine);

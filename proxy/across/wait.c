@@ -13,6 +13,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
+#include "lua/across/streams.h"
 #include "proxy/across/engine_internal.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/visit.h"
@@ -21,6 +22,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
+#include "raft/client/meta_frame.h"
 
 enum {
     SOON_US = 1000,             /* a node does not say whether a key is there: its slot is shut, or moves */
@@ -43,7 +45,8 @@ struct wait {
     unsigned open;     /* questions that are not answered */
     bool again;        /* a key has changed since it was asked for */
     bool unknown;      /* some node has not said whether a key is there */
-    bool tried;        /* once the command runs in any case: it may be wrong */
+    bool tried;        /* it has found nothing once, so its time may end */
+    bool unblocked;    /* it is to end with the error of CLIENT UNBLOCK */
     size_t first;      /* the first key that is there; waited: none */
 };
 
@@ -51,6 +54,7 @@ struct question {
     struct kw_own_call own;
     struct wait *wait;
     size_t key;
+    bool reads; /* from its stream; else it asks whether the key is there */
 };
 
 /* A link by which a node tells of changed keys. */
@@ -84,10 +88,13 @@ static void rouse(struct wait *wait) {
     wait->engine->woken = true;
 }
 
-/* The key has changed: the first that waits for it looks, and wakes the next one when it ends. */
-static void wake(struct wait *first, const struct kw_arg *key) {
-    while (first && !wants(first, key)) first = first->next;
-    if (first) rouse(first);
+/* The key has changed: the first that waits for it looks, and wakes the next one when it ends. A stream is for all. */
+static void wake(struct wait *wait, const struct kw_arg *key) {
+    for (; wait; wait = wait->next) {
+        if (!wants(wait, key)) continue;
+        rouse(wait);
+        if (!wait->want.streams) return;
+    }
 }
 
 static void wake_all(struct kw_across_engine *engine) {
@@ -161,9 +168,12 @@ static void end(struct wait *wait, struct kw_str *reply) {
     while (*at != wait) at = &(*at)->next;
     *at = wait->next;
     if (!wait->next) engine->waits->last = at;
+    if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     kw_request_finish_async(engine->worker, wait->client, reply);
     /* What it was to take is for the next one. */
-    for (size_t i = 0; i < wait->want.waited; i++) wake(engine->waits->first, &wait->want.keys[i]);
+    for (size_t i = 0; i < wait->want.waited && !wait->want.streams; i++)
+        wake(engine->waits->first, &wait->want.keys[i]);
+    kw_streams_free(wait->want.streams);
     kw_free(wait->text);
     kw_free(wait->words);
     kw_free(wait);
@@ -171,7 +181,11 @@ static void end(struct wait *wait, struct kw_str *reply) {
 
 static void end_empty(struct wait *wait) {
     struct kw_str reply = {0};
-    kw_str_resp_null_array(&reply, kw_request_resp(wait->client));
+    if (wait->unblocked) {
+        kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
+    } else {
+        kw_str_resp_null_array(&reply, kw_request_resp(wait->client));
+    }
     end(wait, &reply);
     kw_str_deinit(&reply);
 }
@@ -245,11 +259,6 @@ static void on_taken(struct kw_across_done *done, struct kw_str *reply) {
     wait->engine->woken = true;
 }
 
-static void put_number(struct kw_str *out, size_t number) {
-    char text[24];
-    kw_str_resp_bulk(out, text, (size_t)snprintf(text, sizeof(text), "%zu", number));
-}
-
 static void take(struct wait *wait) {
     const struct kw_across_want *want = &wait->want;
     struct kw_worker *worker = wait->engine->worker;
@@ -258,10 +267,10 @@ static void take(struct wait *wait) {
     struct kw_across_job job = {.keys = want->keys, .key_count = keys, .word_count = words + 2};
     job.mode = kw_request_resp(wait->client) == 3 ? "3" : "";
     job.home = wait->first < want->waited ? (int)wait->first : 0;
-    put_number(&job.words, 1);
-    put_number(&job.words, words);
+    kw_str_resp_count(&job.words, 1);
+    kw_str_resp_count(&job.words, words);
     kw_str_resp_text(&job.words, want->name);
-    if (want->counted) put_number(&job.words, keys);
+    if (want->counted) kw_str_resp_count(&job.words, keys);
     for (size_t i = 0; i < keys; i++) kw_str_resp_bulk(&job.words, want->keys[i].data, want->keys[i].len);
     for (size_t i = 0; i < want->tail_count; i++) kw_str_resp_bulk(&job.words, want->tail[i].data, want->tail[i].len);
     uint64_t give_up_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
@@ -278,10 +287,12 @@ static void looked(struct wait *wait) {
     wait->engine->woken = true;
 }
 
-static void on_answer(struct kw_own_call *own, char *text, size_t len KW_UNUSED) {
+static void on_answer(struct kw_own_call *own, char *text, size_t len) {
     struct question *question = KW_CONTAINER_OF(own, struct question, own);
     struct wait *wait = question->wait;
-    if (!text || text[0] != ':') {
+    if (question->reads) {
+        wait->unknown |= !kw_streams_take(wait->want.streams, question->key, text, len);
+    } else if (!text || text[0] != ':') {
         wait->unknown = true;
     } else if (text[1] != '0' && question->key < wait->first) {
         wait->first = question->key;
@@ -291,20 +302,25 @@ static void on_answer(struct kw_own_call *own, char *text, size_t len KW_UNUSED)
     looked(wait);
 }
 
-static bool ask(struct wait *wait, size_t key) {
+static bool ask(struct wait *wait, size_t key, bool reads) {
     const struct kw_arg *name = &wait->want.keys[key];
     struct kw_node *node = kw_worker_owner(wait->engine->worker, kw_slot_of_key(name->data, name->len));
     struct kw_link *link = node && !node->failed ? tracker_of(wait->engine, node) : NULL;
     struct kw_str frame = {0};
     if (!link) return false;
     struct question *question = kw_malloc(sizeof(*question));
-    *question = (struct question){{on_answer}, wait, key};
-    kw_str_resp_array(&frame, 2);
-    kw_str_resp_text(&frame, "EXISTS");
-    kw_str_resp_bulk(&frame, name->data, name->len);
+    *question = (struct question){{on_answer}, wait, key, reads};
+    if (reads) {
+        kw_streams_ask(wait->want.streams, key, &frame);
+    } else {
+        kw_str_resp_array(&frame, 2);
+        kw_str_resp_text(&frame, "EXISTS");
+        kw_str_resp_bulk(&frame, name->data, name->len);
+    }
     int err = kw_link_send_call(link, frame.data, frame.len, &question->own);
     kw_str_deinit(&frame);
     if (err) kw_free(question);
+    wait->open += !err;
     return !err;
 }
 
@@ -314,12 +330,39 @@ static void look(struct wait *wait) {
     wait->again = wait->unknown = false;
     wait->first = wait->want.waited;
     for (size_t i = 0; i < wait->want.waited; i++) {
-        wait->open++;
-        if (ask(wait, i)) continue;
-        wait->open--;
-        wait->unknown = true;
+        if (!ask(wait, i, false) || (wait->want.streams && !ask(wait, i, true))) wait->unknown = true;
     }
     looked(wait);
+}
+
+/* One that has waited longer for the key that is there, and can take it; NULL: none. */
+static struct wait *senior_of(const struct wait *wait, uint64_t now_us) {
+    if (wait->first == wait->want.waited) return NULL;
+    for (struct wait *other = wait->engine->waits->first; other != wait; other = other->next) {
+        bool stuck = other->doubt_us && now_us - other->doubt_us > PASS_US;
+        if (!stuck && !other->want.streams && wants(other, &wait->want.keys[wait->first])) return other;
+    }
+    return NULL;
+}
+
+/* Whether it has words that only a node can judge. */
+static bool may_be_wrong(const struct wait *wait) {
+    return !wait->tried && wait->want.shape == KW_SHAPE_SAME && wait->want.tail_count > 0;
+}
+
+/* True: the wait has ended. */
+static bool ends_with_entries(struct wait *wait) {
+    struct kw_str reply = {0}, plain = {0};
+    int resp = kw_request_resp(wait->client);
+    enum kw_streams_end round = kw_streams_end(wait->want.streams, resp, &reply);
+    wait->first = wait->want.waited;
+    wait->again |= round == KW_STREAMS_AGAIN;
+    wait->tried |= round == KW_STREAMS_EMPTY && !wait->unknown;
+    if (round != KW_STREAMS_REPLY) return false;
+    end(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
+    kw_str_deinit(&reply);
+    kw_str_deinit(&plain);
+    return true;
 }
 
 static void decide(struct wait *wait) {
@@ -327,6 +370,8 @@ static void decide(struct wait *wait) {
     uint64_t now_us = kw_worker_now_us(worker);
     if (!wait->unknown) wait->doubt_us = 0;
     wait->state = ASLEEP;
+    if (wait->want.streams && ends_with_entries(wait)) return;
+    struct wait *senior = senior_of(wait, now_us);
     if (has_left(wait)) {
         end_empty(wait);
     } else if (wait->unknown) {
@@ -335,9 +380,13 @@ static void decide(struct wait *wait) {
         if (now_us - wait->doubt_us > PASS_US && wait->first < wait->want.waited)
             wake(wait->next, &wait->want.keys[wait->first]);
         if (now_us - wait->doubt_us > kw_server_limits(worker->server)->request_timeout_us) end_unreachable(wait);
-    } else if (wait->first < wait->want.waited || !wait->tried) {
+    } else if (senior) {
+        rouse(senior);
+        wait->look_us = now_us + PASS_US;
+    } else if (wait->first < wait->want.waited || may_be_wrong(wait)) {
         take(wait);
     } else {
+        wait->tried |= !wait->want.streams;
         wait->look_us = wait->again ? 0 : now_us + LOOK_US;
         wait->engine->woken |= wait->again;
     }
@@ -351,7 +400,7 @@ uint64_t kw_across_waits_drive(struct kw_across_engine *engine) {
         next = wait->next;
         if (wait->state == LOOKED) {
             decide(wait);
-        } else if (wait->state == ASLEEP && (is_gone(wait) || now_us >= wait->want.until_us)) {
+        } else if (wait->state == ASLEEP && (is_gone(wait) || (wait->tried && now_us >= wait->want.until_us))) {
             end_empty(wait);
         } else if (wait->state == ASLEEP && now_us >= wait->look_us) {
             look(wait);
@@ -359,10 +408,21 @@ uint64_t kw_across_waits_drive(struct kw_across_engine *engine) {
     }
     for (const struct wait *wait = engine->waits->first; wait; wait = wait->next) {
         if (wait->state != ASLEEP) continue;
+        if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
         if (wait->look_us < due_us) due_us = wait->look_us;
-        if (wait->want.until_us < due_us) due_us = wait->want.until_us;
+        if (wait->tried && wait->want.until_us < due_us) due_us = wait->want.until_us;
     }
     return due_us;
+}
+
+bool kw_across_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
+    struct wait *wait = worker->across && worker->across->waits ? worker->across->waits->first : NULL;
+    while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = wait->next;
+    if (!wait || wait->state == TAKING) return false;
+    wait->want.until_us = 0;
+    wait->unblocked = error;
+    wait->engine->woken = true;
+    return true;
 }
 
 void kw_across_waits_tick(struct kw_across_engine *engine) {

@@ -34,6 +34,7 @@ struct kw_across_want {
     size_t waited;     /* it waits for so many of the keys */
     uint64_t until_us; /* UINT64_MAX: for ever */
     enum kw_across_shape shape;
+    struct kw_streams *streams; /* moves to the wait; the keys are read, and nothing is taken. NULL: not so */
 };
 
 /*
@@ -41,6 +42,9 @@ struct kw_across_want {
  * `want` is copied.
  */
 void kw_across_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_across_want *want);
+
+/* CLIENT UNBLOCK. False: the client does not wait here, or something is being taken for it. */
+bool kw_across_unblock(struct kw_worker *worker, uint64_t client_id, bool error);
 
 /* For the engine: does what is due; returns when there is more to do, or UINT64_MAX. */
 uint64_t kw_across_waits_drive(struct kw_across_engine *engine);

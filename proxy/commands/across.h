@@ -18,8 +18,15 @@ struct kw_session;
 /* Whether the setting is on. */
 bool kw_across_is_on(const struct kw_session *session);
 
-/* Whether the setting is on, and nothing stands against it here; else `error`, if given, may get the reason. */
-bool kw_across_may(const struct kw_session *session, struct kw_str *error);
+/*
+ * Whether the command has keys in one slot at most, and yet needs a step over several, since it finds further keys
+ * while it runs: SORT by other keys, or such a script. Where a key has a hash tag the others are taken to have it, too.
+ */
+bool kw_across_roams(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                     const struct kw_plan *plan);
+
+/* Counts a command that was refused for the slots of its keys, for KEYWAY ADVICE. */
+void kw_across_note_refused(const struct kw_session *session, const struct kw_arg *argv, const struct kw_plan *plan);
 
 /* Whether one step over several slots can have the command. If not, `error` is the reply. `argv` NULL: it is queued. */
 bool kw_across_serves(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -30,18 +37,19 @@ void kw_across_command(struct kw_session *session, const struct kw_command *cmd,
                        size_t argc);
 
 /* The same for a command that blocks, and kw_across_blocks(). */
-bool kw_across_blocks(const struct kw_command *cmd);
+bool kw_across_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 void kw_across_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /*
  * WATCH over several slots: no node can tell whether keys of another one were changed. So WATCH reads a digest of each
- * value, and the transaction compares. A connection does this once a transaction of its own has needed it: that one is
- * answered nil, as if a key had been changed, and its client tries again.
+ * value, and the transaction compares. Keys of one slot are watched by their node as always, until EXEC turns out to
+ * need digests of them. False: it is such a WATCH, and its keys are noted.
  */
-bool kw_across_watches(const struct kw_session *session, const struct kw_plan *plan);
+bool kw_across_watches(struct kw_session *session, const struct kw_arg *argv, size_t argc, const struct kw_plan *plan);
 void kw_across_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/* The same for a transaction: `frames` has MULTI and the queued commands in RESP. */
-void kw_across_transaction(struct kw_session *session, const struct kw_command *exec, const struct kw_str *frames);
+/* The same for a transaction: `frames` has MULTI and the `count` queued commands in RESP. */
+void kw_across_transaction(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
+                           unsigned count, uint8_t replicas);
 
 #endif

@@ -7,9 +7,11 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "lua/across/streams.h"
 #include "proxy/across/wait.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/worker.h"
@@ -32,8 +34,9 @@ static const struct form *find(const struct kw_command *cmd) {
     return NULL;
 }
 
-bool kw_across_blocks(const struct kw_command *cmd) {
-    return cmd->serving->how == KW_SERVE_BLOCKING && find(cmd);
+bool kw_across_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (cmd->serving->how != KW_SERVE_BLOCKING) return false;
+    return find(cmd) || (cmd->serving->timeout == KW_TIMEOUT_BEHIND_BLOCK && kw_streams_block(argv, argc));
 }
 
 /* The errors are those of Redis. False: there is one. */
@@ -77,16 +80,35 @@ static void read_words(const struct form *form, const struct kw_arg *argv, size_
     want->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
 }
 
+/* False: there is an error. */
+static bool read_streams(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
+                         struct kw_across_want *want, struct kw_str *error) {
+    struct kw_key_positions keys;
+    long long ms = 0;
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* the planner has found them */
+    want->key_count = want->waited = keys.count;
+    kw_key_positions_deinit(&keys);
+    want->keys = argv + argc - 2 * want->key_count;
+    want->streams = kw_streams_new(argv, argc, want->key_count, &ms, error);
+    want->until_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
+    return want->streams != NULL;
+}
+
 void kw_across_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     struct kw_pipeline *pipeline = &session->pipeline;
     const struct form *form = find(cmd);
-    struct kw_arg where = {form->where, form->where ? strlen(form->where) : 0};
     const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
+    uint64_t now_us = kw_worker_now_us(session->worker);
     struct kw_across_want want = {0};
     struct kw_str frame = {0};
-    if (read_timeout(timeout, kw_worker_now_us(session->worker), &want.until_us, &frame)) {
-        read_words(form, argv, argc, &where, &want);
+    struct kw_arg where = {0};
+    if (form && form->where) where = (struct kw_arg){form->where, strlen(form->where)};
+    if (form) read_words(form, argv, argc, &where, &want);
+    if (form ? read_timeout(timeout, now_us, &want.until_us, &frame)
+             : read_streams(cmd, argv, argc, now_us, &want, &frame)) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
+        if (pipeline->space) kw_names_mark(req, pipeline->space);
         kw_str_resp_array(&frame, argc);
         for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
         (void)kw_request_keep_copy(session->worker, req, frame.data, frame.len); /* says which end it takes from */

@@ -35,7 +35,7 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
         {session->monitor, 'O'},
         {session->subscribed, 'P'},
         {session->transaction != NULL, 'x'},
-        {session->pipeline.hold || session->wait_unpause, 'b'},
+        {session->pipeline.hold || session->pipeline.blocked || session->wait_unpause, 'b'},
         {session->pipeline.tracking, 't'},
         {kw_tracking_is_broken(session), 'R'},
         {now && now->bcast, 'B'},

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "proxy/across/wait.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
 #include "proxy/request/complete.h"
@@ -120,6 +121,7 @@ static void search_step(struct kw_worker *worker, struct kw_message *message) {
         uv_timer_start(&search->again, on_again, AGAIN_MS, 0);
         return;
     }
+    if (!req) search->done = kw_across_unblock(worker, search->id, search->error);
     search->next++;
     search_on(search);
 }

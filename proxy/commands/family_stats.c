@@ -17,9 +17,9 @@
 #include "cluster/names/family_uses.h"
 #include "cluster/names/space.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/meta/leader.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/leader.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 

@@ -65,12 +65,6 @@ static void put_fence(struct kw_str *out, const struct kw_arg *name, int slot) {
     kw_str_deinit(&key);
 }
 
-static void put_number(struct kw_str *out, unsigned long long number) {
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", number);
-    kw_str_resp_text(out, text);
-}
-
 static void put_script(struct kw_str *out, int resp) {
     struct kw_str script = {0};
     kw_str_append_text(&script, guard);
@@ -90,7 +84,7 @@ static void encode(struct kw_str *out, const struct kw_command_call *call, const
     kw_str_resp_array(out, 3 + 1 + keys.count + 2 + argc);
     kw_str_resp_text(out, "EVAL");
     put_script(out, call->resp);
-    put_number(out, keys.count + 1);
+    kw_str_resp_count(out, keys.count + 1);
     put_fence(out, &call->argv[1], slot);
     for (unsigned i = 0; i < keys.count; i++) kw_str_resp_bulk(out, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
     kw_str_resp_bulk(out, call->argv[2].data, call->argv[2].len);

@@ -70,7 +70,7 @@ static void visit(struct kw_worker *worker, void *context) {
     for (struct kw_session *s = worker->sessions; s; s = s->next) {
         here.inflight += s->pipeline.inflight;
         here.parked += s->pipeline.parked;
-        here.blocked += s->pipeline.hold || s->wait_unpause;
+        here.blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
         here.tracking += s->pipeline.tracking;
         info->subscribed += s->subscribed;
         info->watching += kw_watch_holds(&s->pipeline);

@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/secret.h"
+#include "lua/across/advice.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/meta/follow.h"
 #include "proxy/request/visit.h"
@@ -22,7 +23,7 @@
 
 enum { NAME_SHOWN_BYTES = 64, ID_BYTES = 16, EXTRA_ARGS = 3 };
 
-static kw_command_handler print_help;
+static kw_command_handler print_help, print_advice;
 
 /* The subcommands, in the order of HELP. */
 static const struct row {
@@ -32,6 +33,8 @@ static const struct row {
     size_t most;             /* how many arguments `run` accepts */
     const char *args, *help;
 } rows[] = {
+    {"advice", NULL, print_advice, false, 1, "[RESET]",
+     "Return which keys keep meeting over slots, what it costs, and the family or database that would make it free."},
     {"clients", NULL, kw_cmd_keyway_clients, false, SIZE_MAX / 2, "[<filter> <value> ...]",
      "Return the clients with what waits for them here. Filters are those of CLIENT LIST."},
     {"databases", NULL, kw_cmd_keyway_databases, false, 0, "",
@@ -178,6 +181,18 @@ static void ask(struct kw_command_call *call, bool changes, bool checked) {
     if (checked) add_arg(question, "CHECKED", 7);
     worker->async_requests++;
     kw_server_post(worker->server, &question->message);
+}
+
+static void print_advice(struct kw_command_call *call) {
+    struct kw_advice *advice = call->session->worker->server->advice;
+    if (call->argc == 2) {
+        kw_advice_print(advice, call->resp, call->out);
+    } else if (kw_arg_is(&call->argv[2], "reset")) {
+        kw_advice_reset(advice);
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        kw_str_resp_error(call->out, "ERR syntax error");
+    }
 }
 
 static void put_upper(struct kw_str *out, const char *word) {

@@ -1,5 +1,5 @@
 /*
- * LOCK and SESSION: the metadata service answers them. The words go to its leader (proxy/meta/leader.h) as the client
+ * LOCK and SESSION: the metadata service answers them. The words go to its leader (proxy/thread/leader.h) as the client
  * has sent them, and the reply comes back in the same way.
  *
  * A client has one such command at a time: what is behind it in a pipeline waits, as behind BLPOP. If the client leaves
@@ -17,9 +17,9 @@
 #include "base/base.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/recipe.h"
-#include "proxy/meta/leader.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/leader.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"

@@ -7,8 +7,8 @@
 
 #include "base/str.h"
 #include "proxy/commands/lock.h"
-#include "proxy/meta/leader.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/thread/leader.h"
 #include "proxy/thread/worker.h"
 
 static const char prefix[] = "__lock__:";

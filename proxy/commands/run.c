@@ -15,6 +15,7 @@
 #include "lua/calls.h"
 #include "lua/reach.h"
 #include "lua/scripts.h"
+#include "proxy/across/engine.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
@@ -46,7 +47,7 @@
 static void answer(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
     if (KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
-    if (!session->pipeline.queue_head) {
+    if (!session->pipeline.queue_head && !(session->rare && session->pipeline.rare->gathers)) {
         if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
             kw_session_mark_dirty(session);
         } else {
@@ -371,6 +372,8 @@ static void note_script(struct kw_session *session, const struct kw_command *cmd
  * ones.
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
+    bool counts_keys = kind == KW_PLAN_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE;
+    if (counts_keys && kw_across_holds_back(&session->pipeline)) return true;
     if (!session->pipeline.queue_head) return false;
     bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_spread(session);
     if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE && !spread)
@@ -431,7 +434,13 @@ __attribute__((noinline)) static bool run_across(struct kw_session *session, con
     return true;
 }
 
-/* The planner has refused the command: for keys in several slots, or another reason. False when it must wait. */
+static bool roams(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan, size_t argc) {
+    return cmd->flags & KW_CMD_MOVABLEKEYS && kw_across_is_on(session) &&
+           kw_across_roams(session, cmd, session->worker->argv, argc, plan);
+}
+
+/* The planner has refused the command: for keys in several slots, or another reason. Or it may not be split. False when
+ * it must wait. */
 __attribute__((noinline)) static bool run_refused(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_plan *plan, size_t argc) {
     struct kw_worker *worker = session->worker;
@@ -439,12 +448,13 @@ __attribute__((noinline)) static bool run_refused(struct kw_session *session, co
     kw_str_clear(&worker->scratch);
     if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
         /* for this client */
-    } else if (plan->crosses && kw_server_limits(worker->server)->cross_slot) {
+    } else if (plan->kind == KW_PLAN_SPLIT || (plan->crosses && kw_across_is_on(session))) {
         if (kw_across_serves(session, cmd, worker->argv, argc, &worker->scratch))
             return run_across(session, cmd, argc, kw_across_command);
     } else {
         kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
     }
+    if (plan->crosses) kw_across_note_refused(session, worker->argv, plan);
     reject(session, cmd, &worker->scratch);
     return true;
 }
@@ -464,22 +474,30 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
         return true;
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
-    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_across_watches(session, &plan)) {
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_across_watches(session, worker->argv, argc, &plan)) {
         return run_across(session, cmd, argc, kw_across_watch);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
-        if (KW_UNLIKELY(kw_names_may_be_reserved(session, &plan)) && refuses_names(session, cmd, &plan)) break;
+        if (KW_UNLIKELY(kw_names_may_be_reserved(session, &plan))) { /* with cross-slot always */
+            if (refuses_names(session, cmd, &plan)) break;
+            if (roams(session, cmd, &plan, argc)) return run_across(session, cmd, argc, kw_across_command);
+        }
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && refuses_forward(session, cmd, &plan)) break;
         forward(session, cmd, frame, &plan, argc);
         break;
     case KW_PLAN_SPLIT:
+        if (plan.serve == KW_SERVE_SPLIT_SET && kw_server_limits(worker->server)->mset_atomic) {
+            return run_refused(session, cmd, &plan, argc);
+        }
         if (!refuses_names(session, cmd, &plan)) split(session, cmd, frame, &plan, argc);
         break;
     case KW_PLAN_ANSWERED:
         if (must_wait(session, cmd, plan.kind)) return false;
+        if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_asides(session))
+            return kw_transaction_exec_in_steps(session, cmd);
         kw_command_run(session, cmd, worker->argv, argc);
         break;
     case KW_PLAN_SHARDS:

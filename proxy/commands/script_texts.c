@@ -20,9 +20,9 @@
 #include "lua/uses.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/meta/leader.h"
 #include "proxy/names/family.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/leader.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
@@ -41,8 +41,9 @@ enum {
     /* Some applications write a new text for each EVAL: these are not all worth a write to every disk. */
     STORES_BURST = 200,
     STORE_EACH_US = 50 * 1000,
-    FUNCTIONS_US = 100 * 1000, /* how long the libraries that a node has listed are believed */
-    CHANGING_US = 1000 * 1000, /* not at all, so soon after a change has begun here */
+    FUNCTIONS_US = 100 * 1000,    /* how long the libraries that a node has listed are believed */
+    NATIVE_US = 10 * 1000 * 1000, /* the same, where it only matters that a function keeps to its keys */
+    CHANGING_US = 1000 * 1000,    /* not at all, so soon after a change has begun here */
 };
 
 enum what { FETCH, STORE, FLUSH, REMOVE, REPORT, FUNCTIONS };
@@ -223,7 +224,7 @@ static void on_listed(struct kw_own_call *own, char *text, size_t len) {
     struct kw_script_ask *one = KW_CONTAINER_OF(own, struct kw_script_ask, own);
     struct kw_worker *worker = one->worker;
     struct kw_functions *functions = text ? kw_functions_new(text, len) : NULL;
-    bool ends = kw_functions_has(functions, &(struct kw_arg){one->name.data, one->name.len}) || !ask_next_shard(one);
+    bool ends = kw_functions_reach(functions, &(struct kw_arg){one->name.data, one->name.len}) || !ask_next_shard(one);
     kw_free(text);
     if (ends && functions && one->asked_us >= worker->functions_us) {
         kw_functions_free(worker->functions);
@@ -336,9 +337,12 @@ static enum kw_script_turn turn_of_exists(struct kw_session *session, const stru
     return last ? wait_for(session, last) : KW_TURN_RUNS;
 }
 
-/* Whether the function may have to run as a script: with other names of keys, or over several slots. */
-static bool needs_code(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                       size_t argc) {
+/*
+ * The function may have to run as a script: with other names of keys, or over several slots. Returns how old the list
+ * of libraries may be for that; 0: none is needed.
+ */
+static uint64_t code_within_us(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                               size_t argc) {
     const struct kw_space *space = kw_space_of(session->pipeline.space);
     if (space && !kw_library_has(&argv[1])) {
         struct kw_family_found found;
@@ -346,12 +350,14 @@ static bool needs_code(struct kw_session *session, const struct kw_command *cmd,
         bool maps =
             !space->families || kw_family_way(space->families, cmd, argv, argc, &found, &error) == KW_FAMILY_MAP;
         kw_str_deinit(&error);
-        if (maps) return true;
+        if (maps) return FUNCTIONS_US;
     }
-    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return false;
+    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return 0;
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
-    return session->transaction || plan.crosses;
+    if (session->transaction || plan.crosses) return FUNCTIONS_US;
+    if (kw_library_has(&argv[1]) || (plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len))) return 0;
+    return kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_ROAMS ? FUNCTIONS_US : NATIVE_US;
 }
 
 static enum kw_script_turn turn_of_function(struct kw_session *session, const struct kw_command *cmd,
@@ -362,10 +368,11 @@ static enum kw_script_turn turn_of_function(struct kw_session *session, const st
     if (!name->data) return KW_TURN_RUNS;
     const struct kw_script_use *use = kw_script_use_of_function(worker->script_uses, name, now_us);
     worker->script_use = kw_script_use_ref(worker->script_uses, use);
-    if (was_asked(session) || !needs_code(session, cmd, argv, argc)) return KW_TURN_RUNS;
+    uint64_t within_us = was_asked(session) ? 0 : code_within_us(session, cmd, argv, argc);
+    if (!within_us) return KW_TURN_RUNS;
     bool known = worker->functions_us > worker->server->functions_changed_us + CHANGING_US &&
-                 kw_functions_has(worker->functions, name);
-    if (known && now_us - worker->functions_us < FUNCTIONS_US) return KW_TURN_RUNS;
+                 kw_functions_reach(worker->functions, name);
+    if (known && now_us - worker->functions_us < within_us) return KW_TURN_RUNS;
     if (session->pipeline.queue_head) { /* FUNCTION LOAD may be among those before it */
         session->pipeline.wait_idle = true;
         return KW_TURN_WAITS;

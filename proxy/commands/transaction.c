@@ -11,6 +11,7 @@
 #include "cluster/names/rules.h"
 #include "lua/calls.h"
 #include "proxy/commands/across.h"
+#include "proxy/commands/aside.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/names/reserved.h"
 #include "proxy/pubsub/publish.h"
@@ -32,8 +33,9 @@ struct kw_transaction {
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool spoiled;
-    bool spread;                    /* over several slots: see across.h */
-    const struct kw_command *unfit; /* a queued command that cannot be in such a transaction; NULL: none */
+    bool spread;              /* over several slots: see across.h */
+    struct kw_str unfit;      /* own; the error that says why a queued command cannot be in such a one */
+    struct kw_asides *asides; /* own; NULL: none */
     bool publishes;
     uint8_t replicas;   /* the most that a family of its keys asks for: see request/durable.h */
     bool calls_scripts; /* some command calls a script by its SHA-1 */
@@ -76,6 +78,8 @@ void kw_transaction_refuse(struct kw_session *session, const struct kw_command *
 void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
     kw_str_deinit(&session->transaction->frames);
+    kw_str_deinit(&session->transaction->unfit);
+    kw_asides_free(session->transaction->asides);
     kw_free(session->transaction->commands);
     kw_free(session->transaction);
     session->transaction = NULL;
@@ -108,15 +112,9 @@ static bool selects_same(const struct kw_session *session, const struct kw_arg *
  */
 static bool spreads(struct kw_session *session, const struct kw_command *cmd, size_t argc, struct kw_str *error) {
     struct kw_transaction *txn = session->transaction;
-    if (!kw_across_may(session, error)) return false;
-    if (!txn->spread && txn->unfit) {
-        kw_str_resp_error(error,
-                          "CROSSSLOT Keys in transaction don't hash to the same slot, and '%s', which is queued, "
-                          "cannot be done over several; a common hash tag in all names would fix it",
-                          txn->unfit->name);
-        return false;
-    }
-    txn->spread = kw_across_serves(session, cmd, NULL, argc, error);
+    if (!kw_across_serves(session, cmd, NULL, argc, error)) return false;
+    kw_str_append(error, txn->unfit.data ? txn->unfit.data : "", txn->unfit.len);
+    txn->spread = !txn->unfit.len;
     return txn->spread;
 }
 
@@ -141,6 +139,8 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
+        if (kw_across_is_on(session) && kw_across_roams(session, cmd, argv, argc, &plan))
+            return spreads(session, cmd, argc, error);
         if (kw_client_user_may(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
@@ -227,9 +227,11 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     }
     int slot = -1;
     struct kw_str later = {0};
-    bool ok = kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
+    bool aside = kw_across_is_on(session) && kw_aside_fits(cmd);
+    bool ok = aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
+    if (ok && !aside && txn->asides) ok = kw_asides_allow(txn->asides, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
-    if (ok && (crosses || txn->spread || kw_watch_has_marks(&session->pipeline)) &&
+    if (ok && !aside && (crosses || txn->spread || kw_watch_has_marks(&session->pipeline)) &&
         (spreads(session, cmd, argc, &reply) || reply.len)) {
         ok = reply.len == 0;
     } else if (ok && crosses) {
@@ -240,11 +242,11 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
             cmd->name, slot, txn->slot);
         ok = false;
     }
-    if (ok) {
-        struct kw_str why = {0};
-        if (!txn->unfit && kw_across_is_on(session) && !kw_across_serves(session, cmd, NULL, argc, &why))
-            txn->unfit = cmd;
-        kw_str_deinit(&why);
+    if (aside) {
+        kw_asides_add(&txn->asides, session, txn->count, argv, argc);
+        kw_str_resp_simple(&reply, "QUEUED");
+    } else if (ok) {
+        if (!txn->unfit.len) (void)kw_across_serves(session, cmd, NULL, argc, &txn->unfit);
         note_command(txn, cmd, slot);
         if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
@@ -259,7 +261,8 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     kw_str_deinit(&reply);
     kw_str_deinit(&later);
     /* Queued commands count towards the limit for incoming requests. */
-    if (txn->frames.len > kw_server_limits(session->worker->server)->query_buffer_max) kw_session_close(session);
+    if (txn->frames.len + kw_asides_bytes(txn->asides) > kw_server_limits(session->worker->server)->query_buffer_max)
+        kw_session_close(session);
     return true;
 }
 
@@ -278,6 +281,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     req->skip_total = txn->count + 1;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
+    if (txn->asides) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
     if (session->queued_write) kw_durable_mark(worker, req, txn->replicas);
@@ -296,7 +300,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     }
 }
 
-void kw_transaction_exec(struct kw_session *session, const struct kw_command *cmd) {
+static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
     if (txn->spoiled) {
@@ -306,11 +310,6 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
     } else if (kw_watch_is_lost(&session->pipeline)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
-    } else if (txn->spread && kw_watch_holds(&session->pipeline)) {
-        /* A link watches, and cannot say what happens at other shards. The client tries again, with digests. */
-        kw_str_resp_null_array(&reply, kw_session_resp(session));
-        kw_watch_release(&session->pipeline);
-        session->pipeline.rare->wants_marks = true;
     } else if (txn->count == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_has_marks(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
@@ -319,7 +318,7 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
             if (txn->brings_scripts) {
                 kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
-            kw_across_transaction(session, cmd, &txn->frames);
+            kw_across_transaction(session, cmd, &txn->frames, txn->count, txn->replicas);
             kw_watch_release(&session->pipeline);
         } else {
             send_all(session, cmd);
@@ -327,7 +326,22 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
     }
     kw_command_answer(session, &reply);
     kw_str_deinit(&reply);
+}
+
+void kw_transaction_exec(struct kw_session *session, const struct kw_command *cmd) {
+    run_queued(session, cmd);
     kw_transaction_discard(session);
+}
+
+bool kw_transaction_has_asides(const struct kw_session *session) {
+    return session->transaction && session->transaction->asides && !session->transaction->spoiled;
+}
+
+bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
+    enum kw_asides_turn turn;
+    while ((turn = kw_asides_go_on(session->transaction->asides)) == KW_ASIDES_KEYS) run_queued(session, cmd);
+    if (turn == KW_ASIDES_OVER) kw_transaction_discard(session);
+    return turn == KW_ASIDES_OVER;
 }
 
 /* ---- MULTI, EXEC, DISCARD, UNWATCH as commands ---- */

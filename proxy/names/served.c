@@ -23,26 +23,8 @@ static bool serve_by_script(struct kw_mapping *mapping, const struct kw_key_posi
     return kw_mapping_replace(mapping, kw_command_lookup(name, strlen(name)), &text);
 }
 
-/* Whether SORT has a pattern for other keys. A node in cluster mode refuses these. */
-static bool sorts_by_others(const struct kw_mapping *mapping) {
-    for (size_t i = 2; i < mapping->argc; i++) {
-        const struct kw_arg *word = &mapping->argv[i];
-        if (kw_arg_is(word, "limit")) {
-            i += 2;
-        } else if (kw_arg_is(word, "store")) {
-            i++;
-        } else if (i + 1 < mapping->argc && kw_arg_is(word, "get")) {
-            return true;
-        } else if (i + 1 < mapping->argc && kw_arg_is(word, "by")) {
-            i++;
-            if (memchr(mapping->argv[i].data, '*', mapping->argv[i].len)) return true;
-        }
-    }
-    return false;
-}
-
 bool kw_map_sort(struct kw_mapping *mapping) {
-    if (!sorts_by_others(mapping)) return kw_map_keys(mapping);
+    if (!kw_served_sorts_by_others(mapping->argv, mapping->argc)) return kw_map_keys(mapping);
     if (!kw_space_is_whole(mapping->space))
         return kw_mapping_fail(
             mapping,

@@ -75,7 +75,7 @@ static void learn_reply_size(struct kw_pipeline *pipeline, uint32_t bytes) {
 }
 
 /* Moves the reply to the client's output. A small one joins the piece before it: fewer pieces to write. */
-static void take_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
+static inline void take_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
     const struct kw_seg *seg = req->reply.head;
     struct kw_pool *pool = pipeline->worker->pool;
     bool small = seg && seg == req->reply.tail && seg->len <= COPY_OUT_MAX && pipeline->out.tail;
@@ -93,8 +93,13 @@ static void leave(struct kw_pipeline *pipeline, struct kw_request *req) {
     pipeline->held_bytes -= req->reply.bytes;
     learn_reply_size(pipeline, req->reply_bytes + (uint32_t)req->reply.bytes);
     if (KW_UNLIKELY(req->flags & KW_REQF_SILENT)) kw_outq_clear(&req->reply, pipeline->worker->pool);
-    take_reply(pipeline, req);
-    if (KW_UNLIKELY(pipeline->rare != NULL)) kw_outq_splice(&pipeline->out, &pipeline->rare->pushes);
+    if (KW_LIKELY(!pipeline->rare)) {
+        take_reply(pipeline, req);
+    } else {
+        if (pipeline->rare->gathers) kw_outq_splice(pipeline->rare->gathers, &req->reply);
+        take_reply(pipeline, req);
+        kw_outq_splice(&pipeline->out, &pipeline->rare->pushes);
+    }
     if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
     /* However EXEC ended (in doubt, late, refused), the client watches nothing after it. */

@@ -313,6 +313,7 @@ static void count_bytes(struct kw_request *req, size_t before) {
 }
 
 bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
+    if (!req->space) return true; /* it was kept whole for commands/aside.h */
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
     map_all(&pass, req);

@@ -31,6 +31,7 @@ enum action {
     ACT_WAIT_OPEN,
     ACT_WAIT,
     ACT_WAIT_BUSY,
+    ACT_WAIT_LOCKED, /* with cross-slot the key may be away for a moment only */
     ACT_NOT_OURS,
     ACT_LOAD_SCRIPT,
     ACT_FORGET_SCRIPT,
@@ -46,6 +47,8 @@ struct refusal {
     unsigned delay_ms;
 };
 
+static const char stream_gone[] = "-UNBLOCKED the stream key no longer exists";
+
 /* From the texts of Redis 7.0 and Valkey 8 (cluster.c, server.c). Scripts may answer any text, so these are long. */
 static const struct refusal refusals[] = {
     {"-MOVED ", ACT_MOVED, 0},
@@ -57,6 +60,7 @@ static const struct refusal refusals[] = {
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
+    {stream_gone, ACT_WAIT_LOCKED, 0},
     {"-NOAUTH ", ACT_NOT_OURS, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},
     {"-ERR Function not found", ACT_SHARE_FUNCTIONS, 0},
@@ -194,6 +198,8 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
 
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     const struct refusal *row = find_refusal(text, len);
+    if (!row && req->stream_gone && !memmem(text, len, "UNBLOCKED", 9))
+        kw_request_reply_error(link->worker, req, "%s", stream_gone + 1);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
     if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
@@ -214,6 +220,8 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return false;
     }
     if (row->action == ACT_WAIT_BUSY && tells_busy(link, req, text, len)) return false;
+    if (row->action == ACT_WAIT_LOCKED && !kw_server_limits(link->worker->server)->cross_slot) return false;
+    req->stream_gone |= row->action == ACT_WAIT_LOCKED;
     if (kw_watch_is_exec(req)) {
         /* At another node EXEC would run although nothing is watched there. */
         kw_watch_reply_nil(link->worker, req);

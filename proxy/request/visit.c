@@ -6,6 +6,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/names.h"
+#include "proxy/request/script_count.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -45,6 +47,12 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
     kw_stats_command(&worker->stats, req->cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
     if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
     kw_request_reply_text(worker, req, reply->data, reply->len);
+    if (req->flags & KW_REQF_SCRIPT) kw_script_count(worker, req);
+    if (req->space && reply->data[0] == '-') {
+        kw_names_map_error(worker, req);
+    } else if (req->flags & KW_REQF_NAMES && !kw_names_map_reply(worker, req)) {
+        kw_request_reply_error(worker, req, "ERR out of memory");
+    }
     kw_request_complete(worker, req);
 }
 

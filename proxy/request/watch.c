@@ -54,6 +54,8 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
         pipeline->rare->watch_lost = false;
         kw_str_deinit(&pipeline->rare->marks);
         pipeline->rare->mark_words = 0;
+        kw_str_deinit(&pipeline->rare->watched);
+        pipeline->rare->watched_count = 0;
     }
     return link;
 }

@@ -40,9 +40,11 @@ struct kw_pipeline_rare {
     int watch_slot;             /* slot of the watched keys; -1: none */
     bool watch_lost;            /* the link that watched them was lost, or EXEC has to answer nil for another reason */
     /* WATCH over several slots: see commands/across.h. */
-    struct kw_str marks; /* own; the watched keys, each with a digest of its value, in RESP */
-    unsigned mark_words; /* how many strings that are */
-    bool wants_marks;    /* a transaction needed them, and there were none: further WATCHes make them */
+    struct kw_str marks;   /* own; the watched keys, each with a digest of its value, in RESP */
+    unsigned mark_words;   /* how many strings that are */
+    struct kw_str watched; /* own; the keys that watch_link watches, in RESP */
+    unsigned watched_count;
+    struct kw_outq *gathers; /* borrowed; gets the replies in place of the client: see commands/aside.h */
 };
 
 struct kw_pipeline {
@@ -72,6 +74,7 @@ struct kw_pipeline {
     bool dirty : 1;         /* it is in worker->dirty_pipelines */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */
+    bool blocked : 1;       /* it waits for keys of several slots: see across/wait.h */
     bool wait_idle : 1;     /* the next command waits until everything before it has been answered */
     bool resp3 : 1;         /* the client speaks RESP3 */
     bool reply_off : 1;     /* CLIENT REPLY OFF */

@@ -143,6 +143,7 @@ struct kw_request {
     bool ask;            /* it is sent to `target` behind an ASKING */
     bool overtaken;      /* a later request for the same key ran while this one was refused */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
+    bool stream_gone;    /* its node has said so, and it was sent again: the stream may have been locked only */
     char reply_type;     /* first byte of the reply */
     uint8_t space;       /* whose names the frame has: see cluster/names/space.h */
     uint8_t guard;       /* enum kw_guard */

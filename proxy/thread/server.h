@@ -38,6 +38,7 @@ struct kw_server {
     struct kw_worker *workers;          /* own array */
     unsigned worker_count;
     struct kw_scripts *scripts;           /* own */
+    struct kw_advice *advice;             /* own */
     struct kw_receivers *receivers;       /* own */
     struct kw_alert alert;                /* whether MONITOR or CLIENT PAUSE is in force */
     struct kw_names_change *names_change; /* borrowed; see names/change.h */

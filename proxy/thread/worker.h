@@ -174,7 +174,7 @@ struct kw_worker {
     struct kw_str monitor_lines;        /* own; lines for them that are not sent yet */
     _Atomic unsigned monitor_count;     /* length of that list, read by every worker */
     struct kw_pubsub *pubsub;           /* own */
-    struct kw_leader_client *leader;    /* own; NULL: not needed yet; see meta/leader.h */
+    struct kw_leader_client *leader;    /* own; NULL: not needed yet; see thread/leader.h */
     struct kw_script_uses *script_uses; /* own; NULL: no client has called a script; see lua/uses.h */
     uint32_t script_use;                /* reference to the row of the command that is being handled; 0: none */
     struct kw_script_ask *script_asks;  /* own; list; see commands/script_texts.h */

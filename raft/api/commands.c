@@ -95,6 +95,7 @@ static const struct kw_api_row rows[] = {
     {"keyway|slots", 2, READ, 0, kw_api_slots, "", "Return the slot map in the form of CLUSTER SLOTS."},
     {"keyway|status", 2, READ, 0, kw_api_status, "", "Return what this metadata node is and knows."},
     {"keyway|tagged", 3, LOCAL, IDLE, kw_api_tagged, "<name>", "Begin each request with a number of your own, and take each reply with it, as soon as it is there."},
+    {"keyway|together", 4, WRITE, KW_API_NO_ID, kw_api_together, "<slot> <anchor>", "Say that a slot keeps meeting another one: it may be moved to the shard of that one."},
     {"keyway|version", 4, READ, 0, kw_api_version, "<table> <key>", "Return a record's version, 0 where there is none."},
     {"keyway|vote", 4, WRITE, KW_API_NO_ID, kw_api_vote, "<id> <text>", "Say which Redis nodes look down from a metadata node."},
     {"keyway|watch", -2, LOCAL, IDLE, kw_api_watch, "[VERSION <version>]", "Push the cluster map, now and after each change."},

@@ -29,7 +29,8 @@ static struct kw_move_shard *shard_of(struct plan *plan, unsigned node) {
     return &plan->shards[i];
 }
 
-static void plan_init(struct plan *plan, const struct kw_map *map) {
+static void plan_init(struct plan *plan, struct kw_api *api) {
+    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
     *plan = (struct plan){.map = map, .shards = kw_calloc(map->node_count + 1, sizeof(*plan->shards))};
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] < 0) continue;
@@ -40,6 +41,7 @@ static void plan_init(struct plan *plan, const struct kw_map *map) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary && !map->nodes[i].failed) (void)shard_of(plan, i);
     }
+    for (unsigned i = 0; i < plan->count; i++) kw_moves_kept_together(api->moves, &plan->shards[i].settled);
 }
 
 static void plan_deinit(struct plan *plan) {
@@ -168,7 +170,7 @@ static bool take_weight(struct kw_api_call *call, struct plan *plan, const struc
 void kw_api_rebalance(struct kw_api_call *call) {
     struct plan plan;
     if (!is_new(call)) return;
-    plan_init(&plan, kw_meta_state_map(kw_api_state(call->api)));
+    plan_init(&plan, call->api);
     bool good = true, without = false;
     for (size_t i = 0; good && i < call->arg_count; i++) {
         const struct kw_arg *word = &call->args[i];
@@ -264,7 +266,7 @@ void kw_api_reshard(struct kw_api_call *call) {
     enum { NUMBER_WORDS = 5, SLOTS_WORDS = 6 };
     struct plan plan;
     if (!is_new(call)) return;
-    plan_init(&plan, kw_meta_state_map(kw_api_state(call->api)));
+    plan_init(&plan, call->api);
     bool named = kw_arg_is(&call->args[0], "slots"), good = named || take_number(call, &plan, call->args);
     for (size_t i = named ? 0 : NUMBER_WORDS; good && i < call->arg_count; i++) {
         const struct kw_arg *word = &call->args[i];
@@ -282,6 +284,20 @@ void kw_api_reshard(struct kw_api_call *call) {
     }
     if (good && goes_one_way(call, &plan.op) && may_begin(call, &plan)) answer(call, &plan);
     plan_deinit(&plan);
+}
+
+/* TOGETHER slot anchor */
+void kw_api_together(struct kw_api_call *call) {
+    uint64_t slot, anchor;
+    if (!is_new(call)) return;
+    if (!kw_api_u64(&call->args[0], &slot) || !kw_api_u64(&call->args[1], &anchor) ||
+        (slot | anchor) >= KW_SLOT_COUNT) {
+        kw_api_syntax(call);
+        return;
+    }
+    if (call->api->options.settings->failover)
+        kw_moves_hear_meeting(call->api->moves, (unsigned)slot, (unsigned)anchor);
+    kw_str_resp_simple(call->out, "OK");
 }
 
 static void cancel(struct kw_move_op *op) {

@@ -34,7 +34,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     "  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i])\n"
     "  if #out > 0 and seen + count > room then break end\n"
     "  local largest, name, named = 0, '', ''\n"
-    "  for _, key in ipairs(count > 0 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], 1000) or {}) do\n"
+    "  for _, key in ipairs(count > 0 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], limit) or {}) do\n"
     "    local size = redis.call('MEMORY', 'USAGE', key) or 0\n"
     "    if size > largest then largest, name = size, key end\n"
     "    if key:find('{db', 1, true) == 1 then named = key end\n"

@@ -34,8 +34,7 @@ void kw_move_call_slots(struct kw_move_call *call, const struct kw_slot_set *slo
 int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx);
 
 enum kw_move_script {
-    KW_SCRIPT_MEASURE, /* keys, largest key in bytes, slots: slot, its keys, largest, its name, one of a database, ...
-                        */
+    KW_SCRIPT_MEASURE, /* keys, of one slot, slots: slot, its keys, largest, its name, one of a database, ... */
     KW_SCRIPT_BEGIN,   /* spare, run id of the target: what of the spare it may lack */
     KW_SCRIPT_SEND,    /* spare, run id, host, port, ms, keys, bytes, login, slots: how many moved, EXACT's pairs */
     KW_SCRIPT_EXACT,   /* at the target: by how many ms they may be wrong, key, its expiry, ... */

@@ -17,8 +17,10 @@ enum {
     SLOTS_ATOMIC = 1024, /* each window costs a fork, and in the end the source deletes all its keys at once */
     KEYS_ATOMIC = 20000,
     DATABASE_KEYS_MOST = 50000,
+    UNASKED_KEYS_MOST = 10000, /* more cost more than the meetings that they are moved for */
     PIECE_SLOTS = 128,
     PIECE_KEYS = 500,
+    WEIGHED_EACH_MS = 500, /* keys; those of a slot can be listed only from the first one on, so all in one piece */
 };
 
 /* Whether the window is large enough, or has all slots that are left. */
@@ -36,6 +38,11 @@ static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const 
     long long keys = row[1]->integer, bytes = row[2]->integer;
     unsigned database = kw_space_owner(row[4]->str, row[4]->len);
     bool crowded = database && keys > DATABASE_KEYS_MOST;
+    if (kw_slot_set_has(&moves->unasked, slot) && (database || keys > UNASKED_KEYS_MOST)) {
+        kw_slot_set_add(&moves->refused, slot);
+        snprintf(moves->why, sizeof(moves->why), "slot %u has too much to be moved unasked", slot);
+        return;
+    }
     if (moves->op.large || moves->atomic || (bytes <= kw_moves_bytes_most(moves) && !crowded)) {
         kw_slot_set_add(&moves->fit, slot);
         return;
@@ -91,7 +98,7 @@ static void add_slots(struct kw_moves *moves) {
     unsigned asked = 0;
     kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_MEASURE);
     kw_move_call_number(&call, PIECE_KEYS);
-    kw_move_call_number(&call, kw_moves_bytes_most(moves));
+    kw_move_call_number(&call, moves->atomic ? 1 : *moves->options.max_block_ms * WEIGHED_EACH_MS);
     for (unsigned slot = moves->looked; asked < PIECE_SLOTS && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT;
          slot++) {
         if (map->owner[slot] == from) {

@@ -19,7 +19,7 @@
 #include "cluster/failover/operation.h"
 #include "raft/leader/handover.h"
 
-enum { KEYS_FIRST = 20, AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000 };
+enum { KEYS_FIRST = 20, AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -135,7 +135,7 @@ static bool record(struct kw_moves *moves, const struct kw_move_op *op, const st
     kw_move_op_print(&text, op);
     struct kw_record put = {.type = KW_RECORD_PUT,
                             .table = KW_META_OPERATIONS,
-                            .expect = moves->op_version,
+                            .expect = moves->op_version ? moves->op_version : KW_EXPECT_ABSENT,
                             .key = KW_MOVE_KEY,
                             .key_len = sizeof(KW_MOVE_KEY) - 1,
                             .value = text.data,
@@ -262,6 +262,20 @@ static const char *source_of(const struct kw_moves *moves) {
     return gone ? map->nodes[now].id : leg->from;
 }
 
+/* No move runs. Whoever has asked for the last one gets time to read how it ended. */
+static void bring_together(struct kw_moves *moves) {
+    struct kw_move_op op = {0};
+    uint64_t now_ms = kw_clock_ms(), apart_ms = (uint64_t)*moves->options.together_s * 1000;
+    look_soon(moves, TOGETHER_MS);
+    if (moves->failover || now_ms - moves->step_ms < TOGETHER_MS) return;
+    if (kw_together_plan(&moves->together, kw_moves_map(moves), apart_ms, now_ms, &op)) {
+        kw_log(KW_LOG_NOTICE, "moves: slots that keep meeting come together, or part again (move-together-for)");
+        moves->busy = record(moves, &op, NULL);
+        moves->unasked = op.legs[0].slots;
+    }
+    kw_move_op_deinit(&op);
+}
+
 static void look(struct kw_moves *moves) {
     if (!moves->leads || moves->busy || moves->closing) return;
     const struct kw_move_op *op = moves->op_version ? &moves->op : NULL;
@@ -283,6 +297,7 @@ static void look(struct kw_moves *moves) {
     };
     kw_move_plan(&next, &world);
     act(moves, &next);
+    if (moves->together.count && (!op || op->step == KW_MOVE_ENDED)) bring_together(moves);
 }
 
 static void on_soon(uv_timer_t *timer) {
@@ -316,7 +331,10 @@ static void take_op(struct kw_moves *moves) {
     if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
     moves->op_version = version;
     log_change(moves, &before);
-    if (moves->op.step == KW_MOVE_ENDED) moves->survey.begun = 0;
+    if (moves->op.step == KW_MOVE_ENDED) {
+        moves->survey.begun = 0;
+        moves->unasked = (struct kw_slot_set){0};
+    }
     if (before.step != moves->op.step || moves->op.step == KW_MOVE_READY) { /* cancelling does not disturb a window */
         uint64_t quiet_ms = moves->progress.quiet_ms;
         moves->progress = (struct kw_move_progress){.quiet_ms = quiet_ms};
@@ -343,6 +361,7 @@ void kw_moves_update(struct kw_moves *moves) {
     bool leads = kw_replica_role(moves->options.replica) == KW_ROLE_LEADER;
     if (leads != moves->leads) {
         moves->leads = leads;
+        moves->together.count = 0;
         kw_moves_doubt(moves); /* the leader before may have sent something */
     }
     take_op(moves);
@@ -356,6 +375,16 @@ const char *kw_moves_alarm(const struct kw_moves *moves) {
 
 unsigned long long kw_moves_keys(const struct kw_moves *moves) {
     return moves && moves->leads && moves->op.step == KW_MOVE_OPEN ? moves->keys : 0;
+}
+
+void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor) {
+    if (!moves || !moves->leads || *moves->options.together_s == 0) return;
+    kw_together_hear(&moves->together, kw_moves_map(moves), slot, anchor, kw_clock_ms());
+    look_soon(moves, AGAIN_MS); /* its fellows are heard of at the same moment */
+}
+
+void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots) {
+    if (moves) kw_together_slots(&moves->together, slots);
 }
 
 /* ---- life */

@@ -10,6 +10,7 @@
 
 #include <uv.h>
 
+#include "cluster/moves/slot_set.h"
 #include "cluster/topology/control_link.h"
 
 struct kw_failover;
@@ -20,6 +21,7 @@ struct kw_moves_options {
     struct kw_replica *replica;              /* borrowed, as all others */
     struct kw_failover *failover;            /* it watches the nodes; closed after the moves, or in the same turn */
     const struct kw_control_link_auth *auth; /* towards the Redis nodes */
+    const long long *together_s;             /* the setting move-together-for; read each time */
     const long long *max_block_ms;           /* for so long a node may be busy with keys that move; read each time */
 };
 
@@ -35,5 +37,10 @@ unsigned long long kw_moves_keys(const struct kw_moves *moves);
 
 /* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. */
 void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx);
+
+/* A proxy says that these slots keep meeting: see together.h. `moves` may be NULL, here and below. */
+void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor);
+/* Adds the slots that are kept together to `slots`. */
+void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots);
 
 #endif

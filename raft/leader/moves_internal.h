@@ -6,6 +6,7 @@
 #include "raft/leader/failover.h"
 #include "raft/leader/move_calls.h"
 #include "raft/leader/moves.h"
+#include "raft/leader/together.h"
 #include "raft/store/replica.h"
 
 /* One of the two primaries. */
@@ -56,6 +57,8 @@ struct kw_moves {
     bool heard;     /* by CONFIRM and SETTLE: the replicas have what they need to know; by BEGIN: nothing is locked */
     uint64_t epoch; /* by SETTLE: of the target */
     const char *alarm; /* static; NULL: none */
+    struct kw_together together;
+    struct kw_slot_set unasked; /* these move for its sake */
     bool leads, closing;
     unsigned open;
     void (*closed)(void *ctx);

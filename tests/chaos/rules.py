@@ -37,7 +37,7 @@ RULES = {
         "lua/across/plan.c", "enter(plan, has_locks(plan) ? KW_ACROSS_UNLOCKING : KW_ACROSS_OVER);",
         "enter(plan, plan->committed ? KW_ACROSS_FORGETTING : KW_ACROSS_OVER);", "kill_proxy"),
     "a replica has each step before the next one": (
-        "proxy/across/engine.c", "call->waits = durable(engine) > 0 || ", "call->waits = false && ", "kill_primary_ahead"),
+        "proxy/across/engine.c", "call->waits = durable(call) > 0 || ", "call->waits = false && ", "kill_primary_ahead"),
     "a promoted replica shuts what was shut": (
         "raft/leader/takeover.c", "then across({", "then local _=({", "kill_primary"),
     "locked slots do not move": ("raft/leader/move_steps.c", "if (moves->barred) bar_locks(moves, BARRED_MS);", "", "move_slots"),

@@ -28,7 +28,7 @@ for (const { name, bull, connection } of variants) {
   const opened = [];
   nodeTest.after(() => Promise.all(opened.map((one) => one.close().catch(() => {}))));
   const word = name.replace(/ /g, '-');
-  const prefix = database ? word : `{${word}}`;
+  const prefix = process.env.KEYWAY_DATABASE ? word : `{${word}}`;
 
   async function make(Class, queue, ...args) {
     const options = typeof args.at(-1) === 'object' ? args.pop() : {};

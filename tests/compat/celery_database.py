@@ -7,7 +7,7 @@ import support
 from celery import Celery, chain, chord, group
 from celery.contrib.testing.worker import start_worker
 
-URL = "redis://%s:%d/3" % (support.HOST, support.PORT)
+URL = "redis://%s:%d/%d" % (support.HOST, support.PORT, support.DATABASE)
 WAIT = 20 * support.TIME_SCALE
 
 app = Celery("jobs", broker=URL, backend=URL)
@@ -39,7 +39,7 @@ def third_time(self):
 class Jobs(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        with redis.Redis(support.HOST, support.PORT, db=3) as r:
+        with redis.Redis(support.HOST, support.PORT, db=support.DATABASE) as r:
             r.flushdb()
         cls.enterClassContext(start_worker(app, pool="solo", perform_ping_check=False, queues=["celery", "low"], loglevel="ERROR"))
 

@@ -12,7 +12,7 @@ from rq.job import JobStatus
 
 class Queues(unittest.TestCase):
     def setUp(self):
-        self.r = redis.Redis(support.HOST, support.PORT, db=3)
+        self.r = redis.Redis(support.HOST, support.PORT, db=support.DATABASE)
         self.addCleanup(self.r.close)
         self.r.flushdb()
 

@@ -9,7 +9,7 @@ import support
 
 class Jobs(unittest.TestCase):
     def test_jobs_of_all_kinds(self):
-        url = "redis://%s:%d/3" % (support.HOST, support.PORT)
+        url = "redis://%s:%d/%d" % (support.HOST, support.PORT, support.DATABASE)
         done = subprocess.run(["ruby", os.path.join(support.HERE, "sidekiq_jobs.rb")], env=dict(os.environ, REDIS_URL=url),
                               capture_output=True, text=True, timeout=60 * support.TIME_SCALE)
         if done.returncode == 3:

@@ -15,6 +15,7 @@ import redis
 HERE = os.path.dirname(os.path.abspath(__file__))
 HOST = "127.0.0.1"
 PORT = int(os.environ["KEYWAY_PORT"])
+DATABASE = int(os.environ.get("KEYWAY_DATABASE", "3"))  # of the job queues
 CLUSTER_PORT = int(os.environ["KEYWAY_CLUSTER_PORT"])
 AUTH_PORT = int(os.environ["KEYWAY_AUTH_PORT"])
 AUTH_CLUSTER_PORT = int(os.environ["KEYWAY_AUTH_CLUSTER_PORT"])

@@ -16,6 +16,7 @@ KEYWAY_KEEP=1 (leave the temporary directories), KEYWAY_TEST_SEED, KEYWAY_VERBOS
 import atexit
 import binascii
 import ctypes
+import fcntl
 import os
 import random
 import re
@@ -1053,8 +1054,10 @@ def ensure_node_packages():
     folder = os.path.join(REPO, "tests", "compat")
     lock = os.path.join(folder, "package-lock.json")
     there = os.path.join(folder, "node_modules", ".package-lock.json")
-    if not os.path.exists(there) or os.path.getmtime(there) < os.path.getmtime(lock):
-        subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=folder, check=True)
+    with open(lock) as held:
+        fcntl.flock(held, fcntl.LOCK_EX)  # test files run side by side
+        if not os.path.exists(there) or os.path.getmtime(there) < os.path.getmtime(lock):
+            subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=folder, check=True)
 
 
 class Worker(threading.Thread):

@@ -45,7 +45,7 @@ class Generator(test_random.Generator):
     def command(self):
         if not self.queue and self.r.random() < 0.02:
             inside = [self.one() for _ in range(self.r.randrange(1, 8))]
-            self.queue = [["MULTI"], *[c for c in inside if c[0].upper() not in ("BLPOP", "SELECT")], ["EXEC"]]
+            self.queue = [["MULTI"], *[c for c in inside if c[0].upper() != "SELECT"], ["EXEC"]]
         return self.queue.pop(0) if self.queue else self.one()
 
     def one(self):
@@ -87,7 +87,7 @@ class Across(test_random.Random):
         """As a proxy leaves it that dies between LOCK and WORK."""
         node, home = self.cluster.owner(slot_of(key)), self.cluster.owner(slot_of(self.b))
         slot = slot_of(key)
-        words = [home("CLUSTER", "MYID"), "dead.1", slot_of(self.b), deadline, key, slot, tag(slot)]
+        words = [home("CLUSTER", "MYID"), "dead.1", slot_of(self.b), deadline, 1 << 20, key, slot, tag(slot)]
         self.assertEqual(node("EVAL", step("lock"), 0, *words)[0], b"OK")
         with node.client() as direct:
             self.assertError(direct("GET", key), "ASK")
@@ -142,13 +142,16 @@ class Across(test_random.Random):
         self.assertEqual(self.c("MGET", near, beside), [b"1", b"9"])
 
     def test_watch(self):
-        """Over several slots values are compared; a connection learns that by a transaction that is answered nil."""
+        """Over several slots values are compared; keys that their node has watched until EXEC are handed over without a gap."""
         a, b, other = self.a, self.b, self.client()
         for resp in (2, 3):
             c = self.client()
             c("HELLO", resp)
             program = [("WATCH", a), ("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)]
-            self.assertIsNone(c.pipeline(program)[-1])
+            for watches, touched in (([a], a), ([a, b], a), ([a, b], b), ([a, b, a + "x"], a + "x")):
+                c.pipeline([("WATCH", key) for key in watches])
+                other("INCR", touched)
+                self.assertIsNone(c.pipeline(program[1:])[-1])
             before = [int(v) for v in c("MGET", a, b)]
             self.assertEqual(c.pipeline(program)[-1], [v + 1 for v in before])
             self.assertEqual(c("WATCH", a, b), b"OK")
@@ -196,10 +199,10 @@ class Across(test_random.Random):
         a, b = self.a + "list", self.b + "list"
         single = self.start_proxy({**self.DIRECTIVES, "workers": 1})
         clients = [single.client() for _ in range(5)]
-        for c in clients:
+        for before, c in enumerate(clients):
             self.addCleanup(c.close)
             c.cmd("BLPOP", a, b, 0)
-            time.sleep(0.02)
+            harness.wait_until(lambda: int(single.info("clients")["blocked_clients"]) > before, 10, "it to wait")
         clients.pop(1).close()  # takes nothing with it
         self.c.ok("RPUSH", b, 1, 2)
         self.assertEqual([c.read(5) for c in clients[:2]], [[b.encode(), b"1"], [b.encode(), b"2"]])
@@ -270,15 +273,17 @@ class Across(test_random.Random):
                 self.c("DISCARD")
 
     def test_what_is_refused(self):
-        self.c.ok("MULTI")
-        self.c.ok("BLPOP", self.a, 0)
-        self.assertError(self.c("SET", self.b, 1), "CROSSSLOT")
-        self.assertError(self.c("EXEC"), "EXECABORT")
-        alone = self.start_proxy({"cross-slot": "yes"})
+        replies = self.c.pipeline([("MULTI",), ("SET", self.a, 1), ("DBSIZE",), ("SET", self.b, 1), ("EXEC",)])
+        self.assertError(replies[-2], "ERR 'dbsize' concerns all shards")
+        self.assertError(replies[-1], "EXECABORT")
+        alone = self.start_proxy({"cross-slot": "on"})
         with alone.client() as c:
             reply = c("RENAME", self.a, self.b)
             self.assertError(reply, "CROSSSLOT")
             self.assertIn("meta-nodes", reply.text)
+            self.assertEqual(c("LCS", self.a, self.b), b"5")
+            self.assertEqual(c.pipeline([("MULTI",), ("GET", self.a), ("GET", self.b), ("EXEC",)])[-1], [b"5", b"5"])
+            self.assertIn("meta-nodes", c.pipeline([("MULTI",), ("INCR", self.a), ("GET", self.b), ("EXEC",)])[-2].text)
 
     def one_client(self, number, count):
         generator, history, done = Generator(harness.SEED, number), [], 0

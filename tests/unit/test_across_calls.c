@@ -49,9 +49,9 @@ static void test_a_lock(void **state KW_UNUSED) {
     assert_true(kw_across_next(plan, &now, &call));
     assert_int_equal(call.step, KW_ACROSS_LOCK);
     kw_across_write(plan, &call, "other", false, &text);
-    assert_non_null(strstr(text.data, "*10\r\n$7\r\nEVALSHA\r\n$40\r\n"));
-    assert_non_null(strstr(
-        text.data, "$1\r\n0\r\n$5\r\nother\r\n$4\r\nme.1\r\n$5\r\n15495\r\n$4\r\n6000\r\n$1\r\nb\r\n$4\r\n3300\r\n"));
+    assert_non_null(strstr(text.data, "*11\r\n$7\r\nEVALSHA\r\n$40\r\n"));
+    assert_non_null(strstr(text.data, "$1\r\n0\r\n$5\r\nother\r\n$4\r\nme.1\r\n$5\r\n15495\r\n$4\r\n6000\r\n$"
+                                      "5\r\n16384\r\n$1\r\nb\r\n$4\r\n3300\r\n"));
     assert_false(kw_across_next(plan, &now, &call));
     kw_str_deinit(&text);
     kw_across_free(plan);

@@ -21,7 +21,7 @@
 #include "lua/across/plan.h"
 
 enum { KEYS = 7, SHARDS = 3, CLIENTS = 6, RECORDS = 6000, MESSAGES = 400, SEEDS = 3000, START = 100 };
-enum { TIME_US = 8 * 1000 * 1000, QUIET_US = 12 * 1000 * 1000, STEP_US = 100 };
+enum { TIME_US = 15 * 1000 * 1000, QUIET_US = 12 * 1000 * 1000, STEP_US = 100 };
 
 struct cell {
     int value;

@@ -2,8 +2,8 @@
  * A worker's connection to the leader of the metadata service, for the commands of its clients: LOCK and SESSION. All
  * of them share it. Maps and settings reach the proxy by follow.h. Worker's thread.
  */
-#ifndef KW_PROXY_META_LEADER_H
-#define KW_PROXY_META_LEADER_H
+#ifndef KW_PROXY_THREAD_LEADER_H
+#define KW_PROXY_THREAD_LEADER_H
 
 #include "raft/client/leader_client.h"
 

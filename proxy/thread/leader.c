@@ -1,5 +1,5 @@
 /* See leader.h. */
-#include "proxy/meta/leader.h"
+#include "proxy/thread/leader.h"
 
 #include "base/base.h"
 #include "proxy/thread/server.h"

@@ -1,0 +1,87 @@
+/* See proxy_list.h. */
+#include "cli/proxy_list.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/base.h"
+#include "base/str.h"
+#include "cli/args.h"
+#include "cli/command.h"
+#include "cli/json.h"
+#include "cli/link.h"
+#include "cli/report.h"
+
+enum { TIMEOUT_MS = 5000, DEFAULT_PORT = 7379 };
+enum { OPT_PORT = KW_CLI_ARGS_LAST + 1, OPT_HOST, OPT_PASSWORD, OPT_JSON };
+
+static const struct kw_cli_option options[] = {
+    {"host", "HOST", "of the proxy (default: 127.0.0.1)", OPT_HOST, 0},
+    {"port", "PORT", "of the proxy (default: 7379)", OPT_PORT, 0},
+    {"password", "PASSWORD", "requirepass of the proxy (default: KEYWAY_REQUIREPASS)", OPT_PASSWORD, 0},
+    {"json", NULL, "print JSON, for programs", OPT_JSON, 0},
+};
+
+struct proxy {
+    const char *host, *password; /* borrowed */
+    uint64_t port;
+    bool json;
+};
+
+static int help(const struct kw_cli_proxy_list *command) {
+    printf("usage: keyway-cli %s [OPTION ...]\n\n%s\n", command->name, command->help);
+    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
+    return KW_EXIT_OK;
+}
+
+static int ask(const struct kw_cli_proxy_list *command, const struct proxy *proxy) {
+    char error[256];
+    redisContext *link = kw_cli_link_open_at(proxy->host, (unsigned)proxy->port, NULL, proxy->password, TIMEOUT_MS,
+                                             error, sizeof(error));
+    if (!link) {
+        kw_report_error("no proxy answers at %s:%u: %s", proxy->host, (unsigned)proxy->port, error);
+        return KW_EXIT_FAILED;
+    }
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s", command->name);
+    bool ok = reply && reply->type == REDIS_REPLY_ARRAY;
+    if (ok && proxy->json) {
+        struct kw_str out = {0};
+        kw_cli_json_maps(&out, reply);
+        puts(out.data);
+        kw_str_deinit(&out);
+    } else if (ok) {
+        command->print(reply);
+    } else {
+        kw_report_error("%s:%u does not tell its %s: %s", proxy->host, (unsigned)proxy->port, command->name,
+                        reply && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+    }
+    if (reply) freeReplyObject(reply);
+    redisFree(link);
+    return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+int kw_cli_proxy_list(const struct kw_cli_proxy_list *command, int argc, char **argv) {
+    struct kw_cli_args args = {.argc = argc,
+                               .argv = argv,
+                               .command = command->name,
+                               .options = options,
+                               .option_count = KW_ARRAY_LEN(options)};
+    struct proxy proxy = {.host = "127.0.0.1", .password = getenv("KEYWAY_REQUIREPASS"), .port = DEFAULT_PORT};
+    int id;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        switch (id) {
+        case KW_CLI_ARGS_HELP: return help(command);
+        case OPT_JSON: proxy.json = true; break;
+        case OPT_HOST: proxy.host = args.value; break;
+        case OPT_PASSWORD: proxy.password = args.value; break;
+        case OPT_PORT:
+            if (!kw_cli_args_number("--port", args.value, 1, 65535, &proxy.port)) return KW_EXIT_USAGE;
+            break;
+        case KW_CLI_ARGS_WORD:
+            kw_report_error("'%s' is one word too many; see `keyway-cli %s --help`", args.value, command->name);
+            return KW_EXIT_USAGE;
+        default: return KW_EXIT_USAGE;
+        }
+    }
+    return ask(command, &proxy);
+}
