@@ -372,6 +372,10 @@ static void release(struct kw_across *plan, const struct kw_across_now *now) {
 
 static void take_need(struct kw_across *plan, const struct kw_across_answer *answer) {
     size_t before = plan->key_count;
+    /* At another home it would miss those that it has found at this one. */
+    for (size_t i = 0; plan->home < 0 && i < before; i++) {
+        if (plan->keys[i].slot == plan->home_slot) plan->home = (int)i;
+    }
     add_copy(plan, &answer->key);
     for (size_t i = 0; i < answer->item_count; i++) add_copy(plan, &answer->items[i].key);
     plan->wiser = plan->key_count > before;

@@ -25,7 +25,9 @@ end
 -- ---- one command, with every key where it is
 local repl,need,wrote,undo,shown,changed,temps,direct,reads=redis.REPL_ALL,nil,false,{},{},{},0,false,false
 local function stop(text) error({err=text}) end
-local gathers=false -- the script goes on without the keys that it lacks, so that all of them are fetched at once
+-- When a key is not here everything is undone in the end. Until then it goes on for a while as if the key were missing, to find
+-- the others that it needs. So messages wait until it is known that this run counts.
+local blind,messages=50000,{}
 -- Whether the slot of a key is another node's, or shut: then this one refuses what is missing there.
 local function is_shut(k)
   local from=find(k,'{',1,true) local to=from and find(k,'}',from+1,true)
@@ -39,6 +41,7 @@ local function place(k,writes)
     local slot=tostring(call('CLUSTER','KEYSLOT',k)) local locks=seen[slot]
     if locks and call('HEXISTS',locks,k)==1 or not locks and is_shut(k) then
       if careful or not wrote then need=need or {'NEED'} need[#need+1]=k end
+      if careful then copy[k]=own(htag,'t'..#F+1) F[#F+1]={k,copy[k]} return copy[k] end
       stop('ERR the script touches the key \''..k..'\', which it has not declared, after it has written')
     end
     home[k]=slot
@@ -110,7 +113,7 @@ local function together(a,n,keys,names)
   return r
 end
 local function run_at(a,n)
-  if need and not gathers then stop('ERR a key is missing') end
+  if need then blind=careful and blind-1 or 0 if blind<=0 then stop('ERR a key is missing') end end
   local c=a[1] if type(c)~='string' then return try(unpack(a,1,n)) end
   c=lower(c)
   if find(SPELLED,' '..c..' ',1,true) then local r=spelled(c,a,n,run_at,direct) if r~=nil then return r end end
@@ -121,7 +124,10 @@ local function run_at(a,n)
     return {err='ERR Unknown Redis command called from script'}
   end
   local specs=sub(COMMANDS,to+1,find(COMMANDS,'\n',to,true)-1)
-  if specs=='' then return try(unpack(a,1,n)) end
+  if specs=='' then
+    if not (careful and n==3 and c=='publish') then return try(unpack(a,1,n)) end
+    messages[#messages+1]=a return call('PUBSUB','NUMSUB',a[2])[2]
+  end
   for i=2,n do local t=type(a[i])
     if t=='number' then a[i]=string.format('%.17g',a[i])
     elseif t~='string' then return {err='ERR Lua redis lib command arguments must be strings or integers'} end
@@ -151,21 +157,20 @@ local user={}
 for name,value in pairs(redis) do user[name]=value end
 local function where(r) -- the line in the user's script, as Redis says it
   local _,text=pcall(error,'',4) r.at=match(text,':(%d+):') r.ours=true return r end
-function user.pcall(...)
-  if gathers then local ok,r=pcall(run,{...},select('#',...)) return ok and r end
-  return run({...},select('#',...))
-end
+function user.pcall(...) return run({...},select('#',...)) end
 function user.call(...) local r=run({...},select('#',...)) if type(r)=='table' and r.err then error(where(r)) end return r end
 function user.set_repl(x) repl=x redis.set_repl(x) end
 function user.acl_check_cmd(c) return type(c)=='string' and find(COMMANDS,'\n'..lower(c),1,true)~=nil end
 local before='local redis,server,KEYS,ARGV,_G,load,loadstring,__redis__err__handler,__server__err__handler=... '
 local explain=__redis__err__handler
+local last={} -- a transaction that calls one script again and again has its text the first time only
 local function script(text,sha,keys,args,only)
-  reads,gathers=only,sub(text,1,9)=='--keyway\n'
-  local f,why=loadstring(before..text:gsub('^#![^\n]*',''),'@user_script')
+  if last.sha~=sha then last={sha=sha,text=text,loadstring(before..text:gsub('^#![^\n]*',''),'@user_script')} end
+  local f,why=last[1],last[2] text=last.text
   if not f then return {err='ERR Error compiling script (new function): '..why} end
+  reads=only
   local good,r=xpcall(function() return f(user,user,keys,args) end,explain)
-  redis.setresp(2) repl=redis.REPL_ALL loud() reads,gathers=false,false
+  redis.setresp(2) repl=redis.REPL_ALL loud() reads=false
   if good then if r==nil then return false end return r end
   local line=r.at or r.line
   if r.ours and not r.at then -- "return redis.call(...)" leaves no trace of its line
@@ -210,28 +215,24 @@ for i=1,count do
   elseif a[1]=='=error' then ok,r=true,{err=a[2]}
   elseif a[1]=='=script' or a[1]=='=reads' then
     local keys,args,nk={},{},tonumber(a[4])
-    if not nk or not find(a[4],'^%-?%d+$') then r={err='ERR value is not an integer or out of range'}
-    elseif nk<0 then r={err='ERR Number of keys can\'t be negative'}
-    elseif nk>n-4 then r={err='ERR Number of keys can\'t be greater than number of args'}
-    else
-      for j=1,nk do keys[j]=a[4+j] end for j=5+nk,n do args[#args+1]=a[j] end
-      r=script(a[2],a[3],keys,args,a[1]=='=reads')
-    end
+    for j=1,nk do keys[j]=a[4+j] end for j=5+nk,n do args[#args+1]=a[j] end
+    r=script(a[2],a[3],keys,args,a[1]=='=reads')
   else
     direct=true ok,r=pcall(run,a,n) direct=false
     if not ok then r=type(r)=='table' and r or {err='ERR '..tostring(r)} else r=mark(a,n,r) end
   end
-  if need or stale then break end
+  if stale or need and (blind<=0 or not careful) then break end
   if r==nil then r=false end
   if a[1]~='=marks' then replies[#replies+1]=r end
 end
 local function clean()
-  for i=1,nf do local a=F[i][2] if not shown[a] then quiet() end call('UNLINK',a) loud() end
+  for i=1,#F do local a=F[i][2] if not shown[a] then quiet() end call('UNLINK',a) loud() end
 end
 if need then
   for k,d in pairs(undo) do put(k,d[1],d[2]) end
   clean() return need
 end
+for _,a in ipairs(messages) do try(unpack(a)) end
 if stale then reply=false if not resp3 then reply={ok=id..'~*-1'} end elseif many then reply=replies else reply=replies[1] end
 local out,rec={wrote and 'OK' or 'READ',nf},{nf}
 for i=1,nf do local f,what,d,t=F[i],'=','',-2

@@ -149,7 +149,8 @@ struct job {
     struct kw_arg *keys; /* own */
     size_t key_cap;
     bool careful, writes;
-    bool queued; /* it is a transaction */
+    bool queued;                /* it is a transaction */
+    char last[KW_SHA1_HEX + 1]; /* the script that it has called last: see work.lua */
 };
 
 static void add_key(struct job *job, const struct kw_arg *key) {
@@ -193,7 +194,8 @@ static void put_reply(struct job *job, const char *kind, const char *text) {
 static void put_script(struct job *job, bool reads, const struct kw_arg *text, const char *sha1, size_t more) {
     put_count(job, 3 + more);
     put_text(job, reads ? "=reads" : "=script");
-    put_words(job, text, 1);
+    put_words(job, strcmp(job->last, sha1) == 0 ? &(struct kw_arg){"", 0} : text, 1);
+    snprintf(job->last, sizeof(job->last), "%s", sha1);
     put_text(job, sha1);
     job->writes |= !reads;
 }
@@ -233,16 +235,23 @@ static void put_call(struct kw_worker *worker, struct job *job, const struct kw_
     bool known = find_text(worker, cmd, argv[1], &found), function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
     struct kw_arg text = {found.data ? found.data : "", found.len};
     bool declares = text.data[0] == '#', harmless = kw_script_declares_no_writes(text.data, text.len);
-    if (!known) {
+    if (!kw_script_takes_text(&argv[2], argc)) {
+        long long count = 0;
+        put_reply(job, "=error",
+                  !kw_arg_int(&argv[2], &count) ? "ERR value is not an integer or out of range"
+                  : count < 0                   ? "ERR Number of keys can't be negative"
+                                                : "ERR Number of keys can't be greater than number of args");
+    } else if (!known) {
         put_reply(job, "=error", function ? "ERR Function not found" : "NOSCRIPT No matching script. Please use EVAL.");
     } else if (declares && !harmless && !writes(cmd)) {
         put_reply(job, "=error", "ERR Can not execute a script with write flag using *_ro command.");
     } else {
         char sha1[KW_SHA1_HEX + 1];
         unsigned reach = function      ? reach_of_function(worker, &argv[1])
-                         : job->queued ? kw_script_reach(text.data, text.len)
+                         : job->queued ? 0
                                        : kw_script_texts_reach(worker);
         kw_sha1_hex(text.data, text.len, sha1);
+        if (!reach && strcmp(job->last, sha1) != 0) reach = kw_script_reach(text.data, text.len);
         put_script(job, harmless || !writes(cmd), &text, sha1, argc - 2);
         put_words(job, argv + 2, argc - 2);
         job->careful |= (reach & KW_REACH_ROAMS) != 0;

@@ -80,6 +80,13 @@ class Across(harness.JudgedTest):
         text = "redis.call('INCR', 'a') redis.call('INCR', 'b') return redis.call('INCR', ARGV[1])"
         self.same(("EVAL", text, 0, "c"), ("EVAL", text, 1, "b", "c"), "MULTI", ("EVAL", text, 1, "a", "d"), "EXEC", "MGET a b c d")
 
+    def test_a_script_that_runs_again_publishes_once(self):
+        listener = self.client()
+        listener("SUBSCRIBE", "news")
+        for word in ("first", "last"):
+            self.c.ok("EVAL", "redis.call('PUBLISH', 'news', ARGV[1]) redis.call('INCR', 'a') redis.call('INCR', 'b')", 0, word)
+        self.assertEqual([message[2] for message in listener.read_n(2)], [b"first", b"last"])
+
     def test_scripts_at_one_shard(self):
         near = self.cluster.key(0, "near", 1)
         self.same(

@@ -33,7 +33,7 @@ class Queues(harness.ProxyTest):
         ports = {"KEYWAY_" + name: str(self.proxy.port) for name in ("PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
         env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0")
         done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=100)
-        self.assertEqual(done.returncode, 0, done.stdout[-4000:])
+        self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
         c.ok("FLUSHALL")
         return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
 
