@@ -123,6 +123,7 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 that are spread over all shards like database 0: those that are only a cache; the same at all proxies, and set before the first key there", valid_spread, NULL),
     TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
     TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give; empty is none", NULL, kw_apply_limits),
+    TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "A second password that is accepted, while clients change from one to the other; empty is none", NULL, kw_apply_limits),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Class, hard limit, soft limit, soft seconds: a client with more unread is closed; 0 is no limit, as in Redis", NULL, kw_apply_limits},
     TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "What all clients together may make the proxy hold, a size or a share of the memory that the process may use; beyond it the client that holds most is closed; 0 is no limit", valid_share, kw_apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Bytes of requests that may be held for a client while they are received, or wait behind a command that blocks; beyond it is closed"),
@@ -197,6 +198,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .script_slow_us = settings->script_slow_ms ? (uint64_t)settings->script_slow_ms * 1000 : UINT64_MAX,
         .script_kill_us = (uint64_t)settings->script_kill_ms * 1000,
         .password = kw_strdup(settings->requirepass),
+        .password_also = kw_strdup(settings->requirepass_also),
         .cluster_username = kw_strdup(settings->cluster_username),
         .cluster_password = kw_strdup(settings->cluster_password),
         .client_username = kw_strdup(settings->client_username),
@@ -220,6 +222,7 @@ void kw_limits_free(struct kw_limits *limits) {
     while (limits) {
         struct kw_limits *older = limits->older;
         kw_free(limits->password);
+        kw_free(limits->password_also);
         kw_free(limits->cluster_username);
         kw_free(limits->cluster_password);
         kw_free(limits->client_username);

@@ -49,7 +49,7 @@ struct kw_settings {
     long long databases;
     char *databases_spread;
     char *families;
-    char *requirepass;
+    char *requirepass, *requirepass_also;
     char *output_limits;
     char *clients_memory;
     long long query_buffer_limit;
@@ -100,14 +100,14 @@ struct kw_limits {
     _Atomic uint64_t absent_proxies[KW_PROXIES_WORDS];
     int64_t slowlog_slower_us; /* negative: off */
     size_t slowlog_max_len;
-    uint64_t script_slow_us; /* UINT64_MAX: off */
-    uint64_t script_kill_us; /* 0: off */
-    char *password;          /* own */
-    char *cluster_username;  /* own */
-    char *cluster_password;  /* own */
-    char *client_username;   /* own; "": none */
-    unsigned credentials;    /* grows when one of these three changes */
-    struct kw_limits *older; /* own; earlier ones, which readers may still hold */
+    uint64_t script_slow_us;        /* UINT64_MAX: off */
+    uint64_t script_kill_us;        /* 0: off */
+    char *password, *password_also; /* own */
+    char *cluster_username;         /* own */
+    char *cluster_password;         /* own */
+    char *client_username;          /* own; "": none */
+    unsigned credentials;           /* grows when one of these three changes */
+    struct kw_limits *older;        /* own; earlier ones, which readers may still hold */
 };
 
 extern const struct kw_config_row kw_settings_rows[];

@@ -222,6 +222,7 @@ static int open_replica(struct kw_meta_server *server, char *why, size_t why_siz
         .bind = settings->bind,
         .dir = settings->dir,
         .secret = settings->secret,
+        .secret_also = settings->secret_also,
         .cluster = settings->cluster_name,
         .peers = server->identity.peer_count ? server->identity.peers : NULL,
         .peer_count = server->identity.peer_count,
@@ -301,7 +302,8 @@ static void start_leader_work(struct kw_meta_server *server) {
                                      .failover = server->failover,
                                      .auth = &server->nodes_auth,
                                      .together_s = &settings->move_together_s,
-                                     .max_block_ms = &settings->move_max_block_ms};
+                                     .max_block_ms = &settings->move_max_block_ms,
+                                     .share_percent = &settings->move_share};
     server->moves = kw_moves_new(&server->loop, &moves);
     server->leases = kw_leases_new(&server->loop, server->replica);
 }

@@ -23,6 +23,7 @@ struct kw_meta_settings {
     char *dir;
     char *cluster_name;
     char *secret;
+    char *secret_also;
     long long heartbeat_ms;
     long long election_timeout_ms;
     long long disk_timeout_ms;
@@ -31,6 +32,7 @@ struct kw_meta_settings {
     bool failover, keep_lost;
     long long down_after_ms;
     long long move_max_block_ms;
+    long long move_share;
     long long move_together_s;
     char *cluster_username;
     char *cluster_password;

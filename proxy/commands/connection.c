@@ -80,7 +80,8 @@ static bool login(struct kw_session *session, const struct kw_arg *user, const s
                   const char *object) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool known = user->len == 7 && memcmp(user->data, "default", 7) == 0;
-    if (!known || (limits->needs_password && !same_secret(limits->password, password))) {
+    bool other = limits->password_also[0] && same_secret(limits->password_also, password);
+    if (!known || (limits->needs_password && !same_secret(limits->password, password) && !other)) {
         kw_login_denied(session, user, object);
         return false;
     }

@@ -45,7 +45,9 @@ static bool login(struct kw_api_call *call, const struct kw_arg *user, const str
     static const char wrong[] = "WRONGPASS invalid username-password pair or user is disabled.";
     bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
     if (kw_api_needs_secret(call->api)) {
-        ok = kw_api_same_secret(call->api->options.settings->secret, password) && ok;
+        const char *also = call->api->options.settings->secret_also;
+        bool other = also && also[0] && kw_api_same_secret(also, password);
+        ok = (kw_api_same_secret(call->api->options.settings->secret, password) || other) && ok;
     }
     if (ok) {
         call->session->authenticated = true;

@@ -19,6 +19,7 @@ enum {
     MIGRATE_MS = 100, /* for so long the source waits for a frozen target */
     BATCH_SHARE = 10, /* of what a node may be busy for */
     WAIT_MS = 500,
+    RESPITE_MOST_MS = 1000,
     AGAIN_MS = 20,
     SOON_MS = 5,
     BARRED_MS = 10 * 1000, /* locks, until the slots are marked */
@@ -38,9 +39,11 @@ static void adapt(struct kw_moves *moves, unsigned moved) {
     }
 }
 
-/* As long as the keys have kept the clients waiting. */
+/* The clients' turn, after keys have kept them waiting. A node that was frozen does not get hours. */
 static unsigned respite_ms(const struct kw_moves *moves) {
-    return (unsigned)((kw_clock_us() - moves->doing_us + 999) / 1000);
+    uint64_t share = (uint64_t)*moves->options.share_percent;
+    uint64_t ms = ((kw_clock_us() - moves->doing_us) * (100 - share) / share + 999) / 1000;
+    return ms < RESPITE_MOST_MS ? (unsigned)ms : RESPITE_MOST_MS;
 }
 
 /* All nodes have answered well. */

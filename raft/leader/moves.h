@@ -23,6 +23,7 @@ struct kw_moves_options {
     const struct kw_control_link_auth *auth; /* towards the Redis nodes */
     const long long *together_s;             /* the setting move-together-for; read each time */
     const long long *max_block_ms;           /* for so long a node may be busy with keys that move; read each time */
+    const long long *share_percent;          /* and for so much of its time, from 1; read each time */
 };
 
 struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options);

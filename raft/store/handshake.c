@@ -88,7 +88,8 @@ static void prove(const struct kw_handshake *shake, bool dialer, const unsigned 
     memcpy(said.hello, shake->hello, sizeof(said.hello));
     memcpy(said.challenge, shake->challenge, sizeof(said.challenge));
     memcpy(said.verdict, verdict, sizeof(said.verdict));
-    kw_hmac(shake->self->secret, shake->self->secret_len, &said, sizeof(said), mac);
+    const char *secret = shake->by_other ? shake->self->secret_also : shake->self->secret;
+    kw_hmac(secret, shake->by_other ? strlen(secret) : shake->self->secret_len, &said, sizeof(said), mac);
 }
 
 /* Versions that know level 1 alone say 0, and do not look at what the others say. */
@@ -214,6 +215,8 @@ static void put_welcome(struct kw_handshake *shake, enum kw_handshake_reason ver
 
 static enum kw_handshake_step took_proof(struct kw_handshake *shake) {
     bool proved = proves(shake, true, shake->in);
+    shake->by_other = !proved && shake->self->secret_also && shake->self->secret_also[0];
+    if (shake->by_other) proved = proves(shake, true, shake->in);
     shake->proved = proved;
     if (proved && shake->in[0] != KW_REASON_NONE) return refused_by_peer(shake, shake->in[0]);
     enum kw_handshake_reason verdict = proved ? judge(shake, true) : KW_REASON_SECRET;

@@ -79,6 +79,7 @@ struct kw_handshake_self {
     char cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     const char *secret;
     size_t secret_len;
+    const char *secret_also; /* a dialer may prove this one instead, and is answered with it; NULL or "": none */
     /*
      * What this node remembers of `id`: NONE: this incarnation or nothing, INCARNATION: another one. `proved`: the peer
      * is who it says; what is new is on the disk before NONE is answered (RECORD: it cannot be). NULL: all are welcome.
@@ -101,8 +102,9 @@ struct kw_handshake {
     char peer_cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     enum kw_handshake_purpose purpose;
     enum kw_handshake_reason reason;
-    bool by_peer; /* it was the other side that refused */
-    bool proved;  /* and it knows the secret */
+    bool by_peer;  /* it was the other side that refused */
+    bool by_other; /* the proofs are made with secret_also */
+    bool proved;   /* and it knows the secret */
 
     /* Private. */
     const struct kw_handshake_self *self;

@@ -160,6 +160,7 @@ static int transport_open(struct kw_replica *replica, char *why, size_t why_size
         .bind = replica->options.bind,
         .raft_port = replica->options.address.raft_port,
         .secret = replica->options.secret,
+        .secret_also = replica->options.secret_also,
         .cluster = replica->options.cluster,
         .on_peer = on_peer,
         .term = own_term,

@@ -36,7 +36,8 @@ struct kw_replica_options {
     const char *bind;               /* addresses to listen on, blank separated */
     const char *dir;
     const char *secret;
-    const char *cluster; /* name */
+    const char *secret_also; /* borrowed; see handshake.h */
+    const char *cluster;     /* name */
     const struct kw_meta_peer
         *peers; /* the first members, this one among them; used by an empty folder only. None: waits to be added */
     unsigned peer_count;

@@ -84,6 +84,7 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
     transport->secret = kw_strdup(options->secret);
     transport->self.secret = transport->secret;
     transport->self.secret_len = secret_len;
+    transport->self.secret_also = options->secret_also;
     memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
     transport->raft_port = options->raft_port;
     transport->handshake_timeout_ms =

@@ -26,6 +26,7 @@ struct kw_meta_transport_options {
     const char *bind; /* addresses to listen on, blank separated, "*" is all; copied */
     unsigned raft_port;
     const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
+    const char *secret_also;       /* borrowed; see handshake.h */
     const char *cluster;           /* name of the cluster, 1 to 64 bytes: nodes of another are refused; copied */
     unsigned handshake_timeout_ms; /* for connecting, and for having proved itself then; 0: 2000 */
     unsigned pending_max;          /* connections that have not proved themselves; 0: 64. One more ends the oldest */

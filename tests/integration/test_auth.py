@@ -38,6 +38,15 @@ class Clients(harness.ProxyTest):
     def test_wrong_passwords(self):
         self.same(["AUTH", "wrong"], ["AUTH", "default", "wrong"], ["AUTH", "nobody", "secret"], ["AUTH", ""], ["GET", "k"])
 
+    def test_a_second_password_while_clients_change(self):
+        with harness.Client(self.proxy.port) as c:
+            self.assertEqual(c("AUTH", "secret"), b"OK")
+            for second, answer in (("next", "OK"), ("", "WRONGPASS")):
+                self.assertEqual(c("CONFIG", "SET", "requirepass-also", second), b"OK")
+                self.assertIn(answer, str(c("AUTH", "next")))
+                self.assertIn("WRONGPASS", str(c("AUTH", "")))
+                self.assertEqual(c("AUTH", "secret"), b"OK")
+
     def test_right_passwords(self):
         self.same(["AUTH", "secret"], ["GET", "none"], ["AUTH", "default", "secret"], ["PING"])
         self.same(["AUTH", "default", "secret"], ["SET", "k", "v"], ["DEL", "k"])

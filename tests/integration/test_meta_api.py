@@ -997,5 +997,17 @@ class SlowWatcher(MetaTest):
         slow.close()
 
 
+class AnotherSecret(MetaTest):
+    def test_nodes_change_it_one_by_one(self):
+        new = "the next secret"
+        for secret, also in ((SECRET, new), (new, SECRET), (new, "")):
+            for node in self.meta.nodes:
+                node.secret, node.directives["secret-also"] = secret, also
+                node.restart()
+                self.meta.followers()  # all three hear each other
+                with Client(node.port) as c:
+                    self.assertEqual([c("AUTH", word) == b"OK" for word in (new, SECRET, "")], [True, bool(also), False])
+
+
 if __name__ == "__main__":
     harness.main()
