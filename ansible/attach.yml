@@ -21,7 +21,16 @@
         fail_msg: Name some of its nodes (-e nodes=10.0.0.21:6379,10.0.0.22:6379)
         quiet: true
 
+    - name: See whether it is adopted already
+      ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
+      environment: "{{ keyway_cli_environment }}"
+      register: keyway_status
+      changed_when: false
+      failed_when: false
+      check_mode: false
+
     - name: Tell the metadata service of it
+      when: (nodes | default('')).split(',')[0] | to_json not in keyway_status.stdout
       ansible.builtin.command: >-
         keyway-cli attach {{ (nodes | default("")).split(',') | join(' ') }}
         --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
@@ -33,3 +42,5 @@
   become: true
   roles:
     - keyway_proxy
+    - role: keyway_address
+      when: keyway_address | length > 0

@@ -24,3 +24,32 @@
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
+
+# Those clients do notice: their connections end, and they connect again.
+- name: The virtual address
+  hosts: keyway_proxies
+  become: true
+  gather_facts: false
+  roles:
+    - role: keyway_common
+  tasks:
+    - name: Have another proxy take it
+      when: keyway_address | length > 0 and groups['keyway_proxies'] | length > 1
+      block:
+        - name: See who holds it
+          ansible.builtin.command: ip -oneline address show to {{ keyway_address }}
+          register: keyway_held
+          changed_when: false
+          check_mode: false
+
+        - name: Let go of it
+          ansible.builtin.systemd:
+            name: keepalived
+            state: restarted
+          when: keyway_held.stdout | length > 0
+
+        - name: Wait until it is served again
+          ansible.builtin.wait_for:
+            host: "{{ keyway_address }}"
+            port: "{{ keyway_proxy_port }}"
+            timeout: 5

@@ -7,6 +7,8 @@ all:
     keyway_secret: "{{ lookup('env', 'KEYWAY_SECRET') }}"
     keyway_redis_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
     keyway_requirepass: "{{ lookup('env', 'KEYWAY_REQUIREPASS') }}"
+    # One address for the applications, held by whichever proxy serves.
+    # keyway_address: 10.0.0.10
 
   hosts:
     one: { ansible_host: 10.0.0.11 }
@@ -34,6 +36,7 @@ all:
         two: { keyway_meta_id: 2 }
         three: { keyway_meta_id: 3 }
 
+    # Better on machines of their own: a primary that dies together with a proxy is replaced five seconds later.
     keyway_proxies:
       hosts:
         four:

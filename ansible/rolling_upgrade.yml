@@ -20,7 +20,8 @@
         name: keyway_common
         tasks_from: install
       vars:
-        keyway_package: keyway-meta
+        keyway_install: [keyway-cli, keyway-meta]
+        keyway_upgrades: true
 
 - name: Redis nodes
   hosts: keyway_shards
@@ -36,6 +37,14 @@
         name: keyway_cluster
         tasks_from: check
 
+    - name: Upgrade keyway-cli
+      ansible.builtin.include_role:
+        name: keyway_common
+        tasks_from: install
+      vars:
+        keyway_install: [keyway-cli]
+        keyway_upgrades: true
+
     - name: See whether there is a newer Redis
       ansible.builtin.apt:
         name: redis-server
@@ -50,10 +59,11 @@
         tasks_from: hand_on
       when: keyway_newer is changed
 
-    - name: Upgrade Redis
+    - name: Upgrade Redis # noqa: no-handler
       ansible.builtin.apt:
         name: [redis-server, redis-tools]
         state: latest # noqa: package-latest
+      when: keyway_newer is changed
 
 - name: Proxies
   hosts: keyway_proxies
@@ -70,7 +80,8 @@
         name: keyway_common
         tasks_from: install
       vars:
-        keyway_package: keyway-proxy
+        keyway_install: [keyway-cli, keyway-proxy]
+        keyway_upgrades: true
 
     - name: Wait until it serves
       ansible.builtin.wait_for:

@@ -36,6 +36,13 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Give up the virtual address
+      ansible.builtin.systemd:
+        name: keepalived
+        state: stopped
+        enabled: false
+      when: inventory_hostname in groups['keyway_proxies'] and keyway_address | length > 0
+
     - name: Stop the proxy
       ansible.builtin.systemd:
         name: keyway-proxy

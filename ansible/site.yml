@@ -23,3 +23,5 @@
   become: true
   roles:
     - keyway_proxy
+    - role: keyway_address
+      when: keyway_address | length > 0

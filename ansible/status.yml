@@ -11,6 +11,7 @@
       environment: "{{ keyway_cli_environment }}"
       register: keyway_said
       changed_when: false
+      check_mode: false
       failed_when: keyway_said.rc not in [0, 3]
       loop:
         - status

@@ -35,6 +35,7 @@ struct saver {
     struct kw_cli_redis_node at; /* own */
     const redisReply *shard;     /* in the cluster */
     char *file;                  /* own; absolute */
+    long long saves;             /* its rdb_saves with ours: while it says so, no later save has replaced the file */
 };
 
 struct snapshot {
@@ -92,6 +93,7 @@ static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, cons
         redisReply *info = kw_cli_redis_node_text(&saver->at, "INFO persistence");
         if (info == NULL) return false;
         bool idle = is_idle(info->str), good = kw_cli_info_is(info->str, "rdb_last_bgsave_status", "ok");
+        if (idle && !saver->saves) saver->saves = kw_cli_info_number(info->str, "rdb_saves") + 1;
         freeReplyObject(info);
         if (idle && !good) kw_report_error("%s could not write its file; its log says why", saver->at.name);
         if (idle) return good;
@@ -177,7 +179,7 @@ static void show_json(const struct snapshot *snapshot, struct kw_str *out) {
         kw_cli_json_text(out, saver->at.name);
         kw_str_append_text(out, ", \"file\": ");
         kw_cli_json_text(out, saver->file);
-        kw_str_append_text(out, ", \"slots\": ");
+        kw_str_printf(out, ", \"saves\": %lld, \"slots\": ", saver->saves);
         kw_cli_json_value(out, kw_cli_map_get(saver->shard, "slots"));
         kw_str_append_text(out, "}");
     }

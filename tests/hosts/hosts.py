@@ -27,7 +27,8 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STATE = pathlib.Path(os.environ.get("KEYWAY_HOSTS", ROOT / "build-hosts"))
-TREE, DISKS, PACKAGES, KEY = STATE / "tree", STATE / "disks", STATE / "packages", STATE / "key"
+RELEASE = os.environ.get("KEYWAY_HOSTS_RELEASE", "")  # bookworm or trixie; empty: that of this machine
+TREE, DISKS, PACKAGES, KEY = STATE / ("tree" + RELEASE), STATE / "disks", STATE / "packages", STATE / "key"
 NETWORK = "10.78.0"
 SWITCH = "keyway-switch"  # the namespace of the bridge
 # Of the machine, not of a host: the clock, devices, modules, the kernel's log.
@@ -35,7 +36,7 @@ KEPT = ",".join("-" + name for name in "sys_time sys_module sys_rawio sys_boot s
 CONFINED = ["setpriv", "--bounding-set=" + KEPT, "--inh-caps=" + KEPT]
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
 # What the playbooks install, beside Keyway's own packages.
-WANTED = "redis-server redis-tools adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
+WANTED = "redis-server redis-tools keepalived adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
 BOOT_S = 60
 
 
@@ -60,7 +61,7 @@ def mirror():
     for line in lines.splitlines():
         uri, release, component = line.split(" ", 2)
         if component == "main" and re.fullmatch("bookworm|trixie", release):
-            return uri, release
+            return uri, RELEASE or release
     sys.exit("hosts: apt has no source of Debian 12 or 13 here")
 
 
@@ -158,6 +159,7 @@ class Host:
 
     def plug_in(self):
         if os.path.exists("/run/netns/" + self.namespace):
+            ip("-n", SWITCH, "link", "delete", self.name)
             ip("netns", "delete", self.namespace)
         ip("netns", "add", self.namespace)
         ip("link", "add", "eth0", "address", self.mac, "netns", self.namespace, "type", "veth", "peer", "name", self.name, "netns", SWITCH)
@@ -200,9 +202,13 @@ class Host:
                 sys.exit("hosts: %s did not boot:\n%s" % (self.name, (self.folder / "console").read_text()))
             time.sleep(0.1)
 
+    def cable(self, state):
+        ip("-n", SWITCH, "link", "set", self.name, state)
+
     def crash(self):
         pid = self.pid()
         if pid:
+            self.cable("down")  # or its kernel would say goodbye on every connection
             os.kill(pid, signal.SIGKILL)
         while self.pid():
             time.sleep(0.05)

@@ -8,6 +8,7 @@ requests were answered by an error, and how long clients waited at most.
 """
 
 import json
+import os
 import pathlib
 import signal
 import sys
@@ -19,13 +20,14 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "integratio
 import harness  # noqa: E402
 
 CLIENTS, PAUSE_S, BATCH, PASSWORD = 4, 0.002, 500, "clients"
+PATIENCE_S = float(os.environ.get("PATIENCE_S", "15"))  # a machine that dies tells nobody
 stop = threading.Event()
 
 
 class Writer(threading.Thread):
     def __init__(self, number, proxies):
         super().__init__(daemon=True)
-        self.name, self.proxies = "load:%d" % number, proxies[number % len(proxies) :] + proxies[: number % len(proxies)]
+        self.name, self.proxies = "load:%d:%d" % (os.getpid(), number), proxies[number % len(proxies) :] + proxies[: number % len(proxies)]
         self.acknowledged, self.errors, self.waits, self.reconnects = 0, [], [], 0
         self.client = None
 
@@ -33,7 +35,7 @@ class Writer(threading.Thread):
         while True:
             host, port = self.proxies[self.reconnects % len(self.proxies)].split(":")
             try:
-                return harness.Client(int(port), host, timeout=15, password=PASSWORD)
+                return harness.Client(int(port), host, timeout=PATIENCE_S, password=PASSWORD)
             except (OSError, harness.ConnectionClosed):
                 self.reconnects += 1
                 time.sleep(0.01)

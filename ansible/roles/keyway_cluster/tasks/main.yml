@@ -4,14 +4,14 @@
   register: keyway_status
   changed_when: false
   check_mode: false
-  failed_when: keyway_status.rc not in [0, 3]
+  failed_when: keyway_status.rc not in [0, 3] and not ansible_check_mode
   retries: 20
   delay: 1
-  until: keyway_status.rc in [0, 3]
+  until: keyway_status.rc in [0, 3] or ansible_check_mode # before the first run there is nobody to ask
 
 - name: Compare it with the inventory
   ansible.builtin.set_fact:
-    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list }}"
+    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3] else [] }}"
     keyway_wanted: >-
       {%- set shards = {} -%}
       {%- for host in groups['keyway_shards'] -%}
@@ -55,3 +55,12 @@
     - item.1 not in keyway_known
     - keyway_known | length == 0 or item.0.all | intersect(keyway_known) | length > 0
     - item.1 != item.0.all | first or keyway_known | length > 0
+
+# A run was interrupted when they had joined.
+- name: Give slots to shards that have none
+  ansible.builtin.command: keyway-cli rebalance --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  changed_when: true
+  when:
+    - keyway_rebalance and keyway_known | length > 0
+    - (keyway_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0

@@ -10,6 +10,11 @@ keyway_packages: "{{ playbook_dir }}/../build-package/packages"
 keyway_secret: ""
 keyway_redis_password: ""
 keyway_requirepass: ""
+# A second password for clients, while they change from one to the other.
+keyway_requirepass_also: ""
+
+# A free address of the proxies' network that one of them holds at any time (role keyway_address). Empty: none.
+keyway_address: ""
 
 # The user that Keyway is at the Redis nodes. All others are switched off there.
 keyway_redis_user: keyway
@@ -30,3 +35,6 @@ keyway_cli_environment:
   KEYWAY_SECRET: "{{ keyway_secret }}"
   KEYWAY_CLUSTER_PASSWORD: "{{ keyway_redis_password }}"
   KEYWAY_REQUIREPASS: "{{ keyway_requirepass }}"
+
+# The Redis node of this machine, for redis-cli with REDISCLI_AUTH.
+keyway_redis_cli: redis-cli -e -h {{ keyway_ip }} -p {{ keyway_redis_port }} --user {{ keyway_redis_user }}

@@ -1,6 +1,6 @@
 argument_specs:
   main:
-    short_description: "What all roles share: the system is looked at, the secrets are there, keyway-cli is installed"
+    short_description: "What all roles share: the system is looked at, the secrets are there"
     options:
       keyway_ip:
         type: str
@@ -31,3 +31,9 @@ argument_specs:
       keyway_proxy_port:
         type: int
         description: Port of the proxies, for applications
+      keyway_requirepass_also:
+        type: str
+        description: A second password for clients, while they change from one to the other
+      keyway_address:
+        type: str
+        description: Virtual address of the proxies; empty is none

@@ -18,8 +18,3 @@
       - ansible_distribution_major_version in ['12', '13']
     fail_msg: These roles are for Debian 12 and 13
     quiet: true
-
-- name: Install keyway-cli
-  ansible.builtin.include_tasks: install.yml
-  vars:
-    keyway_package: keyway-cli

@@ -9,7 +9,7 @@
     name: keyway_common
     tasks_from: install
   vars:
-    keyway_package: keyway-meta
+    keyway_install: [keyway-cli, keyway-meta]
 
 # The data folder keeps who the node is, so this is written once.
 - name: See whether the node has begun
@@ -35,14 +35,8 @@
     mode: "0640"
   when: not keyway_first.stat.exists
 
-- name: Configure the metadata service
-  ansible.builtin.template:
-    src: meta.conf.j2
-    dest: /etc/keyway/meta.conf
-    owner: keyway
-    group: keyway
-    mode: "0640"
-  notify: Restart the metadata node
+- name: Write the configuration
+  ansible.builtin.import_tasks: configure.yml
 
 - name: Start the metadata service
   ansible.builtin.systemd:
@@ -50,7 +44,6 @@
     enabled: true
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
-  register: keyway_started
 
 - name: Make it a member
   ansible.builtin.command: >-
@@ -59,6 +52,3 @@
   changed_when: true
   throttle: 1
   when: not keyway_first.stat.exists and keyway_members.rc == 0
-
-- name: Put changes into effect
-  ansible.builtin.meta: flush_handlers

@@ -3,16 +3,10 @@
     name: keyway_common
     tasks_from: install
   vars:
-    keyway_package: keyway-proxy
+    keyway_install: [keyway-cli, keyway-proxy]
 
-- name: Configure the proxy
-  ansible.builtin.template:
-    src: proxy.conf.j2
-    dest: /etc/keyway/proxy.conf
-    owner: keyway
-    group: keyway
-    mode: "0640"
-  notify: Restart the proxy
+- name: Write the configuration
+  ansible.builtin.import_tasks: configure.yml
 
 - name: Start the proxy
   ansible.builtin.systemd:
@@ -20,10 +14,6 @@
     enabled: true
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
-  register: keyway_started
-
-- name: Put changes into effect
-  ansible.builtin.meta: flush_handlers
 
 - name: Wait until it serves
   ansible.builtin.wait_for:

@@ -4,7 +4,7 @@
 keyway_shard: ""
 
 # Leave a third of the machine's memory to forks and buffers. "0": no limit, and at the end the kernel kills Redis.
-redis_maxmemory: "{{ (ansible_memtotal_mb * 0.6) | int }}mb"
+redis_maxmemory: "{{ (redis_room.stdout_lines[0] | int * 0.6) | int }}mb"
 # With another policy than noeviction queues, locks and limiters lose keys when memory is full.
 redis_maxmemory_policy: noeviction
 

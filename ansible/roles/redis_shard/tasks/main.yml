@@ -1,8 +1,12 @@
-- name: Look at the memory
-  ansible.builtin.setup:
-    gather_subset: ["!all", hardware]
-    filter: ansible_memtotal_mb
-  when: ansible_memtotal_mb is not defined
+- name: Is there room
+  ansible.builtin.import_tasks: room.yml
+
+- name: Install keyway-cli
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: install
+  vars:
+    keyway_install: [keyway-cli]
 
 - name: Install Redis
   ansible.builtin.apt:
@@ -17,6 +21,7 @@
     owner: redis
     group: redis
     mode: "0640"
+  diff: false # it has secrets
   notify: Restart Redis
 
 - name: Have it read last, so that it wins
@@ -24,6 +29,7 @@
     path: /etc/redis/redis.conf
     line: include /etc/redis/keyway.conf
     regexp: ^include /etc/redis/keyway\.conf
+  ignore_errors: "{{ ansible_check_mode }}" # before the first run there is no Redis
   notify: Restart Redis
 
 - name: Start Redis
@@ -31,6 +37,7 @@
     name: redis-server
     enabled: true
     state: started
+  ignore_errors: "{{ ansible_check_mode }}"
 
 - name: Put changes into effect
   ansible.builtin.meta: flush_handlers

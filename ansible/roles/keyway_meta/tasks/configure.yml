@@ -1,0 +1,21 @@
+- name: Configure the metadata service
+  ansible.builtin.template:
+    src: meta.conf.j2
+    dest: /etc/keyway/meta.conf
+    owner: keyway
+    group: keyway
+    mode: "0640"
+  diff: false # it has secrets
+
+# One after the other. The time of the file decides, so that a run which was interrupted here is made up for.
+- name: Restart the metadata node if it runs with an older configuration
+  ansible.builtin.shell: |
+    set -e
+    systemctl --quiet is-active keyway-meta || exit 0
+    began=$(systemctl show --value --timestamp=us+utc --property=InactiveExitTimestamp keyway-meta)
+    [ -n "$(find /etc/keyway/meta.conf -newermt "$began")" ] || exit 0
+    systemctl restart keyway-meta
+    echo restarted
+  register: keyway_restart
+  changed_when: keyway_restart.stdout == 'restarted'
+  throttle: 1

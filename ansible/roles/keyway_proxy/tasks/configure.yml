@@ -1,0 +1,21 @@
+- name: Configure the proxy
+  ansible.builtin.template:
+    src: proxy.conf.j2
+    dest: /etc/keyway/proxy.conf
+    owner: keyway
+    group: keyway
+    mode: "0640"
+  diff: false # it has secrets
+
+# One after the other. The time of the file decides, so that a run which was interrupted here is made up for.
+- name: Restart the proxy if it runs with an older configuration
+  ansible.builtin.shell: |
+    set -e
+    systemctl --quiet is-active keyway-proxy || exit 0
+    began=$(systemctl show --value --timestamp=us+utc --property=InactiveExitTimestamp keyway-proxy)
+    [ -n "$(find /etc/keyway/proxy.conf -newermt "$began")" ] || exit 0
+    systemctl restart keyway-proxy
+    echo restarted
+  register: keyway_restart
+  changed_when: keyway_restart.stdout == 'restarted'
+  throttle: 1
