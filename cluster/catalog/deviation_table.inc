@@ -34,7 +34,7 @@ GENERAL("Commands over several slots",
         "MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by slot. This is not one step: another client may see some parts done and others not. If a part fails the reply is its error, never a nil or a short count. Any other command with keys in several slots is refused with `-CROSSSLOT`, which names two of the keys and a hash tag that would help; with `cross-slot yes` [it is done all the same](cross-slot.md), in one step.")
 GENERAL("Commands for every shard",
         "DBSIZE, KEYS, FLUSHALL, SCRIPT LOAD and the like run at each shard in its own moment. If one shard fails the reply is its error, while the others have done their part; a write is then `-INDOUBT` where the error would say that it did not run.")
-GENERAL("Databases", "Database 0 is spread over all shards. Each of 1 to 15 lies whole in one slot, where every command may combine its keys as in a single Redis: [databases](databases.md). SWAPDB is refused, and so are SELECT of another database inside MULTI, and functions other than those of Keyway's library in databases 1 to 15.")
+GENERAL("Databases", "Database 0 is spread over all shards. Each of 1 to 15 lies whole in one slot, where every command may combine its keys as in a single Redis: [databases](databases.md). SWAPDB is refused, and so is SELECT of another database inside MULTI.")
 GENERAL("Order",
         "What a client sends for one slot runs in that order, through redirects, slot moves and failovers; replies leave in the order of the commands. Across slots the shards run at the same time, so nothing is promised of the order there, but that PUBLISH and SPUBLISH wait for the client's writes before them: who hears the message may look at once. With `read-from` other than `primary` a read may be older than the client's own last write.")
 GENERAL("Long scripts",
@@ -48,9 +48,9 @@ GENERAL("Commands that block",
 GENERAL("Large values",
         "An argument of 1 MiB and more flows through without being kept. If its node is lost in the middle, the reply is `-TRYAGAIN`: the command did not run.")
 GENERAL("Transactions",
-        "MULTI to EXEC runs at one shard, so all keys, those that are watched too, must share a slot. Inside MULTI, what the proxy answers and what goes to every shard is refused, for it could not be part of the one step: SUBSCRIBE and its like, AUTH, HELLO, CLIENT, CONFIG, COMMAND, INFO, SCAN, DBSIZE, FLUSHALL, SCRIPT LOAD and others. EXEC then answers `-EXECABORT`. PING, ECHO, TIME, SELECT and UNWATCH are answered by the node.")
+        "MULTI to EXEC runs at one shard, so all keys, those that are watched too, must share a slot. Inside MULTI, what the proxy answers and what goes to every shard is refused, for it could not be part of the one step: SUBSCRIBE and its like, AUTH, HELLO, CLIENT, CONFIG, COMMAND, INFO, SCAN, DBSIZE, FLUSHALL, SCRIPT LOAD and others. EXEC then answers `-EXECABORT`. PING, ECHO, TIME, SELECT and UNWATCH are answered by the node. With `cross-slot yes` [keys may be anywhere, and most of these are served](cross-slot.md).")
 GENERAL("Scripts and functions",
-        "All keys must be declared and share a slot; one without keys runs at any shard. What it calls sees the keys of that shard only (DBSIZE, SCAN, RANDOMKEY), a key that another shard serves is an error of the script, and so is SELECT of another database. What administers a node (CLUSTER RESET, SLOWLOG, SWAPDB, MIGRATE and the like) no script may call: `-NOPERM`; [security](security.md) says how.")
+        "Without [`cross-slot yes`](cross-slot.md) all keys must be declared and share a slot; one without keys runs at any shard. What it calls sees the keys of that shard only (DBSIZE, SCAN, RANDOMKEY), a key that another shard serves is an error of the script, and so is SELECT of another database. What administers a node (CLUSTER RESET, SLOWLOG, SWAPDB, MIGRATE and the like) no script may call: `-NOPERM`; [security](security.md) says how.")
 GENERAL("Pub/sub",
         "Channels and patterns live at one shard, the home: the one that owns the lowest slot. There messages have one order, as in one Redis. The count that PUBLISH answers is right for the clients of this proxy process; at other proxy processes each worker with a subscriber counts as one. What a *script* publishes is counted as its shard sees it: each worker with a subscriber once, and none when the script runs at another shard than the home. The messages themselves arrive in all cases. PUBLISH inside a MULTI with keys is sent from the shard of these keys.")
 GENERAL("Keyspace notifications", "They come from every shard. Between those of different shards there is no order.")
@@ -130,19 +130,19 @@ DEVIATION("del", "Over several slots not one step; after an error some keys are 
 DEVIATION("exists", "Over several slots the keys are not looked at in one moment.")
 DEVIATION("keys", "The shards are not asked in one moment.")
 DEVIATION("scan", "A cursor carries the number of the shard and names the process that gave it, so it is not one of Redis's, and is good at every proxy, but at Keyway only. When the shard has a new primary, or its primary was restarted, the shard is begun anew: keys may come twice, none is missed. One call goes on to further shards, 16 at most, while it has less than COUNT asks for. When slots have moved to other shards during the scan, all shards are visited again.")
-DEVIATION("fenced", "FENCED name token COMMAND ...: runs a command of one slot, unless a higher token of that lock was seen there (-STALETOKEN). It runs in a script: whole numbers beyond 2^53 are rounded, and where there is nothing RESP2 has one kind of nil. [Locks](locks.md) says what it is for. The tokens are keys of their own, which SCAN and RANDOMKEY do not show; KEYS and DBSIZE do.")
+DEVIATION("fenced", "FENCED name token COMMAND ...: runs a command of one slot, unless a higher token of that lock was seen there (-STALETOKEN). It runs in a script: whole numbers beyond 2^53 are rounded, and where there is nothing RESP2 has one kind of nil. [Locks](locks.md) says what it is for. The tokens are keys of their own, which SCAN, KEYS and RANDOMKEY do not show; DBSIZE counts them.")
 DEVIATION("hscan", "A cursor names the process that gave it. When another one answers, since the shard has a new primary or its primary was restarted, the proxy begins anew: elements may come twice, none is missed. In MULTI and in scripts the cursor is the node's own, as in Redis: after a failover it misses elements. With `read-from` other than `primary`, all calls for a key read at one replica.")
 DEVIATION("sscan", "As HSCAN.")
 DEVIATION("zscan", "As HSCAN.")
-DEVIATION("sort", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does.")
-DEVIATION("sort_ro", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does.")
+DEVIATION("sort", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does, and with `cross-slot yes`.")
+DEVIATION("sort_ro", "BY with a pattern and GET are refused by the nodes: in a cluster the keys that they name may be elsewhere. BY with a constant (no `*`) works. In databases 1 to 15 all of it does, and with `cross-slot yes`.")
 DEVIATION("touch", "Over several slots the keys are not looked at in one moment.")
 DEVIATION("unlink", "Over several slots not one step; after an error some keys are gone and others not.")
 DEVIATION("wait", "The number of replicas is the least over the shards, for what the client wrote may be at any of them.")
 
 /* ---- Strings. */
 DEVIATION("mget", "Over several slots the values are not of one moment.")
-DEVIATION("mset", "Over several slots not one step; after an error some keys are set and others not.")
+DEVIATION("mset", "Over several slots not one step; after an error some keys are set and others not. With `mset-atomic yes` it is one.")
 
 /* ---- Blocking. */
 #define BLOCKED "After a lost link or a failover the client goes on waiting at the shard's new primary, for the time that is left, behind those who wait there already. Should the node have answered in the very moment when the link was lost, what it took is gone, and nobody is told."
