@@ -4,9 +4,9 @@
 local busy,me=false,call('CLUSTER','MYID')
 for i=3,#ARGV do
   local mark=own(ARGV[i],'m')
-  if ARGV[2]=='0' then try('UNLINK',mark)
+  if ARGV[2]=='0' then enter('UNLINK',mark)
   else
-    busy=busy or try('EXISTS',own(ARGV[i],'l'))==1
+    busy=busy or enter('EXISTS',own(ARGV[i],'l'))==1
     try('SET',mark,me,'PX',ARGV[2]) -- where it moves with its slot all the same, it means nothing
   end
 end

@@ -5,7 +5,10 @@
 
 static const char before[] =
     "do local K,A=KEYS,ARGV local n=#A local m=n-A[n]-1 A[n]=nil for i=m+1,n-1 do local k=A[i] K[i-m],A[i]=k,nil "
-    "k=redis.pcall('EXISTS',k) if k~=1 and k~=0 then return {'BUSY','',''} end end end return {'OK',0,(function() ";
+    "k=redis.pcall('EXISTS',k) if k~=1 and k~=0 then return {'BUSY','',''} end end "
+    /* So each slot is entered from another one, as the script may do: see enter() in head.lua. */
+    "if redis.REDIS_VERSION_NUM>=0x70400 and type(redis.pcall('EXISTS',K[1]))=='table' then return {'BUSY','',''} end "
+    "end return {'OK',0,(function() ";
 static const char behind[] = "\nend)() or false}";
 
 void kw_direct_init(struct kw_direct *direct, const struct kw_arg *text, const char *sha1, const struct kw_arg *words,

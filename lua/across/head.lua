@@ -6,6 +6,8 @@ local seen,locked={},{}
 local function own(tag,what) return 'keyway:{'..tag..'}'..what end
 local function quiet() redis.set_repl(redis.REPL_NONE) end
 local function loud() redis.set_repl(redis.REPL_ALL) end
+-- The first command in a slot that may be shut. Redis 7.4 and 8.0 would look for its key in the slot of the command before.
+local function enter(...) if redis.REDIS_VERSION_NUM>=0x70400 then call('PING') end return try(...) end
 local function shut(slot)
   if not try('CLUSTER','SETSLOT',slot,'MIGRATING',ARGV[1]).err then return end
   for id,role in call('CLUSTER','NODES'):gmatch('(%x+) %S+ (%S+) %S+ %d+ %d+ %d+ connected') do
@@ -16,7 +18,7 @@ end
 -- from here on neither SCRIPT KILL nor maxmemory stops it half-way.
 local function look(slot,tag)
   if seen[slot] then return true end
-  local locks=own(tag,'l') local has=try('EXISTS',locks)
+  local locks=own(tag,'l') local has=enter('EXISTS',locks)
   if type(has)=='table' then return false end
   if has==1 then call('HDEL',locks,'') call('CLUSTER','SETSLOT',slot,'STABLE') locked[slot]=true end
   seen[slot]=locks return true

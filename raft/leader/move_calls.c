@@ -16,7 +16,16 @@
 #include "cluster/moves/plan.h"
 #include "raft/leader/expiry.h"
 
+/* Where a slot moves, Redis 7.4 and 8.0 look for a key in the slot of the command before: PING has none. */
+#define FRESH_SLOTS                                                                                                    \
+    "local redis, node = redis, redis\n"                                                                               \
+    "local function fresh(call) return function(...) node.call('PING') return call(...) end end\n"                     \
+    "if node.REDIS_VERSION_NUM >= 0x70400 then\n"                                                                      \
+    "  redis = {call = fresh(node.call), pcall = fresh(node.pcall), error_reply = node.error_reply}\n"                 \
+    "end\n"
+
 #define ON_TIME                                                                                                        \
+    FRESH_SLOTS                                                                                                        \
     "local now = redis.call('TIME')\n"                                                                                 \
     "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
 

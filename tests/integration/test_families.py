@@ -323,7 +323,7 @@ class Live(harness.ProxyTest):
         c.ok("ZADD", "board:1:top", 1, "nx")
         c.ok("ZINCRBY", "board:1:top", 1, "z" * 99)
         c.ok("EVAL", "return 1", 1, "board:{1}:top")
-        c.ok("EVAL", "local t = redis.call('TIME') repeat local n = redis.call('TIME') until (n[1] - t[1]) * 1000000 + n[2] - t[2] > 30000 return 1", 1, "board:{1}:top")
+        c.ok("EVAL", harness.LUA_BUSY + "busy(0.03) return 1", 1, "board:{1}:top")
         self.assertEqual(c("ZCARD", "board:1:top"), 2)
         stats = self.stats("b")
         self.assertEqual([stats[n] for n in ("calls", "untagged", "long_members", "slow_scripts")], [6, 3, 2, 1])

@@ -33,6 +33,12 @@ class Valkey(harness.ProxyTest):
         self.assertError(c("RENAME", "a", "b"), "CROSSSLOT")
         self.assertEqual(c("DBSIZE"), 0)
 
+    def test_reads_over_slots(self):
+        with self.start_proxy({"cross-slot": "yes"}).client() as c:
+            self.assertEqual([c("SADD", "a", 1, 2), c("SADD", "b", 2, 3), c("SINTER", "a", "b")], [2, 2, [b"2"]])
+            self.assertError(c("SMOVE", "a", "b", 1), "CROSSSLOT")
+            self.assertEqual(c("DEL", "a", "b"), 2)
+
     def test_slot_move(self):
         c = self.client()
         slot = harness.slot_of("{vk}")
