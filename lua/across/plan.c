@@ -15,10 +15,10 @@ enum {
     NOBODY_US = 10 * 1000,       /* the slot has no owner, or the node says "not now" */
     LEAVE_US = 10 * 1000 * 1000, /* then sweeps finish it */
     REPELLED = 6,                /* then it insists */
-    STUCK_US = 100 * 1000,
-    INSISTS_KEYS = 256,      /* more cannot be locked one after the other before the deadline */
-    LIGHT_BYTES = 16 * 1024, /* such a value travels in less time than it takes to begin anew at its shard */
-    PEEKS = 2,               /* vain attempts to read without locks */
+    STUCK_MS = 100,              /* a lock of this age is not about to go */
+    INSISTS_KEYS = 256,          /* more cannot be locked one after the other before the deadline */
+    LIGHT_BYTES = 16 * 1024,     /* such a value travels in less time than it takes to begin anew at its shard */
+    PEEKS = 2,                   /* vain attempts to read without locks */
 };
 
 struct kw_across_text_kept {
@@ -264,11 +264,11 @@ static void meet(struct kw_across *plan, const struct kw_across_answer *answer, 
     bool known = kw_across_read_lock(&answer->lock, &plan->old);
     plan->met = known && now->wall_ms > plan->old.deadline_ms;
     /* To insist helps against many that come and go. Behind one that is stuck it would only hold up others. */
-    if (known && strcmp(before, plan->old.id) != 0) {
-        plan->repelled++;
-        plan->repelled_us = now->us;
-    } else if (now->us - plan->repelled_us > STUCK_US) {
+    if (!known) return;
+    if (now->wall_ms + plan->skew_ms > plan->old.deadline_ms - KW_ACROSS_TTL_MS + STUCK_MS) {
         plan->repelled = 0;
+    } else if (strcmp(before, plan->old.id) != 0) {
+        plan->repelled++;
     }
 }
 

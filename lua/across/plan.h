@@ -154,9 +154,8 @@ struct kw_across {
     bool peeks;    /* this attempt locks nothing */
     unsigned vain; /* attempts of this kind after which keys were touched, or locked */
     bool lockless;
-    unsigned repelled;    /* how many others' locks it has met */
-    uint64_t repelled_us; /* when it first met the last one */
-    bool insists;         /* this attempt waits for locks */
+    unsigned repelled; /* how many others' locks it has met */
+    bool insists;      /* this attempt waits for locks */
     long long max_bytes;
     long long home_bytes; /* of the value for whose sake `home` was chosen; 0: none is large */
     bool again;           /* RELEASE is followed by a new attempt */
