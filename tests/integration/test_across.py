@@ -8,6 +8,7 @@ Keyway's own: locks that nobody releases, what stays hidden, what a script may n
 import itertools
 import os
 import string
+import threading
 import time
 
 import harness
@@ -16,6 +17,7 @@ import test_random
 from harness import slot_of
 
 COMMANDS = int(os.environ.get("KEYWAY_RANDOM_COMMANDS", "0")) or 6000
+QUEUED = {}  # by thread: the commands since MULTI
 LINE = b"return {redis.call('INCR', KEYS[1]), redis.call('DECR', KEYS[2])}"
 
 
@@ -284,6 +286,17 @@ class Across(test_random.Random):
             self.assertEqual(c("LCS", self.a, self.b), b"5")
             self.assertEqual(c.pipeline([("MULTI",), ("GET", self.a), ("GET", self.b), ("EXEC",)])[-1], [b"5", b"5"])
             self.assertIn("meta-nodes", c.pipeline([("MULTI",), ("INCR", self.a), ("GET", self.b), ("EXEC",)])[-2].text)
+
+    def same(self, command, got, got_raw, want, want_raw):
+        """What has no order has none in the reply to EXEC either."""
+        same, queued = super().same, QUEUED.setdefault(threading.get_ident(), [])
+        if command == ["MULTI"]:
+            queued.clear()
+        elif want_raw == b"+QUEUED\r\n":
+            queued.append(command)
+        elif command == ["EXEC"] and got_raw != want_raw and sorted(got_raw) == sorted(want_raw):
+            return all(same(c, g, repr(g), w, repr(w)) for c, g, w in zip(queued, got, want, strict=True))
+        return same(command, got, got_raw, want, want_raw)
 
     def one_client(self, number, count):
         generator, history, done = Generator(harness.SEED, number), [], 0

@@ -252,7 +252,7 @@ class Random(harness.JudgedTest):
             return True
         name = harness.to_bytes(command[0]).upper()
         if name in UNORDERED and isinstance(got, list) and isinstance(want, list):
-            if name == b"HGETALL":
+            if name == b"HGETALL" and not any(isinstance(pair, tuple) for pair in want):
                 return sorted(zip(got[::2], got[1::2])) == sorted(zip(want[::2], want[1::2]))
             return sorted(got) == sorted(want)
         return False
