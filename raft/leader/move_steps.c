@@ -262,7 +262,7 @@ static void mark(struct kw_moves *moves) {
 static void mend_expiries(struct kw_moves *moves, const redisReply *expiries) {
     struct kw_move_call asking = {0}, call = {0};
     kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EXACT);
-    kw_move_call_number(&call, respite_ms(moves) + 1);
+    kw_move_call_number(&call, (long long)((kw_clock_us() - moves->doing_us) / 1000) + 2); /* both nodes round */
     for (size_t i = 0; i < expiries->elements; i++) {
         kw_move_call_word(&call, expiries->element[i]->str, expiries->element[i]->len);
     }

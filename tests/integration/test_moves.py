@@ -459,6 +459,13 @@ class Moves(harness.ProxyTest):
         self.assertEqual(c.pipeline([("PEXPIRETIME", name) for name in names]), [self.expiry(i) for i in range(len(names))])
         c.ok("DEL", *names)
 
+    def test_expiries_are_exact_at_any_pace(self):
+        """Large pieces are long on their way, and no break follows them."""
+        for node in self.meta.running():
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "move-*"))
+            node("CONFIG", "SET", "move-share", 100, "move-max-block-ms", 200)
+        self.test_expiries_are_exact()
+
     def is_atomic(self):
         return int(self.cluster.nodes[0].info("server").get("valkey_version", "0").split(".")[0]) >= 9
 
