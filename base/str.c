@@ -99,6 +99,11 @@ void kw_str_resp_count(struct kw_str *str, unsigned long long count) {
     kw_str_resp_bulk(str, line + 1, kw_resp_header(line, ':', count) - 3);
 }
 
+void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value) {
+    kw_str_resp_text(str, name);
+    kw_str_resp_int(str, value);
+}
+
 void kw_str_resp_int(struct kw_str *str, long long value) {
     if (value >= 0) {
         header(str, ':', (size_t)value);

@@ -105,11 +105,6 @@ void kw_advice_note(struct kw_advice *advice, const struct kw_meeting *meeting) 
 
 /* ---- telling */
 
-static void put_pair(struct kw_str *out, const char *name, uint64_t number) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_int(out, (long long)number);
-}
-
 static void print_row(const struct row *row, int resp, struct kw_str *out) {
     struct kw_str keys = {0}, command = {0};
     const char *effect;
@@ -131,10 +126,10 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_text(out, "example");
     kw_str_resp_array(out, 2);
     for (size_t i = 0; i < 2; i++) kw_str_resp_bulk(out, row->examples[i].name, row->examples[i].len);
-    put_pair(out, "commands", row->commands);
-    put_pair(out, "refused", row->refused);
-    put_pair(out, "runs", row->runs);
-    put_pair(out, "total_us", row->us);
+    kw_str_resp_named_int(out, "commands", (long long)row->commands);
+    kw_str_resp_named_int(out, "refused", (long long)row->refused);
+    kw_str_resp_named_int(out, "runs", (long long)row->runs);
+    kw_str_resp_named_int(out, "total_us", (long long)row->us);
     kw_str_resp_text(out, "advice");
     kw_str_resp_text(out, command.data);
     kw_str_resp_text(out, "effect");

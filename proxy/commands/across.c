@@ -60,8 +60,7 @@ static bool may(const struct kw_session *session, const struct kw_command *cmd, 
     if (!kw_across_is_on(session)) return false;
     if (writes(cmd) && !session->worker->server->follow) {
         why = "to write over several slots needs the metadata service (meta-nodes): without it nobody shuts again what "
-              "was "
-              "locked when a primary is replaced";
+              "was locked when a primary is replaced";
     } else if (writes(cmd) && kw_across_is_lockless(session->worker)) {
         why =
             "to write over several slots needs Redis nodes: Valkey lets no script lock single keys. A common hash tag, "
@@ -270,7 +269,8 @@ static void put_command(struct kw_worker *worker, struct job *job, const struct 
         put_call(worker, job, cmd, argv, argc);
     } else if (says_ok(cmd)) {
         put_reply(job, "=status", "OK");
-    } else if (!kw_space_number(0) && job->job.key_count > before && sorts_by_others(cmd, argv, argc)) {
+    } else if (kw_space_number(0) != KW_SPACE_FAMILIES && job->job.key_count > before &&
+               sorts_by_others(cmd, argv, argc)) {
         put_sort(job, cmd, argv, argc, job->job.key_count - before);
     } else {
         put_count(job, argc);

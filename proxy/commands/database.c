@@ -114,11 +114,6 @@ struct census {
     } rows[KW_DATABASES_MAX];
 };
 
-static void put_pair(struct kw_str *out, const char *name, long long number) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_int(out, number);
-}
-
 static void print_census(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     const struct census *census = context;
     unsigned databases = kw_server_limits(worker->server)->databases;
@@ -128,13 +123,13 @@ static void print_census(struct kw_worker *worker, void *context, int resp, stru
         long long keys = census->rows[n].keys > 0 ? census->rows[n].keys : 0;
         long long among = census->rows[whole ? n : 0].of_shard;
         kw_str_resp_map(out, resp, 6);
-        put_pair(out, "database", n);
-        put_pair(out, "keys", keys);
-        put_pair(out, "slot", whole ? (long long)kw_space_of(n)->slot : -1);
+        kw_str_resp_named_int(out, "database", n);
+        kw_str_resp_named_int(out, "keys", keys);
+        kw_str_resp_named_int(out, "slot", whole ? (long long)kw_space_of(n)->slot : -1);
         kw_str_resp_text(out, "shard");
         kw_str_resp_text(out, whole ? census->rows[n].shard : "all");
-        put_pair(out, "share-percent", among > 0 ? keys * 100 / among : 0);
-        put_pair(out, "commands", census->rows[n].commands > 0 ? census->rows[n].commands : 0);
+        kw_str_resp_named_int(out, "share-percent", among > 0 ? keys * 100 / among : 0);
+        kw_str_resp_named_int(out, "commands", census->rows[n].commands > 0 ? census->rows[n].commands : 0);
     }
 }
 

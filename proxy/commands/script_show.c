@@ -87,11 +87,6 @@ static void print_text(struct kw_str *out, const char *name, const char *value) 
     kw_str_resp_text(out, value);
 }
 
-static void print_number(struct kw_str *out, const char *name, uint64_t value) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_int(out, (long long)value);
-}
-
 static void print_row(struct kw_scripts *scripts, const struct row *row, int resp, struct kw_str *out) {
     const struct kw_script_use *use = &row->use;
     char title[KW_SCRIPT_TITLE] = "";
@@ -103,13 +98,13 @@ static void print_row(struct kw_scripts *scripts, const struct row *row, int res
     kw_str_resp_map(out, resp, 10);
     print_text(out, "sha1", use->function ? "" : use->name);
     print_text(out, "name", use->function ? use->name : title);
-    print_number(out, "calls", use->calls);
-    print_number(out, "errors", use->errors);
-    print_number(out, "slow", use->slow);
-    print_number(out, "total_us", use->total_us);
-    print_number(out, "p50_us", kw_script_use_quantile(use, 0.5));
-    print_number(out, "p99_us", kw_script_use_quantile(use, 0.99));
-    print_number(out, "max_us", use->max_us);
+    kw_str_resp_named_int(out, "calls", (long long)use->calls);
+    kw_str_resp_named_int(out, "errors", (long long)use->errors);
+    kw_str_resp_named_int(out, "slow", (long long)use->slow);
+    kw_str_resp_named_int(out, "total_us", (long long)use->total_us);
+    kw_str_resp_named_int(out, "p50_us", (long long)kw_script_use_quantile(use, 0.5));
+    kw_str_resp_named_int(out, "p99_us", (long long)kw_script_use_quantile(use, 0.99));
+    kw_str_resp_named_int(out, "max_us", (long long)use->max_us);
     kw_str_resp_text(out, "shards");
     kw_str_resp_array(out, row->shard_count);
     for (size_t i = 0; i < row->shard_count; i++) kw_str_resp_text(out, row->shards[i]);
