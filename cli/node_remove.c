@@ -49,6 +49,23 @@ static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node,
     return false;
 }
 
+/* Whether any node takes the password: else nothing can be done, and waiting would not help. */
+static bool is_let_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const char *address = kw_cli_map_text(kw_cli_list_at(cluster->nodes, i), "address");
+        struct kw_cli_redis_node node;
+        unsigned self;
+        if (kw_cli_map_int(kw_cli_list_at(cluster->nodes, i), "reachable", -1) == 0) continue;
+        if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) continue;
+        struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+        bool answered = view != NULL;
+        kw_topology_unref(view);
+        kw_cli_redis_node_close(&node);
+        if (answered) return true;
+    }
+    return false;
+}
+
 /* ---- forgetting */
 
 /* A node that does not answer cannot forget. */
@@ -166,7 +183,7 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
         const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
         if (node == NULL)
             code = go_on(options, &cluster);
-        else if (may_go(&cluster, node, options->yes))
+        else if (may_go(&cluster, node, options->yes) && is_let_in(&cluster, &options->login))
             code = work(link, options, &cluster, node);
     }
     kw_cli_cluster_deinit(&cluster);
