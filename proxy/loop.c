@@ -133,6 +133,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_tracking_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
+    kw_move_latency_tick(worker);
     if (kw_worker_now_us(worker) >= worker->trim_due_us) {
         worker->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
         kw_pool_trim(worker->pool);

@@ -302,8 +302,7 @@ static void start_leader_work(struct kw_meta_server *server) {
                                      .failover = server->failover,
                                      .auth = &server->nodes_auth,
                                      .together_s = &settings->move_together_s,
-                                     .max_block_ms = &settings->move_max_block_ms,
-                                     .share_percent = &settings->move_share};
+                                     .limits = &settings->move};
     server->moves = kw_moves_new(&server->loop, &moves);
     server->leases = kw_leases_new(&server->loop, server->replica);
 }

@@ -10,6 +10,7 @@
 #include <stddef.h>
 
 #include "base/config.h"
+#include "cluster/moves/pace.h"
 #include "raft/store/address.h"
 
 struct kw_meta_settings {
@@ -31,8 +32,7 @@ struct kw_meta_settings {
     long long maxclients;
     bool failover, keep_lost;
     long long down_after_ms;
-    long long move_max_block_ms;
-    long long move_share;
+    struct kw_pace_limits move;
     long long move_together_s;
     char *cluster_username;
     char *cluster_password;

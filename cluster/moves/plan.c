@@ -120,4 +120,6 @@ void kw_move_plan(struct kw_move_next *next, const struct kw_move_world *world) 
     } else {
         claim(next, world);
     }
+    bool blocks_source = next->action == KW_MOVE_SEND || next->action == KW_MOVE_MEASURE;
+    if (blocks_source && world->break_ms) wait_for(next, world->break_ms, NULL);
 }

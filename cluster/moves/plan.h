@@ -40,6 +40,7 @@ struct kw_move_world {
     bool target_full;            /* it has hardly any memory left */
     bool owned;                  /* by the map the target has the window already: somebody else did it */
     bool failover, of_target;    /* one runs; it is the target's */
+    unsigned break_ms;           /* for so long the source is left to its clients (pace.h) */
     struct kw_move_progress progress;
 };
 

@@ -6,7 +6,6 @@
  * Boyer and Moore). So an account that meets ever new partners never gets far. The leader of the metadata service hears
  * of the others, also when they are together already, and decides (raft/leader/together.h).
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
@@ -20,30 +19,13 @@ enum {
     ROUND_US = 10 * 1000 * 1000, /* then all scores begin anew */
     ENOUGH = 200,                /* meetings cost as much as the move of a slot with 10,000 small keys */
     STRANGER = 4,                /* one meeting with another anchor undoes so many */
-    TELL_MS = 1000,
 };
-
-static bool on_told(void *ctx KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-    return true; /* if it has not heard, it does in the next round */
-}
-
-static void tell(struct kw_worker *worker, unsigned slot, unsigned anchor) {
-    char words[2][8];
-    struct kw_leader_client *leader = worker->draining ? NULL : kw_worker_leader(worker);
-    const struct kw_arg argv[] = {{"KEYWAY", 6},
-                                  {"TOGETHER", 8},
-                                  {words[0], (size_t)snprintf(words[0], sizeof(words[0]), "%u", slot)},
-                                  {words[1], (size_t)snprintf(words[1], sizeof(words[1]), "%u", anchor)}};
-    struct kw_leader_ask ask = {
-        .argv = argv, .argc = KW_ARRAY_LEN(argv), .resp = 2, .timeout_ms = TELL_MS, .fn = on_told};
-    if (leader) kw_leader_ask(leader, &ask);
-}
 
 static void vote(struct kw_across_engine *engine, uint16_t slot, uint16_t anchor) {
     struct kw_across_partner *partner = &engine->partners[slot];
     if (partner->score == ENOUGH) return;
     if (partner->anchor == anchor) {
-        if (++partner->score == ENOUGH) tell(engine->worker, slot, anchor);
+        if (++partner->score == ENOUGH) kw_worker_leader_tell(engine->worker, "TOGETHER", slot, anchor);
     } else if (partner->score > STRANGER) {
         partner->score -= STRANGER;
     } else {

@@ -23,6 +23,7 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
+#include "proxy/thread/move_latency.h"
 #include "proxy/thread/stats.h"
 
 struct kw_server;
@@ -163,6 +164,7 @@ struct kw_worker {
     uint64_t drain_deadline_us;
     uint32_t abandoned;            /* blocked requests at nodes whose clients have left; see abandoned.h */
     struct kw_put_back *put_backs; /* own; list; see put_back.h */
+    struct kw_move_latency move_latency;
     int suspect_slot; /* plus 1: a client waits for long for a lock there; 0: none. across/engine.c looks */
     struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
 

@@ -431,7 +431,7 @@ bool kw_api_moves_run(const struct kw_meta_state *state);
 /* Brings api->move up to date. */
 void kw_api_move_read(struct kw_api *api);
 unsigned kw_api_op_count(const struct kw_meta_state *state);
-kw_api_handler kw_api_rebalance, kw_api_reshard, kw_api_cancel, kw_api_halt, kw_api_go_on, kw_api_together;
+kw_api_handler kw_api_rebalance, kw_api_reshard, kw_api_cancel, kw_api_halt, kw_api_go_on, kw_api_together, kw_api_pace;
 
 /* ---- keyway_status.c, keyway_map.c, keyway_tables.c, keyway_members.c, keyway_attach.c, keyway_failover.c,
  * keyway_backup.c */

@@ -300,6 +300,18 @@ void kw_api_together(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
+/* PACE p99-us quiet-us */
+void kw_api_pace(struct kw_api_call *call) {
+    uint64_t p99_us, quiet_us;
+    if (!is_new(call)) return;
+    if (!kw_api_u64(&call->args[0], &p99_us) || !kw_api_u64(&call->args[1], &quiet_us)) {
+        kw_api_syntax(call);
+        return;
+    }
+    kw_moves_hear_latency(call->api->moves, p99_us, quiet_us);
+    kw_str_resp_simple(call->out, "OK");
+}
+
 static void cancel(struct kw_move_op *op) {
     op->cancelled = true;
 }

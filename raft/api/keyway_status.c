@@ -65,6 +65,8 @@ static void add_detail(struct kw_api_call *call, const char *text, size_t len, b
     const char *alarm = moves ? kw_moves_alarm(call->api->moves) : NULL;
     unsigned long long keys = moves ? kw_moves_keys(call->api->moves) : 0;
     if (keys) kw_str_printf(&detail, "now=%llu ", keys);
+    unsigned pace = moves ? kw_moves_pace(call->api->moves) : 100;
+    if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
     kw_str_append(&detail, text, len);
     if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
     kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);

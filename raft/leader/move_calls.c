@@ -1,7 +1,6 @@
 /*
  * See move_calls.h. The spare has a field for each key, "EXPIRETIME DUMP", and the field "" with the target's run id
- * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none;
- * 16384: that is true of all keys.
+ * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none.
  *
  * No script may call SETSLOT: some servers wait for their replicas there, which a script cannot.
  */
@@ -14,6 +13,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/moves/plan.h"
+#include "lua/across/texts.h"
 #include "raft/leader/expiry.h"
 
 /* Where a slot moves, Redis 7.4 and 8.0 look for a key in the slot of the command before: PING has none. */
@@ -28,13 +28,6 @@
     FRESH_SLOTS                                                                                                        \
     "local now = redis.call('TIME')\n"                                                                                 \
     "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
-
-/* As the spare has it. */
-#define VALUE_OF                                                                                                       \
-    "local function value_of(key)\n"                                                                                   \
-    "  local dump = redis.pcall('DUMP', key)\n"                                                                        \
-    "  return type(dump) == 'string' and string.format('%.0f ', redis.call('PEXPIRETIME', key)) .. dump\n"             \
-    "end\n"
 
 static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_MEASURE] = ON_TIME
@@ -53,102 +46,56 @@ static const char *const scripts[KW_SCRIPTS] = {
     "end\n"
     "return out",
     [KW_SCRIPT_BEGIN] = ON_TIME "local state = redis.pcall('HGET', ARGV[2], '')\n"
-                                "if not state then redis.pcall('HSET', ARGV[2], '', ARGV[3] .. ' -1') end\n"
+                                "if type(state) ~= 'table' then\n" /* also where nothing changes: WAIT needs a write */
+                                "  redis.pcall('HSET', ARGV[2], '', state or ARGV[3] .. ' -1')\n"
+                                "end\n"
                                 "if type(state) ~= 'string' or state == ARGV[3] .. ' -1' then return {} end\n"
                                 "return redis.call('HGETALL', ARGV[2])",
     [KW_SCRIPT_SEND] = ON_TIME
     "local spare, run, most, room = ARGV[2], ARGV[3], tonumber(ARGV[7]), tonumber(ARGV[8])\n"
-    "local call = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"
-    "for word in string.gmatch(ARGV[9], '\\n([^\\n]+)') do call[#call + 1] = word end\n"
-    "call[#call + 1] = 'KEYS'\n"
-    "local head, old, moved, bytes = #call, redis.pcall('HKEYS', spare), 0, 0\n"
-    "local safe, expiries = not old.err and #old > 0, {}\n"
-    "for _, name in ipairs(safe and old or {}) do if name ~= '' then redis.call('HDEL', spare, name) end end\n"
-    "for i = 10, #ARGV do\n"
-    "  local keys = {}\n"
-    "  for _, key in ipairs(redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], most - moved + 1)) do\n"
-    "    local size = key ~= spare and moved + #keys < most and redis.pcall('MEMORY', 'USAGE', key)\n"
-    "    if type(size) == 'table' then size = 0 end\n" /* it has expired: only MIGRATE can take it away */
-    "    if size and (moved + #keys == 0 or bytes + size <= room) then\n"
-    "      keys[#keys + 1] = key\n"
-    "      bytes = bytes + size\n"
+    "local head = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"
+    "for word in string.gmatch(ARGV[9], '\\n([^\\n]+)') do head[#head + 1] = word end\n"
+    "head[#head + 1] = 'KEYS'\n"
+    "local old, moved, bytes, expiries = redis.pcall('HKEYS', spare), 0, 0, {}\n"
+    "local safe = not old.err and #old > 0\n"
+    "for i = #old, 1, -1 do if old[i] == '' then table.remove(old, i) end end\n"
+    "if #old > 0 then redis.call('HDEL', spare, unpack(old)) end\n"
+    "local function send(slot, keys)\n"
+    "  local migrate, copies, live = {unpack(head)}, {'', run .. ' ' .. slot}, {}\n"
+    "  for _, key in ipairs(keys) do\n"
+    "    if moved >= most or bytes >= room then break end\n"
+    "    if key ~= spare then\n"
+    "      local dump = redis.pcall('DUMP', key)\n"
+    "      if type(dump) == 'string' then\n" /* else it has expired: only MIGRATE can take it away */
+    "        local at = redis.call('PEXPIRETIME', key)\n"
+    "        at = at < 0 and '-1' or string.format('%.0f', at)\n"
+    "        if at ~= '-1' then expiries[#expiries + 1], expiries[#expiries + 2] = key, at end\n"
+    "        copies[#copies + 1], copies[#copies + 2], live[#live + 1] = key, at .. ' ' .. dump, key\n"
+    "        bytes = bytes + (#dump > 256 and redis.call('MEMORY', 'USAGE', key) or #dump)\n" /* a dump is compressed */
+    "      end\n"
+    "      migrate[#migrate + 1], moved = key, moved + 1\n"
     "    end\n"
     "  end\n"
-    "  if #keys > 0 then\n"
-    "    if safe then redis.call('HSET', spare, '', run .. ' ' .. ARGV[i]) end\n"
-    "    while #call > head do call[#call] = nil end\n"
-    "    for _, key in ipairs(keys) do\n"
-    "      local dump = safe and redis.pcall('DUMP', key)\n"
-    "      local at = type(dump) == 'string' and string.format('%.0f', redis.call('PEXPIRETIME', key))\n"
-    "      if at then redis.call('HSET', spare, key, at .. ' ' .. dump) end\n"
-    "      if at and at ~= '-1' then expiries[#expiries + 1], expiries[#expiries + 2] = key, at end\n"
-    "      call[#call + 1] = key\n"
-    "    end\n"
-    "    local done = redis.pcall(unpack(call))\n"
-    "    if done.err then return done end\n"
-    "    for _, key in ipairs(keys) do redis.pcall('UNLINK', key) end\n"
-    "    moved = moved + #keys\n"
-    "  end\n"
+    "  if #migrate == #head then return end\n"
+    "  if safe then redis.call('HSET', spare, unpack(copies)) end\n"
+    "  redis.call(unpack(migrate))\n"
+    "  if #live > 0 then redis.call('UNLINK', unpack(live)) end\n"
+    "end\n"
+    "local at = 10\n"
+    "while ARGV[at] do\n"
+    "  if moved > 0 and moved + redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[at]) > most then break end\n"
+    "  send(ARGV[at], redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[at], most + 1))\n"
     "  if moved >= most or bytes >= room then break end\n"
+    "  at = at + 1\n"
     "end\n"
     "if safe then redis.call('HSET', spare, '', run .. ' -1') end\n"
-    "return {moved, expiries}",
+    "return {moved, expiries, tonumber(ARGV[at] or ARGV[at - 1] + 1)}",
     [KW_SCRIPT_EXACT] =
         ON_TIME "for i = 3, #ARGV, 2 do\n"
                 "  local off = math.abs(redis.call('PEXPIRETIME', ARGV[i]) - ARGV[i + 1])\n"
                 "  if off > 0 and off <= tonumber(ARGV[2]) then redis.call('PEXPIREAT', ARGV[i], ARGV[i + 1]) end\n"
                 "end",
-    [KW_SCRIPT_PICK] = ON_TIME VALUE_OF
-    "local spare, most, room, at = ARGV[2], tonumber(ARGV[4]), tonumber(ARGV[5]), 6\n"
-    "local old, kept, bytes = redis.pcall('HKEYS', spare), {'HSET', spare, '', ARGV[3] .. ' 16384'}, 0\n"
-    "if old.err or #old == 0 then return {-1, {}} end\n" /* without a spare MIGRATE does it all */
-    "for i = #old, 1, -1 do if old[i] == '' then table.remove(old, i) end end\n"
-    "if #old > 0 then redis.call('HDEL', spare, unpack(old)) end\n"
-    "while at <= #ARGV do\n"
-    "  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[at])\n"
-    "  if #kept > 4 and (#kept / 2 + count > most or bytes > room) then break end\n"
-    "  for _, key in ipairs(count < 200 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[at], count) or {}) do\n"
-    "    local size = key ~= spare and redis.pcall('MEMORY', 'USAGE', key)\n"
-    "    local value = type(size) == 'number' and size < 16384 and value_of(key)\n"
-    "    if value then\n"
-    "      kept[#kept + 1], kept[#kept + 2], bytes = key, value, bytes + #value\n"
-    "    end\n"
-    "  end\n"
-    "  at = at + 1\n"
-    "end\n"
-    "redis.call(unpack(kept))\n"
-    "return {tonumber(ARGV[at] or -1), kept}",
-    [KW_SCRIPT_CHECK] = ON_TIME VALUE_OF "local all, changed = redis.call('HGETALL', ARGV[2]), {}\n"
-                                         "for i = 1, #all, 2 do\n"
-                                         "  if all[i] ~= '' and value_of(all[i]) ~= all[i + 1] then\n"
-                                         "    changed[#changed + 1] = all[i]\n"
-                                         "  end\n"
-                                         "end\n"
-                                         "return changed",
-    [KW_SCRIPT_RESTORE] =
-        ON_TIME "local last, skip = #ARGV - 1 - tonumber(ARGV[#ARGV]), {}\n"
-                "for i = last + 1, #ARGV - 1 do skip[ARGV[i]] = true end\n"
-                "for i = 2, last, 2 do\n"
-                "  if not skip[ARGV[i]] then\n"
-                "    local expire, dump = string.match(ARGV[i + 1], '^(%-?%d+) (.*)$')\n"
-                "    redis.call('RESTORE', ARGV[i], expire == '-1' and 0 or expire, dump, 'REPLACE', 'ABSTTL')\n"
-                "  end\n"
-                "end\n"
-                "return 'OK'",
-    [KW_SCRIPT_DROP] = ON_TIME VALUE_OF
-    "local all, skip, moved = redis.call('HGETALL', ARGV[2]), {['']=true}, 0\n"
-    "for i = 4, #ARGV do skip[ARGV[i]] = true end\n"
-    "for i = 1, #all, 2 do\n"
-    "  if not skip[all[i]] and value_of(all[i]) ~= all[i + 1] then return redis.error_reply('ERR changed') end\n"
-    "end\n"
-    "for i = 1, #all, 2 do\n"
-    "  if not skip[all[i]] then\n"
-    "    redis.call('UNLINK', all[i])\n"
-    "    moved = moved + 1\n"
-    "  elseif all[i] ~= '' then redis.call('HDEL', ARGV[2], all[i]) end\n"
-    "end\n"
-    "redis.call('HSET', ARGV[2], '', ARGV[3] .. ' -1')\n"
-    "return moved",
+    [KW_SCRIPT_TOUCH] = ON_TIME "redis.call('SET', ARGV[2], '') return redis.call('DEL', ARGV[2])",
     [KW_SCRIPT_CLEAR] =
         ON_TIME "local there = redis.pcall('EXISTS', ARGV[2]) == 1\n"
                 "local left = there and -1 or 0\n"
@@ -215,19 +162,15 @@ int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, k
 /* ---- the scripts and their words */
 
 void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, const struct kw_probe *node) {
-    kw_move_call_text(call, script == KW_SCRIPT_CHECK ? "EVAL_RO" : "EVAL"); /* writes have to wait then */
+    kw_move_call_text(call, "EVAL");
     kw_move_call_text(call, scripts[script]);
     kw_move_call_text(call, "0");
     kw_move_call_number(call, kw_expiry_us(node, KW_MOVE_EXPIRE_MS));
 }
 
 void kw_move_spare(char out[40], unsigned first_slot) {
-    char tag[16];
-    for (unsigned number = 1;; number++) {
-        int len = snprintf(tag, sizeof(tag), "%u", number);
-        if (kw_slot_of_key(tag, (size_t)len) == first_slot) break;
-    }
-    snprintf(out, 40, "keyway:fence:{%s}", tag); /* as the token of a lock that has no name */
+    /* As the token of a lock that has no name. */
+    snprintf(out, 40, "keyway:fence:{%.*s}", (int)KW_ACROSS_TAG, kw_across_tag(first_slot));
 }
 
 void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_auth *auth) {
@@ -259,7 +202,7 @@ unsigned kw_move_call_repairs(struct kw_move_call *call, const redisReply *spare
     unsigned count = 0;
     for (size_t i = 0; i + 1 < spare->elements; i += 2) {
         const redisReply *key = spare->element[i], *value = spare->element[i + 1];
-        bool in_part = failed == KW_SLOT_COUNT || (long)kw_slot_of_key(key->str, key->len) == failed;
+        bool in_part = (long)kw_slot_of_key(key->str, key->len) == failed;
         if (key->len == 0 || (same && !in_part)) continue;
         kw_move_call_text(call, in_part ? "failed" : "lost");
         kw_move_call_word(call, key->str, key->len);

@@ -36,12 +36,9 @@ int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, k
 enum kw_move_script {
     KW_SCRIPT_MEASURE, /* keys, of one slot, slots: slot, its keys, largest, its name, one of a database, ... */
     KW_SCRIPT_BEGIN,   /* spare, run id of the target: what of the spare it may lack */
-    KW_SCRIPT_SEND,    /* spare, run id, host, port, ms, keys, bytes, login, slots: how many moved, EXACT's pairs */
+    KW_SCRIPT_SEND,    /* spare, run id, host, port, ms, keys, bytes, login, slots: keys, EXACT's pairs, next slot */
     KW_SCRIPT_EXACT,   /* at the target: by how many ms they may be wrong, key, its expiry, ... */
-    KW_SCRIPT_PICK,    /* spare, run id, keys, bytes, slots: the next slot (-1: none), and HSET's words with the keys */
-    KW_SCRIPT_CHECK,   /* spare: which of its keys have changed */
-    KW_SCRIPT_RESTORE, /* at the target: key, value of the spare, ..., keys to leave out, how many these are */
-    KW_SCRIPT_DROP,    /* spare, run id, keys that the target has not got: how many were moved */
+    KW_SCRIPT_TOUCH,   /* at the target: spare; a write that leaves nothing behind */
     KW_SCRIPT_CLEAR,   /* spare, slots: how many keys are left */
     KW_SCRIPT_REPAIR,  /* at the target: state, key, value of the spare, ... */
     KW_SCRIPTS,

@@ -14,12 +14,10 @@
 #include "raft/leader/moves_internal.h"
 
 enum {
-    KEYS_LEAST = 20, /* of a batch; large ones are fewer */
-    KEYS_MOST = 500,
+    SLOTS_MOST = 32,  /* of a batch: each with keys is a round trip to the target */
     MIGRATE_MS = 100, /* for so long the source waits for a frozen target */
-    BATCH_SHARE = 10, /* of what a node may be busy for */
+    BATCH_SHARE = 10, /* of the bytes that a node may be busy with */
     WAIT_MS = 500,
-    RESPITE_MOST_MS = 1000,
     AGAIN_MS = 20,
     SOON_MS = 5,
     BARRED_MS = 10 * 1000, /* locks, until the slots are marked */
@@ -28,22 +26,8 @@ enum {
 
 /* ---- the end of a step */
 
-/* Aims at a fraction of what a node may be busy for: clients notice less, and the next keys may be larger. */
-static void adapt(struct kw_moves *moves, unsigned moved) {
-    uint64_t took = kw_clock_us() - moves->doing_us, goal = (uint64_t)*moves->options.max_block_ms * 1000 / BATCH_SHARE;
-    if (took > goal) {
-        unsigned fewer = (unsigned)(moves->most * goal / took);
-        moves->most = fewer > KEYS_LEAST ? fewer : KEYS_LEAST;
-    } else if (moved >= moves->most && took * 2 < goal) {
-        moves->most = moves->most * 2 < KEYS_MOST ? moves->most * 2 : KEYS_MOST;
-    }
-}
-
-/* The clients' turn, after keys have kept them waiting. A node that was frozen does not get hours. */
-static unsigned respite_ms(const struct kw_moves *moves) {
-    uint64_t share = (uint64_t)*moves->options.share_percent;
-    uint64_t ms = ((kw_clock_us() - moves->doing_us) * (100 - share) / share + 999) / 1000;
-    return ms < RESPITE_MOST_MS ? (unsigned)ms : RESPITE_MOST_MS;
+void kw_moves_worked(struct kw_moves *moves, unsigned keys) {
+    kw_pace_worked(&moves->pace, moves->options.limits, keys, moves->doing_us, kw_clock_us());
 }
 
 /* All nodes have answered well. */
@@ -63,7 +47,6 @@ static void note_progress(struct kw_moves *moves) {
         progress->unconfirmed = true; /* what was sent before a doubt may be */
         break;
     case KW_MOVE_MARK: progress->marked = true; break;
-    case KW_MOVE_SEND: pause_ms = respite_ms(moves); break;
     case KW_MOVE_CONFIRM: progress->unconfirmed = !moves->heard; break;
     case KW_MOVE_SURVEY: pause_ms = progress->empty ? 0 : AGAIN_MS; break;
     case KW_MOVE_TAKE: progress->claimed = true; break;
@@ -158,6 +141,14 @@ void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call) {
     kw_move_call_text(call, moves->spare);
 }
 
+/* A script for the target that uses keys of the window. */
+static void say_asking(struct kw_moves *moves, struct kw_move_call *call) {
+    struct kw_move_call asking = {0};
+    kw_move_call_text(&asking, "ASKING");
+    kw_moves_say(moves, &moves->to, &asking, on_answer);
+    kw_moves_say(moves, &moves->to, call, on_answer);
+}
+
 static void on_begun(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
@@ -232,21 +223,17 @@ static void begin(struct kw_moves *moves) {
     kw_moves_put_spare(moves, &call);
     kw_move_call_text(&call, kw_moves_probe(moves, &moves->to)->info.run_id);
     kw_moves_say(moves, &moves->from, &call, on_begun);
-    moves->batch.next = 0;
-    moves->batch.passed = false;
+    moves->next_slot = 0;
 }
 
 /* In one write, so that no client comes between: what was lost is back when the slots are open. */
 static void accept_window(struct kw_moves *moves) {
     set_slots(moves, &moves->to, &moves->op.window, "IMPORTING", moves->from.id);
     if (moves->repair_count == 0) return;
-    struct kw_move_call asking = {0};
     kw_log(KW_LOG_NOTICE,
            "moves: %u keys are put right at their new shard, which may have lost them or got them in part",
            moves->repair_count);
-    kw_move_call_text(&asking, "ASKING");
-    kw_moves_say(moves, &moves->to, &asking, on_answer);
-    kw_moves_say(moves, &moves->to, &moves->repairs, on_answer);
+    say_asking(moves, &moves->repairs);
 }
 
 static void mark(struct kw_moves *moves) {
@@ -260,25 +247,25 @@ static void mark(struct kw_moves *moves) {
 
 /* MIGRATE says how long a key has to live, not until when: so it lives longer by the time of its way. */
 static void mend_expiries(struct kw_moves *moves, const redisReply *expiries) {
-    struct kw_move_call asking = {0}, call = {0};
+    struct kw_move_call call = {0};
     kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EXACT);
     kw_move_call_number(&call, (long long)((kw_clock_us() - moves->doing_us) / 1000) + 2); /* both nodes round */
     for (size_t i = 0; i < expiries->elements; i++) {
         kw_move_call_word(&call, expiries->element[i]->str, expiries->element[i]->len);
     }
-    kw_move_call_text(&asking, "ASKING");
-    kw_moves_say(moves, &moves->to, &asking, on_answer);
-    kw_moves_say(moves, &moves->to, &call, on_answer);
+    say_asking(moves, &call);
 }
 
 static void on_sent(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2;
+    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && moves->to.link &&
+                kw_moves_probe(moves, &moves->to);
     long long moved = good ? reply->element[0]->integer : 0;
     moves->keys += (unsigned long long)moved;
-    moves->progress.empty = good && moved == 0;
+    if (good) moves->next_slot = (unsigned)reply->element[2]->integer;
+    moves->progress.empty = kw_slot_set_next(&moves->op.window, moves->next_slot) == KW_SLOT_COUNT;
     moves->progress.unconfirmed = moved > 0;
-    if (good) adapt(moves, (unsigned)moved);
+    if (good) kw_moves_worked(moves, (unsigned)moved);
     if (good && reply->element[1]->elements) mend_expiries(moves, reply->element[1]);
     kw_moves_answered(moves, good);
 }
@@ -292,10 +279,14 @@ static void send_keys(struct kw_moves *moves) {
     kw_move_call_text(&call, target->host);
     kw_move_call_number(&call, target->port);
     kw_move_call_number(&call, MIGRATE_MS);
-    kw_move_call_number(&call, moves->most);
-    kw_move_call_number(&call, kw_moves_bytes_most(moves) / 2);
+    kw_move_call_number(&call, kw_pace_keys(&moves->pace));
+    kw_move_call_number(&call, kw_moves_bytes_most(moves) / BATCH_SHARE);
     kw_move_call_login(&call, moves->options.auth);
-    kw_move_call_slots(&call, &moves->op.window);
+    unsigned slot = kw_slot_set_next(&moves->op.window, moves->next_slot);
+    for (unsigned i = 0; i < SLOTS_MOST && slot < KW_SLOT_COUNT; i++) {
+        kw_move_call_number(&call, slot);
+        slot = kw_slot_set_next(&moves->op.window, slot + 1);
+    }
     kw_moves_say(moves, &moves->from, &call, on_sent);
 }
 
@@ -306,6 +297,14 @@ static void on_confirmed(void *ctx, const redisReply *reply) {
     kw_moves_answered(moves, good);
 }
 
+/* Since Redis 7.2, WAIT waits for the last write of its own connection only; the keys came by another. */
+static void touch_target(struct kw_moves *moves) {
+    struct kw_move_call call = {0};
+    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_TOUCH);
+    kw_moves_put_spare(moves, &call);
+    say_asking(moves, &call);
+}
+
 /*
  * A node that has replicas waits until one has it all, also while they still copy: then these keys are the last to
  * arrive, and would be the first to be missing.
@@ -313,10 +312,11 @@ static void on_confirmed(void *ctx, const redisReply *reply) {
 static void on_replicas(void *ctx, const redisReply *reply) {
     struct kw_move_end *end = ctx;
     struct kw_node_info info;
-    bool good =
-        reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) && end->link;
+    bool good = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) &&
+                end->link && kw_moves_probe(end->moves, end);
     if (good && info.replicas > 0) {
         struct kw_move_call wait = {0};
+        if (end == &end->moves->to) touch_target(end->moves);
         kw_move_call_text(&wait, "WAIT");
         kw_move_call_number(&wait, 1);
         kw_move_call_number(&wait, WAIT_MS);
@@ -338,6 +338,7 @@ static void on_cleared(void *ctx, const redisReply *reply) {
     bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_INTEGER;
     moves->progress.cleared = good && reply->integer == 0;
     if (!moves->progress.cleared) moves->progress.empty = false;
+    moves->next_slot = 0;
     kw_moves_answered(moves, good);
 }
 
@@ -422,7 +423,7 @@ void kw_moves_act(struct kw_moves *moves) {
     case KW_MOVE_BEGIN: begin(moves); break;
     case KW_MOVE_ACCEPT: accept_window(moves); break;
     case KW_MOVE_MARK: mark(moves); break;
-    case KW_MOVE_SEND: moves->batch.passed ? send_keys(moves) : kw_moves_send_batch(moves); break;
+    case KW_MOVE_SEND: send_keys(moves); break;
     case KW_MOVE_CONFIRM:
         moves->heard = true;
         confirm(moves, &moves->to);

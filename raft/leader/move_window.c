@@ -19,7 +19,7 @@ enum {
     DATABASE_KEYS_MOST = 50000,
     UNASKED_KEYS_MOST = 10000, /* more cost more than the meetings that they are moved for */
     PIECE_SLOTS = 128,
-    PIECE_KEYS = 500,
+    PIECE_KEYS = 400,
     WEIGHED_EACH_MS = 500, /* keys; those of a slot can be listed only from the first one on, so all in one piece */
 };
 
@@ -67,6 +67,7 @@ static void on_measured(void *ctx, const redisReply *reply) {
         moves->fit_keys += (unsigned)row[1]->integer;
         judge_slot(moves, moves->looked - 1, row);
     }
+    if (good) kw_moves_worked(moves, 0);
     moves->progress.measured = good && is_whole(moves);
     kw_moves_answered(moves, good);
 }
@@ -98,7 +99,7 @@ static void add_slots(struct kw_moves *moves) {
     unsigned asked = 0;
     kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_MEASURE);
     kw_move_call_number(&call, PIECE_KEYS);
-    kw_move_call_number(&call, moves->atomic ? 1 : *moves->options.max_block_ms * WEIGHED_EACH_MS);
+    kw_move_call_number(&call, moves->atomic ? 1 : moves->options.limits->max_block_ms * WEIGHED_EACH_MS);
     for (unsigned slot = moves->looked; asked < PIECE_SLOTS && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT;
          slot++) {
         if (map->owner[slot] == from) {

@@ -19,7 +19,7 @@
 #include "cluster/failover/operation.h"
 #include "raft/leader/handover.h"
 
-enum { KEYS_FIRST = 20, AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
+enum { AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -35,8 +35,6 @@ void kw_moves_free_when_done(struct kw_moves *moves) {
     void (*closed)(void *) = moves->closed;
     void *ctx = moves->ctx;
     kw_move_call_deinit(&moves->repairs);
-    kw_move_call_deinit(&moves->batch.restore);
-    kw_move_call_deinit(&moves->batch.drop);
     kw_move_op_deinit(&moves->op);
     kw_free(moves);
     if (closed) closed(ctx);
@@ -87,7 +85,8 @@ static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && end->link && kw_control_link_is_up(end->link);
 }
 
-bool kw_moves_fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
+/* Whether a failover runs that replaces this primary. */
+static bool fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
     struct kw_failover_op op;
     struct kw_ptable_item item;
     const struct kw_meta_state *state = kw_replica_state(moves->options.replica);
@@ -292,7 +291,8 @@ static void look(struct kw_moves *moves) {
         .target_full = is_full(kw_moves_probe(moves, &moves->to)),
         .owned = runs && target_owns(moves),
         .failover = moves->failover != 0,
-        .of_target = kw_moves_fails_over(moves, &moves->to),
+        .of_target = fails_over(moves, &moves->to),
+        .break_ms = kw_pace_wait_ms(&moves->pace, kw_clock_us()),
         .progress = moves->progress,
     };
     kw_move_plan(&next, &world);
@@ -383,6 +383,14 @@ void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned ancho
     look_soon(moves, AGAIN_MS); /* its fellows are heard of at the same moment */
 }
 
+void kw_moves_hear_latency(struct kw_moves *moves, uint64_t p99_us, uint64_t quiet_us) {
+    if (moves) kw_pace_observe(&moves->pace, moves->options.limits, p99_us, quiet_us, kw_clock_us());
+}
+
+unsigned kw_moves_pace(const struct kw_moves *moves) {
+    return moves ? kw_pace_percent(&moves->pace, kw_clock_us()) : 100;
+}
+
 void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots) {
     if (moves) kw_together_slots(&moves->together, slots);
 }
@@ -393,7 +401,6 @@ struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *op
     struct kw_moves *moves = kw_calloc(1, sizeof(*moves));
     moves->loop = loop;
     moves->options = *options;
-    moves->most = KEYS_FIRST;
     moves->from.moves = moves->to.moves = moves;
     uv_timer_init(loop, &moves->soon);
     moves->soon.data = moves;

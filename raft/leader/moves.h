@@ -10,6 +10,7 @@
 
 #include <uv.h>
 
+#include "cluster/moves/pace.h"
 #include "cluster/moves/slot_set.h"
 #include "cluster/topology/control_link.h"
 
@@ -22,8 +23,7 @@ struct kw_moves_options {
     struct kw_failover *failover;            /* it watches the nodes; closed after the moves, or in the same turn */
     const struct kw_control_link_auth *auth; /* towards the Redis nodes */
     const long long *together_s;             /* the setting move-together-for; read each time */
-    const long long *max_block_ms;           /* for so long a node may be busy with keys that move; read each time */
-    const long long *share_percent;          /* and for so much of its time, from 1; read each time */
+    const struct kw_pace_limits *limits;     /* read each time */
 };
 
 struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options);
@@ -41,6 +41,10 @@ void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx
 
 /* A proxy says that these slots keep meeting: see together.h. `moves` may be NULL, here and below. */
 void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor);
+/* A proxy reports its latency: see kw_pace_observe. */
+void kw_moves_hear_latency(struct kw_moves *moves, uint64_t p99_us, uint64_t quiet_us);
+/* Percent of the full pace. */
+unsigned kw_moves_pace(const struct kw_moves *moves);
 /* Adds the slots that are kept together to `slots`. */
 void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots);
 

@@ -16,13 +16,6 @@ struct kw_move_end {
     struct kw_control_link *link; /* own; NULL: none */
 };
 
-/* Keys that the leader carries: move_batch.c. */
-struct kw_move_batch {
-    unsigned next;                     /* the first slot that may have some */
-    bool passed;                       /* none has: what is left is for MIGRATE */
-    struct kw_move_call restore, drop; /* own */
-};
-
 /* What the nodes say of their own migration: move_atomic.c. */
 struct kw_move_survey {
     bool kept;      /* the source owns the window still */
@@ -43,8 +36,8 @@ struct kw_moves {
     unsigned waiting;          /* answers to come */
     uint64_t doing_us, step_ms;
     unsigned long long keys; /* of the window, moved so far */
-    unsigned most;           /* keys of the next call of MIGRATE */
-    struct kw_move_batch batch;
+    struct kw_pace pace;
+    unsigned next_slot; /* those of the window before it have no keys at the source any more */
     struct kw_move_survey survey;
     char spare[40];              /* its name, of this window */
     struct kw_move_call repairs; /* own; the words of REPAIR */
@@ -71,7 +64,7 @@ static inline struct kw_map *kw_moves_map(const struct kw_moves *moves) {
 
 /* Of keys, that a node may be busy with at once: compressed and written twice it copies 25 KB in a millisecond. */
 static inline long long kw_moves_bytes_most(const struct kw_moves *moves) {
-    return *moves->options.max_block_ms * 25 * 1024;
+    return moves->options.limits->max_block_ms * 25 * 1024;
 }
 
 static inline const struct kw_probe *kw_moves_probe(const struct kw_moves *moves, const struct kw_move_end *end) {
@@ -91,10 +84,8 @@ void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms);
 /* What was sent may still take effect: the window begins anew when that is over. */
 void kw_moves_doubt(struct kw_moves *moves);
 void kw_moves_free_when_done(struct kw_moves *moves);
-/* Whether a failover runs that replaces this primary. */
-bool kw_moves_fails_over(const struct kw_moves *moves, const struct kw_move_end *end);
 
-/* ---- move_steps.c, for the steps of move_batch.c */
+/* ---- move_steps.c, for the steps in other files */
 
 /* Begins a script, which does nothing when it comes too late. */
 void kw_moves_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
@@ -105,6 +96,8 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
                   kw_control_link_reply_fn *fn);
 bool kw_moves_is_good(const redisReply *reply);
 void kw_moves_answered(struct kw_moves *moves, bool good);
+/* The step has kept the source busy until now, which has sent so many keys: its clients get a break. */
+void kw_moves_worked(struct kw_moves *moves, unsigned keys);
 /* Of a reply to CLUSTER NODES. Own; NULL: it is none. */
 struct kw_topo_view *kw_moves_view(const redisReply *reply);
 
@@ -112,8 +105,6 @@ struct kw_topo_view *kw_moves_view(const redisReply *reply);
 
 /* MEASURE, move_window.c. */
 void kw_moves_measure(struct kw_moves *moves);
-/* SEND, move_batch.c: keys of small slots, many at a time. */
-void kw_moves_send_batch(struct kw_moves *moves);
 /* SURVEY, move_atomic.c; and whether the next window goes that way. */
 void kw_moves_survey(struct kw_moves *moves);
 bool kw_moves_are_atomic(const struct kw_moves *moves);

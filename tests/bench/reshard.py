@@ -165,6 +165,41 @@ def run(way_class, options):
             cluster.stop()
 
 
+def one_slot_ms():
+    """Medians for a slot with 100 small keys and no load: from RESHARD to its end; and the bare commands, without a journal."""
+    cluster, times = harness.Cluster(3, 0, GOSSIP_MS), {"keyway": [], "bare": []}
+    way = Keyway(cluster, None)
+    source, target = cluster.nodes[:2]
+    try:
+        with way.meta.leader().raw() as meta, source.client() as old, target.client() as new:
+
+            def keyway(slot, _):
+                meta.ok("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", source.id, "TO", target.id)
+                while meta.ok("KEYWAY", "OPS"):
+                    time.sleep(0.0002)
+
+            def bare(slot, keys):
+                new.ok("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+                old.ok("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+                old.ok("MIGRATE", harness.HOST, target.port, "", 0, 1000, "KEYS", *keys)
+                for node in (new, old):
+                    node.ok("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+
+            tags = {harness.slot_of(str(n)): n for n in range(200)}
+            for nth, slot in enumerate(sorted(tags)[:42]):
+                keys, move = ["{%d}%d" % (tags[slot], i) for i in range(100)], (keyway, bare)[nth % 2]
+                old.pipeline([("SET", key, "x" * 100) for key in keys])
+                time.sleep(0.1)  # gossip about the last one
+                began = time.monotonic()
+                move(slot, keys)
+                times[move.__name__].append((time.monotonic() - began) * 1e3)
+                assert new("CLUSTER", "COUNTKEYSINSLOT", slot) == len(keys)
+    finally:
+        way.close()
+        cluster.stop()
+    return {name: statistics.median(samples) for name, samples in times.items()}
+
+
 def render(stored):
     """A line for each way, of the medians of its runs."""
     runs = stored["runs"]
@@ -176,6 +211,7 @@ def render(stored):
         failed = sum(run["errors"] + run["failed"] for run in own)
         cells = ["%.1f" % middle["seconds"]] + ["%.1f" % (middle[name] / 1e3) for name in ("p99_us", "quiet_p99_us", "worst_p99_us")]
         lines.append("| `%s` | %s | %d | %d | %d |" % (title, " | ".join(cells), failed, wrong, shifted))
+    lines.append("\nOne slot with 100 keys: %(keyway).1f ms; the bare commands %(bare).1f ms." % stored["one_slot_ms"])
     return "\n".join(lines)
 
 
@@ -187,7 +223,7 @@ def main(words):
             for one in run(way, options):
                 runs.append(one)
                 print("%(way)s: %(seconds).1f s, p99 %(p99_us).0f us, %(errors)d errors" % one, flush=True)
-    stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "runs": runs}
+    stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "runs": runs, "one_slot_ms": one_slot_ms()}
     with open(options.json, "w") as f:
         json.dump(stored, f, indent=1)
     print("\n%d keys of %d bytes and %d MB of mixed types, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.runs))

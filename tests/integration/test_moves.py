@@ -452,7 +452,7 @@ class Moves(harness.ProxyTest):
         self.move_under(harness.slot_of("many"), 0, "{many}", steps)
 
     def test_expiries_are_exact(self):
-        """Also of keys that go by MIGRATE: large ones, and those of a full slot."""
+        """MIGRATE alone would add the time of the way."""
         c, names = self.client(), ["{exact}%d" % i for i in range(400)]
         c.pipeline([("SET", name, os.urandom(20000), "PXAT", self.expiry(i)) for i, name in enumerate(names)])
         self.assertEqual(self.send_away(harness.slot_of("exact"))[::2], (0, ""))

@@ -1,0 +1,69 @@
+#!/usr/bin/python3
+# subject: (cluster/moves|raft/leader)
+"""
+What holds a move back: clients whose requests get slow, and a replica that lacks the keys. The nodes are Valkey, whose WAIT
+knows only the writes of its own connection, as that of Redis from 7.2 on.
+"""
+
+import shutil
+
+import harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+KEYS = 30000
+
+
+class Pace(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(2, 1, 60000, program=shutil.which("valkey-server"))
+        cls.meta = MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.leader = cls.meta.leader()
+        cls.leader.keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1})
+        wait_until(lambda: harness.replicas_online(cls.cluster.nodes) == 2, 30, "the replicas")
+
+    def begin(self, tag):
+        """The keys of one slot are on their way, slowly."""
+        self.slot = harness.slot_of(tag)
+        self.source = self.cluster.owner(self.slot)
+        (self.target,) = set(self.cluster.nodes[:2]) - {self.source}
+        self.source("MSET", *(word for i in range(KEYS) for word in ("{%s}%d" % (tag, i), i)))
+        self.leader("CONFIG", "SET", "move-share", 1)
+        self.leader.keyway("RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
+        self.addCleanup(self.finish)
+        wait_until(self.arrived, 30, "the first keys")
+
+    def finish(self):
+        self.leader("CONFIG", "SET", "move-share", 100)
+        wait_until(lambda: not self.detail(), 60, "the end of the move")
+        self.assertEqual(self.arrived(), KEYS)
+
+    def arrived(self):
+        return self.target("CLUSTER", "COUNTKEYSINSLOT", self.slot)
+
+    def detail(self):
+        return " ".join(pairs(op)["detail"] for op in self.leader.keyway("OPS"))
+
+    def test_it_follows_the_clients_p99(self):
+        self.begin("paced")
+        c = self.client()
+        slow = [("GET", "{paced}absent"), ("EVAL", "for i = 1, 3e6 do end", 1, "other")] + [("GET", "other")] * 50
+        self.assertNotIn("pace=", self.detail())
+        wait_until(lambda: c.pipeline(slow) and "pace=" in self.detail(), 20, "the move to slow down")
+        wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace")
+
+    def test_keys_wait_for_a_replica_of_their_new_shard(self):
+        self.begin("copied")
+        (replica,) = self.cluster.replicas_of(self.target)
+        replica.freeze()
+        self.addCleanup(replica.thaw)
+        before = self.arrived()
+        wait_until(lambda: "waits=no replica" in self.detail() or self.arrived() > before + 1000, 30, "the move to wait")
+        self.assertLessEqual(self.arrived(), before + 1000, "more than two batches have no second copy")
+
+
+if __name__ == "__main__":
+    harness.main()

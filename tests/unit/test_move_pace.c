@@ -1,0 +1,67 @@
+/* The pace of a move, with a node that takes a fixed time for each key. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/base.h"
+#include "cluster/moves/pace.h"
+
+enum { SECOND_US = 1000 * 1000, KEY_US = 7 };
+
+static const struct kw_pace_limits limits = {.max_block_ms = 20, .share_percent = 80, .max_p99_ms = 3};
+
+/* Ten seconds of batches, with the same report after each. Returns the percent of the time that the node was busy. */
+static uint64_t run(struct kw_pace *pace, uint64_t p99_us, uint64_t quiet_us) {
+    uint64_t now_us = 0, busy_us = 0;
+    *pace = (struct kw_pace){0};
+    while (now_us < 10ULL * SECOND_US) {
+        unsigned keys = kw_pace_keys(pace);
+        uint64_t took_us = (uint64_t)keys * KEY_US;
+        busy_us += took_us;
+        now_us += took_us;
+        kw_pace_worked(pace, &limits, keys, now_us - took_us, now_us);
+        kw_pace_observe(pace, &limits, p99_us, quiet_us, now_us);
+        now_us += kw_pace_wait_ms(pace, now_us) * 1000ULL;
+    }
+    return busy_us * 100 / now_us;
+}
+
+static void test_breaks_below_a_millisecond_add_up(void **state KW_UNUSED) {
+    struct kw_pace pace;
+    assert_in_range(run(&pace, 0, 0), 79, 80);
+    assert_in_range(kw_pace_keys(&pace) * KEY_US, 1900, 2000);
+}
+
+static void test_only_a_p99_that_is_high_and_has_doubled_counts(void **state KW_UNUSED) {
+    struct kw_pace pace;
+    assert_in_range(run(&pace, 3000, 100), 79, 80);
+    assert_in_range(run(&pace, 9000, 4500), 79, 80);
+    assert_in_range(run(&pace, 9000, 4000), 20, 27);
+    assert_in_range(kw_pace_keys(&pace) * KEY_US, 450, 600);
+    assert_int_equal(kw_pace_percent(&pace, 14ULL * SECOND_US), 100);
+}
+
+static void test_many_reports_of_one_moment_are_one(void **state KW_UNUSED) {
+    struct kw_pace pace = {0};
+    for (uint64_t i = 0; i < 100; i++) kw_pace_observe(&pace, &limits, 9000, 0, SECOND_US + i);
+    assert_int_equal(kw_pace_percent(&pace, SECOND_US + 100), 75);
+}
+
+static void test_a_frozen_node_earns_no_long_break(void **state KW_UNUSED) {
+    struct kw_pace pace = {0};
+    kw_pace_worked(&pace, &limits, 32, 0, 600ULL * SECOND_US);
+    assert_int_equal(kw_pace_wait_ms(&pace, 600ULL * SECOND_US), 1000);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_breaks_below_a_millisecond_add_up),
+        cmocka_unit_test(test_only_a_p99_that_is_high_and_has_doubled_counts),
+        cmocka_unit_test(test_many_reports_of_one_moment_are_one),
+        cmocka_unit_test(test_a_frozen_node_earns_no_long_break),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
