@@ -3,8 +3,8 @@ find_package(PkgConfig REQUIRED)
 find_package(Threads REQUIRED)
 pkg_check_modules(UV REQUIRED IMPORTED_TARGET libuv>=1.40)
 pkg_check_modules(HIREDIS REQUIRED IMPORTED_TARGET hiredis>=0.14)
-# Digests; 3.0 is that of Debian 12.
-pkg_check_modules(CRYPTO REQUIRED IMPORTED_TARGET libcrypto>=3.0)
+# TLS and digests; 3.0 is that of Debian 12.
+pkg_check_modules(CRYPTO REQUIRED IMPORTED_TARGET libssl>=3.0 libcrypto>=3.0)
 # Scripts of lock libraries, in the metadata service: the version that Redis has.
 pkg_check_modules(LUA REQUIRED IMPORTED_TARGET lua5.1)
 # Older ones lose acknowledged entries (docs/decisions/0007).

@@ -1,6 +1,6 @@
 /*
- * A thin layer over uv_tcp_t, until there is TLS. Queues are written by uv_try_write as long as the kernel takes the
- * bytes; one uv_write waits for the rest.
+ * A thin layer over uv_tcp_t; TLS is in stream_tls.c. Queues are written by uv_try_write as long as the kernel takes
+ * the bytes; one uv_write waits for the rest.
  */
 #include "base/net/stream.h"
 
@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/net/stream_internal.h"
 
 enum { IOV_MAX_COUNT = 128, ROUNDS = 4 };
 
@@ -49,11 +50,19 @@ static void on_read(uv_stream_t *tcp, ssize_t count, const uv_buf_t *buf) {
 }
 
 void kw_stream_read(struct kw_stream *stream, bool on) {
-    if (on) {
+    if (stream->tls) {
+        kw_stream_tls_read(stream->tls, on);
+    } else if (on) {
         uv_read_start(uv_of(stream), on_alloc, on_read);
     } else {
         uv_read_stop(uv_of(stream));
     }
+}
+
+bool kw_stream_at_end(const struct kw_stream *stream) {
+    char byte;
+    if (stream->tls) return kw_stream_tls_at_end(stream->tls);
+    return recv(kw_stream_fd(stream), &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
 }
 
 /* ---- writing ---- */
@@ -63,7 +72,7 @@ static void on_copy_written(uv_write_t *req, int status) {
     kw_free(KW_CONTAINER_OF(req, struct copy, req));
 }
 
-int kw_stream_write(struct kw_stream *stream, const void *bytes, size_t len) {
+int kw_stream_write_raw(struct kw_stream *stream, const void *bytes, size_t len) {
     struct copy *copy = kw_malloc(sizeof(*copy) + len);
     memcpy(copy->bytes, bytes, len);
     uv_buf_t buf = uv_buf_init(copy->bytes, (unsigned)len);
@@ -72,7 +81,12 @@ int kw_stream_write(struct kw_stream *stream, const void *bytes, size_t len) {
     return err;
 }
 
+int kw_stream_write(struct kw_stream *stream, const void *bytes, size_t len) {
+    return stream->tls ? kw_stream_tls_write(stream->tls, bytes, len) : kw_stream_write_raw(stream, bytes, len);
+}
+
 int kw_stream_write_now(struct kw_stream *stream, const void *bytes, size_t len) {
+    if (stream->tls) return kw_stream_tls_write(stream->tls, bytes, len);
     uv_buf_t buf = uv_buf_init((char *)bytes, (unsigned)len);
     int wrote = uv_try_write(uv_of(stream), &buf, 1);
     if (wrote < 0) return wrote;
@@ -91,6 +105,17 @@ static void on_rest_written(uv_write_t *req, int status) {
     struct kw_stream *stream = KW_CONTAINER_OF(req->handle, struct kw_stream, tcp);
     write_free(stream);
     if (!kw_stream_is_closing(stream)) stream->user->on_flushed(stream, status);
+}
+
+void kw_stream_hold(struct kw_stream *stream) {
+    stream->writing = kw_calloc(1, sizeof(*stream->writing));
+}
+
+int kw_stream_release(struct kw_stream *stream) {
+    uv_buf_t nothing = uv_buf_init("", 0); /* libuv completes writes in their order */
+    int err = uv_write(&stream->writing->req, uv_of(stream), &nothing, 1, on_rest_written);
+    if (err) write_free(stream);
+    return err;
 }
 
 /* Moves the first `count` pieces, those in the I/O vector, to another queue. */
@@ -126,6 +151,7 @@ static int write_later(struct kw_stream *stream, struct kw_outq *out, struct kw_
 
 int kw_stream_flush(struct kw_stream *stream, struct kw_outq *out, struct kw_pool *pool) {
     if (stream->writing) return 0;
+    if (stream->tls) return kw_stream_tls_flush(stream->tls, out, pool);
     for (int round = 0; out->bytes > 0; round++) {
         struct iovec iov[IOV_MAX_COUNT];
         size_t offered = 0;
@@ -152,12 +178,20 @@ void kw_stream_init(struct kw_stream *stream, uv_loop_t *loop, const struct kw_s
     int err = uv_tcp_init(loop, &stream->tcp);
     KW_ASSERT(err == 0); /* it asks the system for nothing */
     stream->user = user;
+    stream->tls = NULL;
     stream->writing = NULL;
 }
 
 int kw_stream_open(struct kw_stream *stream, int fd) {
     int err = uv_tcp_open(&stream->tcp, fd);
     if (err != 0) close(fd);
+    return err;
+}
+
+int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host) {
+    int err = kw_stream_open(stream, fd);
+    if (!err && kw_tls_dials(peer)) err = kw_stream_secure(stream, KW_TLS_CLIENT, host);
+    if (!err) kw_stream_read(stream, true);
     return err;
 }
 
@@ -187,6 +221,7 @@ static void on_closed(uv_handle_t *handle) {
 }
 
 void kw_stream_close(struct kw_stream *stream) {
+    if (stream->tls) kw_stream_tls_close(stream->tls);
     uv_close((uv_handle_t *)&stream->tcp, on_closed);
 }
 

@@ -8,6 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 rooms='
 base
+base/tls
 base/net
 cluster
 cluster/catalog cluster/topology
@@ -30,7 +31,7 @@ proxy/names
 proxy/commands
 proxy
 '
-cli='base cluster cluster/catalog cluster/topology cluster/names cluster/moves lua'
+cli='base base/tls base/net cluster cluster/catalog cluster/topology cluster/names cluster/moves lua'
 
 for room in $rooms; do
     [ -d "$room" ] || [ -f "$room.h" ] || {

@@ -1,0 +1,334 @@
+/*
+ * The TLS layer of a stream. libuv says when the socket is readable, and OpenSSL reads it through the BIO below. For
+ * OpenSSL a write never blocks: what the kernel does not take of a record is queued in libuv. So no call has to be
+ * repeated, and reading never waits for writing. A flush stops at the first record that was queued.
+ *
+ * The BIO keeps the end of the socket to itself. To OpenSSL an end without close_notify is fatal, but a client that
+ * closes its sending side is still to be answered. RESP says where each value ends, so a truncation does not go unseen.
+ *
+ * The timer is the deadline of the handshake. Later it delivers what OpenSSL has read ahead, for which the socket
+ * gives no event. Its close callback frees the layer.
+ */
+#include <errno.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/address.h"
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/log.h"
+#include "base/net/stream_internal.h"
+#include "base/tls/context.h"
+
+enum {
+    RECORD_MAX = SSL3_RT_MAX_PLAIN_LENGTH,
+    RECORDS_A_TURN = 64,       /* in each direction; then other connections have their turn */
+    PROVOKED_MAX = 256 * 1024, /* bytes */
+    NO_ROOM_MS = 10,
+};
+
+struct kw_stream_tls {
+    struct kw_stream *stream; /* borrowed until it is closed */
+    SSL *ssl;                 /* own */
+    int fd;
+    uv_timer_t timer;
+    struct kw_str early;      /* own; written before the handshake was done */
+    struct kw_str why;        /* own; the failure of TLS, if `end` is UV_EPROTO */
+    size_t provoked;          /* bytes of handshake and alerts that were queued since the kernel last kept up */
+    unsigned reads_left;      /* system calls in this turn; 0 too when the socket is drained */
+    int recv_end, send_error; /* of the socket, libuv's codes; 0: none */
+    int end;                  /* for `on_end`; 0: more may come */
+    bool secured;             /* the handshake is done */
+    bool reading;
+    bool sends_data;   /* within SSL_write */
+    bool more_follows; /* another record is written right behind this one */
+};
+
+/* ---- the socket, for OpenSSL ---- */
+
+static int bio_read(BIO *bio, char *into, size_t size, size_t *got) {
+    struct kw_stream_tls *tls = BIO_get_data(bio);
+    BIO_set_retry_read(bio);
+    if (tls->reads_left == 0 || tls->recv_end) return 0;
+    ssize_t count = recv(tls->fd, into, size, 0);
+    tls->reads_left = count == (ssize_t)size ? tls->reads_left - 1 : 0;
+    if (count == 0) tls->recv_end = UV_EOF;
+    if (count < 0 && errno != EAGAIN && errno != EINTR) tls->recv_end = uv_translate_sys_error(errno);
+    if (count <= 0) return 0;
+    BIO_clear_retry_flags(bio);
+    *got = (size_t)count;
+    return 1;
+}
+
+static int send_or_queue(struct kw_stream_tls *tls, const char *bytes, size_t len) {
+    size_t sent = 0;
+    if (kw_stream_unsent(tls->stream) == 0) {
+        ssize_t count = send(tls->fd, bytes, len, MSG_NOSIGNAL | (tls->more_follows ? MSG_MORE : 0));
+        if (KW_LIKELY(count == (ssize_t)len)) return 0;
+        if (count < 0 && errno != EAGAIN && errno != EINTR) return uv_translate_sys_error(errno);
+        if (count > 0) sent = (size_t)count;
+        tls->provoked = 0;
+    }
+    /* A peer that keeps asking for alerts and reads none must not fill our memory. */
+    if (!tls->sends_data) tls->provoked += len;
+    if (tls->provoked > PROVOKED_MAX) return tls->recv_end = UV_ECONNABORTED;
+    return kw_stream_write_raw(tls->stream, bytes + sent, len - sent);
+}
+
+/* Never fails, so that what the peer sent before it went can still be read: the alert that says why, above all. */
+static int bio_write(BIO *bio, const char *bytes, size_t len, size_t *wrote) {
+    struct kw_stream_tls *tls = BIO_get_data(bio);
+    if (!tls->send_error) tls->send_error = send_or_queue(tls, bytes, len);
+    *wrote = len;
+    return 1;
+}
+
+static long bio_control(BIO *bio KW_UNUSED, int command, long number KW_UNUSED, void *pointer KW_UNUSED) {
+    return command == BIO_CTRL_FLUSH;
+}
+
+static BIO_METHOD *bio_method;
+
+static void bio_method_init(void) {
+    bio_method = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "kw_stream");
+    KW_ASSERT(bio_method);
+    BIO_meth_set_read_ex(bio_method, bio_read);
+    BIO_meth_set_write_ex(bio_method, bio_write);
+    BIO_meth_set_ctrl(bio_method, bio_control);
+}
+
+/* ---- failures ---- */
+
+static void fail(struct kw_stream_tls *tls, const char *reason) {
+    long verified = SSL_get_verify_result(tls->ssl);
+    if (tls->end == UV_EPROTO) return;
+    tls->end = UV_EPROTO;
+    kw_str_printf(&tls->why, "TLS: %s", reason);
+    if (verified != X509_V_OK && SSL_get_verify_mode(tls->ssl) != SSL_VERIFY_NONE) {
+        kw_str_printf(&tls->why, ": %s", X509_verify_cert_error_string(verified));
+    }
+}
+
+/* A call of OpenSSL has given nothing: sets `end`, unless it only waits for bytes. */
+static void judge(struct kw_stream_tls *tls, int result) {
+    switch (SSL_get_error(tls->ssl, result)) {
+    case SSL_ERROR_WANT_READ: tls->end = tls->recv_end; break;
+    case SSL_ERROR_ZERO_RETURN: tls->end = UV_EOF; break;
+    default: fail(tls, kw_tls_reason());
+    }
+}
+
+/* Whoever dialled reports the failure with what it was for. Of a stranger nobody else would. */
+static void handshake_failed(struct kw_stream_tls *tls) {
+    static struct kw_log_limit limit;
+    bool accepted = SSL_is_server(tls->ssl);
+    bool health_check = accepted && tls->end != UV_EPROTO && BIO_number_read(SSL_get_rbio(tls->ssl)) == 0;
+    if (health_check) return;
+    fail(tls, "the peer closed the connection during the handshake");
+    kw_tls_count(accepted, KW_TLS_FAILED);
+    if (!accepted) return;
+    char name[INET6_ADDRSTRLEN + 16];
+    struct sockaddr_storage peer = kw_stream_peer(tls->stream);
+    kw_address_print((struct sockaddr *)&peer, name, sizeof(name));
+    kw_log_limited(&limit, KW_LOG_WARNING, "connection from %s closed in its handshake: %s. See docs/tls.md", name,
+                   tls->why.data);
+}
+
+const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
+    return stream->tls && stream->tls->why.len ? stream->tls->why.data : uv_strerror(err);
+}
+
+/* ---- writing ---- */
+
+static int send_data(struct kw_stream_tls *tls, const void *bytes, size_t len, bool more_follows) {
+    size_t wrote;
+    if (tls->end == UV_EPROTO) return UV_EPROTO;
+    tls->sends_data = true;
+    tls->more_follows = more_follows;
+    int result = SSL_write_ex(tls->ssl, bytes, len, &wrote);
+    tls->sends_data = tls->more_follows = false;
+    if (KW_LIKELY(result == 1)) return tls->send_error;
+    fail(tls, kw_tls_reason());
+    return UV_EPROTO;
+}
+
+int kw_stream_tls_write(struct kw_stream_tls *tls, const void *bytes, size_t len) {
+    if (tls->secured) return send_data(tls, bytes, len, false);
+    kw_str_append(&tls->early, bytes, len);
+    return 0;
+}
+
+/* Small pieces are gathered: a record costs far more than a copy. */
+static int flush_record(struct kw_stream_tls *tls, struct kw_outq *out, struct kw_pool *pool, bool last) {
+    char gathered[RECORD_MAX];
+    size_t len = out->bytes < RECORD_MAX ? out->bytes : RECORD_MAX;
+    const char *bytes = out->head->chunk->data + out->head->off;
+    if (out->head->len < len) {
+        kw_outq_peek(out, gathered, len);
+        bytes = gathered;
+    }
+    int err = send_data(tls, bytes, len, !last && out->bytes > len);
+    if (!err) kw_outq_consume(out, pool, len);
+    return err;
+}
+
+int kw_stream_tls_flush(struct kw_stream_tls *tls, struct kw_outq *out, struct kw_pool *pool) {
+    if (out->bytes == 0) return 0;
+    for (int left = RECORDS_A_TURN; tls->secured && left > 0; left--) {
+        int err = flush_record(tls, out, pool, left == 1);
+        if (err) return err;
+        if (kw_stream_unsent(tls->stream) > 0) break;
+        if (out->bytes == 0) return 0;
+    }
+    kw_stream_hold(tls->stream);
+    return tls->secured ? kw_stream_release(tls->stream) : 0;
+}
+
+/* ---- reading ---- */
+
+static void on_timer(uv_timer_t *timer);
+
+static void shake_hands(struct kw_stream_tls *tls) {
+    struct kw_stream *stream = tls->stream;
+    int result = SSL_do_handshake(tls->ssl);
+    if (result != 1) {
+        judge(tls, result);
+        if (tls->end) handshake_failed(tls);
+        return;
+    }
+    ERR_clear_error();
+    tls->secured = true;
+    uv_timer_stop(&tls->timer);
+    kw_tls_count(SSL_is_server(tls->ssl), SSL_session_reused(tls->ssl) ? KW_TLS_RESUMED : KW_TLS_FULL);
+    /* If these fail, reading will tell. */
+    if (tls->early.len) (void)send_data(tls, tls->early.data, tls->early.len, false);
+    if (stream->writing) (void)kw_stream_release(stream);
+    kw_str_deinit(&tls->early);
+    if (stream->user->on_secured) stream->user->on_secured(stream);
+}
+
+/* Fills the user's room once. False: there is nothing more for now. */
+static bool deliver(struct kw_stream_tls *tls) {
+    struct kw_stream *stream = tls->stream;
+    size_t size = 0, len = 0;
+    char *room = stream->user->room(stream, &size);
+    bool more = room && size > 0;
+    if (!more) uv_timer_start(&tls->timer, on_timer, NO_ROOM_MS, 0);
+    while (more && len < size) {
+        size_t got = 0;
+        if (SSL_read_ex(tls->ssl, room + len, size - len, &got)) {
+            len += got;
+            more = tls->reads_left > 0 || SSL_has_pending(tls->ssl);
+        } else {
+            judge(tls, 0);
+            more = false;
+        }
+    }
+    if (len > 0) stream->user->on_read(stream, len);
+    return more;
+}
+
+/* Any callback may stop reading, or close the stream, which stops it too. */
+static void pump(struct kw_stream_tls *tls) {
+    tls->reads_left = RECORDS_A_TURN;
+    if (KW_UNLIKELY(!tls->secured) && !tls->end) shake_hands(tls);
+    while (tls->secured && tls->reading && !tls->end && deliver(tls)) continue;
+    if (KW_LIKELY(!tls->end) || !tls->reading) return;
+    kw_stream_tls_read(tls, false);
+    tls->stream->user->on_end(tls->stream, tls->end);
+}
+
+static void on_timer(uv_timer_t *timer) {
+    struct kw_stream_tls *tls = KW_CONTAINER_OF(timer, struct kw_stream_tls, timer);
+    if (!tls->secured && !tls->end) {
+        fail(tls, "no handshake in time");
+        handshake_failed(tls);
+    }
+    pump(tls);
+}
+
+/* Given no buffer, libuv reads nothing and only reports that the socket is readable. */
+static void on_alloc(uv_handle_t *handle KW_UNUSED, size_t suggested KW_UNUSED, uv_buf_t *buf) {
+    *buf = (uv_buf_t){0};
+}
+
+static void on_readable(uv_stream_t *tcp, ssize_t status KW_UNUSED, const uv_buf_t *buf KW_UNUSED) {
+    pump(KW_CONTAINER_OF(tcp, struct kw_stream, tcp)->tls);
+}
+
+static void deliver_soon(struct kw_stream_tls *tls) {
+    if (tls->end || (tls->secured && SSL_has_pending(tls->ssl))) uv_timer_start(&tls->timer, on_timer, 0, 0);
+}
+
+void kw_stream_tls_read(struct kw_stream_tls *tls, bool on) {
+    uv_stream_t *tcp = (uv_stream_t *)&tls->stream->tcp;
+    tls->reading = on;
+    if (on) {
+        uv_read_start(tcp, on_alloc, on_readable);
+        deliver_soon(tls);
+    } else {
+        uv_read_stop(tcp);
+    }
+}
+
+bool kw_stream_tls_at_end(struct kw_stream_tls *tls) {
+    char byte;
+    if (tls->secured && !tls->end) {
+        tls->reads_left = 1;
+        if (SSL_peek(tls->ssl, &byte, 1) <= 0) judge(tls, 0);
+        deliver_soon(tls);
+    }
+    return tls->end != 0;
+}
+
+/* ---- beginning and end ---- */
+
+int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host) {
+    static uv_once_t once = UV_ONCE_INIT;
+    uint64_t timeout_ms;
+    uv_once(&once, bio_method_init);
+    SSL *ssl = kw_tls_connection_new(role, host, &timeout_ms);
+    BIO *bio = ssl ? BIO_new(bio_method) : NULL;
+    if (!bio) {
+        SSL_free(ssl);
+        ERR_clear_error();
+        return UV_ENOMEM;
+    }
+    struct kw_stream_tls *tls = stream->tls = kw_calloc(1, sizeof(*tls));
+    tls->stream = stream;
+    tls->ssl = ssl;
+    tls->fd = kw_stream_fd(stream);
+    BIO_set_data(bio, tls);
+    SSL_set_bio(ssl, bio, bio);
+    uv_timer_init(stream->tcp.loop, &tls->timer);
+    uv_timer_start(&tls->timer, on_timer, timeout_ms, 0);
+    if (role == KW_TLS_CLIENT) shake_hands(tls); /* only says hello: there are no reads left */
+    return 0;
+}
+
+bool kw_stream_in_handshake(const struct kw_stream *stream) {
+    return stream->tls && !stream->tls->secured;
+}
+
+void kw_stream_notify_close(struct kw_stream *stream) {
+    struct kw_stream_tls *tls = stream->tls;
+    if (!tls || !tls->secured || tls->end == UV_EPROTO || SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN) return;
+    if (SSL_shutdown(tls->ssl) < 0) ERR_clear_error();
+}
+
+static void on_closed(uv_handle_t *timer) {
+    struct kw_stream_tls *tls = KW_CONTAINER_OF(timer, struct kw_stream_tls, timer);
+    SSL_free(tls->ssl);
+    kw_str_deinit(&tls->early);
+    kw_str_deinit(&tls->why);
+    kw_free(tls);
+}
+
+void kw_stream_tls_close(struct kw_stream_tls *tls) {
+    kw_stream_notify_close(tls->stream);
+    tls->reading = false;
+    tls->stream->tls = NULL;
+    uv_close((uv_handle_t *)&tls->timer, on_closed);
+}

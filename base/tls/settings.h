@@ -1,0 +1,33 @@
+/*
+ * The TLS directives of redis.conf. Both servers embed this struct in their settings as `tls`, and include
+ * settings_table.inc in their table. keyway-cli fills it from its options.
+ */
+#ifndef KW_BASE_TLS_SETTINGS_H
+#define KW_BASE_TLS_SETTINGS_H
+
+#include <stdbool.h>
+
+enum kw_tls_auth { KW_TLS_AUTH_NO, KW_TLS_AUTH_YES, KW_TLS_AUTH_OPTIONAL };
+
+/* A certificate chain and its private key, as PEM files. */
+struct kw_tls_identity {
+    char *cert_file, *key_file, *key_pass;
+};
+
+/* A text that is NULL or "" is not set. */
+struct kw_tls_settings {
+    long long port; /* 0: none */
+    bool cluster, replication;
+    struct kw_tls_identity server, client;
+    char *ca_cert_file, *ca_cert_dir, *dh_params_file;
+    int auth_clients; /* enum kw_tls_auth */
+    bool verify_host;
+    bool insecure; /* keyway-cli only: a server's certificate is not checked */
+    char *protocols, *ciphers, *ciphersuites;
+    bool prefer_server_ciphers;
+    bool session_caching;
+    long long session_cache_size, session_cache_timeout_s;
+    long long handshake_timeout_ms;
+};
+
+#endif

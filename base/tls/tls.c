@@ -1,0 +1,206 @@
+/*
+ * See tls.h. OpenSSL counts the references to a context, so the lock is held only to take one. A new context has new
+ * keys for tickets: a session that the old authorities allowed cannot be resumed under the new ones.
+ */
+#include "base/tls/tls.h"
+
+#include <arpa/inet.h>
+#include <inttypes.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <time.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/tls/context.h"
+
+struct loaded {
+    SSL_CTX *server, *client; /* own references; NULL: not needed */
+    bool verify_host;
+    uint64_t handshake_timeout_ms;
+};
+
+static struct {
+    const struct kw_tls_settings *settings; /* borrowed; main thread; NULL: TLS is not used */
+    struct kw_tls_uses uses;
+    pthread_mutex_t lock; /* for what follows */
+    struct loaded loaded;
+    struct kw_tls_facts facts;
+} tls = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
+/* ---- loading ---- */
+
+static bool dials_any(void) {
+    for (int peer = 0; peer < KW_TLS_PEERS; peer++) {
+        if (tls.uses.dials[peer]) return true;
+    }
+    return false;
+}
+
+/* What the settings lack for their uses; NULL: nothing. */
+static const char *lack(const struct kw_tls_settings *settings) {
+    const struct kw_tls_uses *uses = &tls.uses;
+    if (uses->accepts && !(settings->server.cert_file[0] && settings->server.key_file[0])) {
+        return "a TLS port needs tls-cert-file and tls-key-file";
+    }
+    if (uses->system_authorities || settings->ca_cert_file[0] || settings->ca_cert_dir[0]) return NULL;
+    if (uses->dials[KW_TLS_NODES] || uses->dials[KW_TLS_META] || uses->dials[KW_TLS_RAFT]) {
+        return "the certificates of other nodes cannot be checked: set tls-ca-cert-file or tls-ca-cert-dir";
+    }
+    if (settings->auth_clients == KW_TLS_AUTH_NO) return NULL;
+    return "the certificates of clients cannot be checked: set tls-ca-cert-file or tls-ca-cert-dir, or "
+           "tls-auth-clients no";
+}
+
+static int64_t expiry_of(const SSL_CTX *ctx) {
+    const X509 *cert = ctx ? SSL_CTX_get0_certificate(ctx) : NULL;
+    struct tm end;
+    return cert && ASN1_TIME_to_tm(X509_get0_notAfter(cert), &end) ? timegm(&end) : 0;
+}
+
+static void install(struct loaded fresh) {
+    pthread_mutex_lock(&tls.lock);
+    struct loaded old = tls.loaded;
+    tls.loaded = fresh;
+    tls.facts.on = fresh.server || fresh.client;
+    tls.facts.server_expires_s = expiry_of(fresh.server);
+    tls.facts.client_expires_s = expiry_of(fresh.client);
+    pthread_mutex_unlock(&tls.lock);
+    SSL_CTX_free(old.server);
+    SSL_CTX_free(old.client);
+}
+
+static int load(char *why, size_t why_size) {
+    const struct kw_tls_settings *settings = tls.settings;
+    struct loaded fresh = {.verify_host = settings->verify_host,
+                           .handshake_timeout_ms = (uint64_t)settings->handshake_timeout_ms};
+    const char *lacking = lack(settings);
+    if (lacking) {
+        snprintf(why, why_size, "%s", lacking);
+        return KW_EINVALID;
+    }
+    if (tls.uses.accepts) {
+        fresh.server = kw_tls_context_server(settings, why, why_size);
+        if (!fresh.server) return KW_EINVALID;
+    }
+    if (dials_any()) {
+        fresh.client = kw_tls_context_client(settings, why, why_size);
+        if (!fresh.client) {
+            SSL_CTX_free(fresh.server);
+            return KW_EINVALID;
+        }
+    }
+    install(fresh);
+    return 0;
+}
+
+int kw_tls_start(const struct kw_tls_settings *settings, const struct kw_tls_uses *uses, char *why, size_t why_size) {
+    tls.uses = *uses;
+    if (!uses->accepts && !dials_any()) return 0;
+    /* Other threads may still have connections when the process exits. */
+    OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT, NULL);
+    tls.settings = settings;
+    return load(why, why_size);
+}
+
+void kw_tls_stop(void) {
+    install((struct loaded){0});
+    tls.settings = NULL;
+}
+
+int kw_tls_apply(void *unused KW_UNUSED, char *why, size_t why_size) {
+    char reason[400];
+    if (!tls.settings || load(reason, sizeof(reason)) == 0) return 0;
+    snprintf(why, why_size, "Unable to update TLS configuration: %s", reason); /* begins as Redis's error does */
+    pthread_mutex_lock(&tls.lock);
+    tls.facts.reloads_failed++;
+    pthread_mutex_unlock(&tls.lock);
+    return KW_EINVALID;
+}
+
+void kw_tls_reload(void) {
+    char why[512];
+    if (kw_tls_apply(NULL, why, sizeof(why))) {
+        kw_log(KW_LOG_WARNING, "TLS: the old certificates stay in use. %s", why);
+    } else if (tls.settings) {
+        kw_log(KW_LOG_NOTICE, "TLS: certificates were read again");
+    }
+}
+
+/* ---- connections ---- */
+
+bool kw_tls_dials(enum kw_tls_peer peer) {
+    return tls.uses.dials[peer];
+}
+
+static bool set_client(SSL *ssl, const char *host, bool verify_host) {
+    struct in6_addr address;
+    SSL_set_connect_state(ssl);
+    /* An address is not sent as the server's name: RFC 6066, section 3. */
+    if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1) {
+        return !verify_host || X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);
+    }
+    return SSL_set_tlsext_host_name(ssl, host) && (!verify_host || SSL_set1_host(ssl, host));
+}
+
+static bool set_server(SSL *ssl, enum kw_tls_role role) {
+    static const unsigned char scope[] = "mutual";
+    SSL_set_accept_state(ssl);
+    if (role == KW_TLS_SERVER) return true;
+    SSL_set_verify(ssl, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
+    /* A session that began without a certificate at another port must not be resumed here. */
+    return SSL_set_session_id_context(ssl, scope, sizeof(scope));
+}
+
+SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *timeout_ms) {
+    pthread_mutex_lock(&tls.lock);
+    struct loaded loaded = tls.loaded;
+    SSL_CTX *ctx = role == KW_TLS_CLIENT ? loaded.client : loaded.server;
+    KW_ASSERT(ctx);
+    SSL_CTX_up_ref(ctx);
+    pthread_mutex_unlock(&tls.lock);
+    SSL *ssl = SSL_new(ctx);
+    SSL_CTX_free(ctx);
+    *timeout_ms = loaded.handshake_timeout_ms;
+    if (ssl && (role == KW_TLS_CLIENT ? set_client(ssl, host, loaded.verify_host) : set_server(ssl, role))) return ssl;
+    SSL_free(ssl);
+    ERR_clear_error();
+    return NULL;
+}
+
+/* ---- facts ---- */
+
+void kw_tls_count(bool accepted, enum kw_tls_outcome outcome) {
+    pthread_mutex_lock(&tls.lock);
+    (accepted ? tls.facts.accepted : tls.facts.opened)[outcome]++;
+    pthread_mutex_unlock(&tls.lock);
+}
+
+struct kw_tls_facts kw_tls_facts(void) {
+    pthread_mutex_lock(&tls.lock);
+    struct kw_tls_facts facts = tls.facts;
+    pthread_mutex_unlock(&tls.lock);
+    return facts;
+}
+
+static void print_handshakes(struct kw_str *out, const char *which, const uint64_t counts[KW_TLS_OUTCOMES]) {
+    kw_str_printf(out, "tls_handshakes_%s:full=%" PRIu64 ",resumed=%" PRIu64 ",failed=%" PRIu64 "\r\n", which,
+                  counts[KW_TLS_FULL], counts[KW_TLS_RESUMED], counts[KW_TLS_FAILED]);
+}
+
+static void print_expiry(struct kw_str *out, const char *which, int64_t expires_s) {
+    if (expires_s) kw_str_printf(out, "tls_%s_cert_expires_in_seconds:%" PRId64 "\r\n", which, expires_s - time(NULL));
+}
+
+void kw_tls_info(struct kw_str *out) {
+    struct kw_tls_facts facts = kw_tls_facts();
+    if (!facts.on) return;
+    print_handshakes(out, "accepted", facts.accepted);
+    print_handshakes(out, "opened", facts.opened);
+    print_expiry(out, "server", facts.server_expires_s);
+    print_expiry(out, "client", facts.client_expires_s);
+    kw_str_printf(out, "tls_reloads_failed:%" PRIu64 "\r\n", facts.reloads_failed);
+}
