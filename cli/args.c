@@ -116,7 +116,7 @@ int kw_cli_args_next(struct kw_cli_args *args) {
     return word[1] == '-' ? option_take(args, word) : unknown_report(args, word, word + 1);
 }
 
-static void option_print(const char *name, const char *value, const char *help) {
+void kw_cli_args_option_print(const char *name, const char *value, const char *help) {
     int width = printf("  --%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
     while (*help != '\0') {
         int len = (int)strcspn(help, "\n");
@@ -127,8 +127,8 @@ static void option_print(const char *name, const char *value, const char *help) 
 }
 
 void kw_cli_args_options_print(const struct kw_cli_option *options, size_t count) {
-    for (size_t i = 0; i < count; i++) option_print(options[i].name, options[i].value, options[i].help);
-    option_print("help", NULL, "this text");
+    for (size_t i = 0; i < count; i++) kw_cli_args_option_print(options[i].name, options[i].value, options[i].help);
+    kw_cli_args_option_print("help", NULL, "this text");
 }
 
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {

@@ -38,6 +38,9 @@ struct kw_cli_args {
 /* The next option or word. KW_CLI_ARGS_BAD was reported and ends in KW_EXIT_USAGE. */
 int kw_cli_args_next(struct kw_cli_args *args);
 
+/* Prints one option as a line of help. `value` may be NULL. */
+void kw_cli_args_option_print(const char *name, const char *value, const char *help);
+
 /* Prints the options of a table as a paragraph of help, --help at the end. */
 void kw_cli_args_options_print(const struct kw_cli_option *options, size_t count);
 

@@ -59,8 +59,8 @@ static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_logi
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
-        redisContext *link =
-            kw_cli_link_open_at(node->host, node->port, login->user, login->password, REACH_MS, error, sizeof(error));
+        redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
+                                                 REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         if (link != NULL) redisFree(link);
         if (good) continue;

@@ -136,7 +136,7 @@ static int change(const struct call *call, redisContext *link) {
 
 static int run(const struct call *call) {
     char error[256];
-    redisContext *link = kw_cli_link_open_at(call->host, (unsigned)call->port, NULL, call->password,
+    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, call->host, (unsigned)call->port, NULL, call->password,
                                              call->action == LIST ? ASK_MS : CHANGE_MS, error, sizeof(error));
     if (!link) {
         kw_report_error("no proxy answers at %s:%u: %s", call->host, (unsigned)call->port, error);

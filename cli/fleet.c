@@ -68,7 +68,7 @@ redisReply *kw_cli_fleet_reply(struct kw_cli_fleet_node *node) {
 }
 
 static void node_connect(struct kw_cli_fleet_node *node, const struct kw_cli_login *login) {
-    node->link = kw_cli_link_open_at(node->at->host, node->at->port, login->user, login->password,
+    node->link = kw_cli_link_open_at(KW_TLS_NODES, node->at->host, node->at->port, login->user, login->password,
                                      node->at->failed ? FAILED_ANSWER_MS : ANSWER_MS, node->error, sizeof(node->error));
 }
 
@@ -219,8 +219,8 @@ static struct kw_topology *named_ask(const struct kw_cli_login *login, const cha
     struct kw_topo_view *view = NULL;
     struct kw_topology *topology = NULL;
     if (kw_seeds_parse(&at, address, error, sizeof(error)) != 1) return NULL;
-    redisContext *link =
-        kw_cli_link_open_at(at->host, at->port, login->user, login->password, LOOK_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, LOOK_MS,
+                                             error, sizeof(error));
     redisReply *reply = link != NULL ? kw_cli_link_command(link, "CLUSTER NODES") : NULL;
     const char *text = kw_cli_reply_text(reply);
     if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0)

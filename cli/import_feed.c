@@ -50,7 +50,8 @@ static redisContext *link_open(const struct kw_import *import, char *error, size
     struct kw_seed *at = NULL;
     if (kw_seeds_parse(&at, import->options->source, error, size) != 1) return NULL;
     const struct kw_cli_login *login = &import->options->login;
-    redisContext *link = kw_cli_link_open_at(at->host, at->port, login->user, login->password, LINK_MS, error, size);
+    redisContext *link =
+        kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, LINK_MS, error, size);
     kw_free(at);
     return link;
 }

@@ -4,24 +4,68 @@
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <uv.h>
 
-static redisContext *connect_to(const char *host, unsigned port, unsigned timeout_ms, char *error, size_t error_size) {
+#include "base/alloc.h"
+#include "cli/tls.h"
+
+/* By descriptor. Behind a relay the socket cannot be asked any more, and hiredis 0.14 has no field for its user. */
+static struct sockaddr_storage *addresses;
+static size_t address_count;
+
+static void address_note(int fd) {
+    socklen_t len = sizeof(*addresses);
+    if ((size_t)fd >= address_count) {
+        address_count = (size_t)fd + 1;
+        addresses = kw_realloc(addresses, address_count * sizeof(*addresses));
+    }
+    if (getpeername(fd, (struct sockaddr *)&addresses[fd], &len) != 0) addresses[fd].ss_family = AF_UNSPEC;
+}
+
+struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
+    return addresses[link->fd];
+}
+
+/* In TLS 1.3 a client learns only from the first reply whether its certificate was accepted; any reply will do. */
+static bool secure(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
+    int err = kw_cli_tls_secure(link->fd, host);
+    if (err != 0) {
+        (void)snprintf(error, error_size, "TLS: %s", uv_strerror(err));
+        return false;
+    }
+    redisReply *reply = redisSetTimeout(link, timeout) == REDIS_OK ? kw_cli_link_command(link, "PING") : NULL;
+    if (reply != NULL) {
+        freeReplyObject(reply);
+        return true;
+    }
+    if (!kw_cli_tls_failure(error, error_size))
+        (void)snprintf(error, error_size, "no reply by TLS: it is silent, or this port is a plain one");
+    return false;
+}
+
+static redisContext *connect_to(const char *host, unsigned port, bool tls, unsigned timeout_ms, char *error,
+                                size_t error_size) {
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
     redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
-    if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) return link;
-    (void)snprintf(error, error_size, "%s", link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
+    if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
+        address_note(link->fd);
+        if (!tls || secure(link, host, timeout, error, error_size)) return link;
+    } else {
+        (void)snprintf(error, error_size, "%s",
+                       link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
+    }
     if (link != NULL) redisFree(link);
     return NULL;
 }
 
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
     char error[128];
-    return connect_to("127.0.0.1", port, timeout_ms, error, sizeof(error));
+    return connect_to("127.0.0.1", port, false, timeout_ms, error, sizeof(error));
 }
 
-redisContext *kw_cli_link_open_at(const char *host, unsigned port, const char *user, const char *password,
-                                  unsigned timeout_ms, char *error, size_t error_size) {
-    redisContext *link = connect_to(host, port, timeout_ms, error, error_size);
+redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
+                                  const char *password, unsigned timeout_ms, char *error, size_t error_size) {
+    redisContext *link = connect_to(host, port, kw_tls_dials(peer), timeout_ms, error, error_size);
     if (link == NULL || password == NULL || password[0] == '\0') return link;
     bool good = user != NULL && user[0] != '\0'
                     ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)

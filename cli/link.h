@@ -8,16 +8,23 @@
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/socket.h>
+
+#include "base/tls/tls.h"
 
 /* Connects to 127.0.0.1:port; each later command waits `timeout_ms` at most. NULL when it fails; redisFree ends it. */
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms);
 
 /*
  * Connects to host:port and gives the password there (user NULL or "": the default one; password NULL or "": none).
- * NULL when it fails, with the reason in `error`; redisFree ends it.
+ * `peer` says what is there, which decides about TLS. NULL when it fails, with the reason in `error`; redisFree ends
+ * it.
  */
-redisContext *kw_cli_link_open_at(const char *host, unsigned port, const char *user, const char *password,
-                                  unsigned timeout_ms, char *error, size_t error_size);
+redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
+                                  const char *password, unsigned timeout_ms, char *error, size_t error_size);
+
+/* The address that the link was connected to. Its family is 0 if that is not known. */
+struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
 /*
  * Sends a command (hiredis's format) and waits. Returns the reply, which may

@@ -167,7 +167,8 @@ int kw_cli_local_metas_remove(const struct kw_cli_local_state *state) {
 
 void kw_cli_local_meta_view_read(struct kw_cli_local_meta_view *view, uint16_t port, const char *secret) {
     memset(view, 0, sizeof(*view));
-    redisContext *link = kw_cli_link_open_at("127.0.0.1", port, NULL, secret, ASK_MS, view->error, sizeof(view->error));
+    redisContext *link =
+        kw_cli_link_open_at(KW_TLS_META, "127.0.0.1", port, NULL, secret, ASK_MS, view->error, sizeof(view->error));
     if (link == NULL) return;
     redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
     view->answers = reply != NULL && reply->type == REDIS_REPLY_ARRAY;

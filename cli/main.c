@@ -11,6 +11,7 @@
 #include "cli/command.h"
 #include "cli/completion.h"
 #include "cli/report.h"
+#include "cli/tls.h"
 
 static int completion(int argc, char **argv);
 
@@ -70,6 +71,7 @@ static const struct kw_cli_command *command_find(const char *name) {
 static int help(const char *name) {
     if (name == NULL) {
         usage_print(stdout);
+        kw_cli_tls_help();
         return KW_EXIT_OK;
     }
     const struct kw_cli_command *command = command_find(name);
@@ -80,6 +82,9 @@ static int help(const char *name) {
 }
 
 int main(int argc, char **argv) {
+    int given = argc;
+    argc = kw_cli_tls_take_options(argc, argv);
+    if (argc < 0) return KW_EXIT_USAGE;
     if (argc < 2) {
         usage_print(stderr);
         return KW_EXIT_USAGE;
@@ -91,5 +96,12 @@ int main(int argc, char **argv) {
         return KW_EXIT_OK;
     }
     const struct kw_cli_command *command = command_find(argv[1]);
-    return command == NULL ? KW_EXIT_USAGE : command->run(argc - 1, argv + 1);
+    if (command == NULL) return KW_EXIT_USAGE;
+    bool local = command->run == kw_cli_command_local;
+    if (local && argc < given) {
+        kw_report_error("a local cluster is on loopback and speaks no TLS; see docs/tls.md");
+        return KW_EXIT_USAGE;
+    }
+    if (!local && !kw_cli_tls_start()) return KW_EXIT_USAGE;
+    return command->run(argc - 1, argv + 1);
 }

@@ -105,8 +105,8 @@ static bool connect_next(struct kw_cli_meta_link *link) {
     bool v6 = strchr(node->host, ':') != NULL;
     (void)snprintf(link->node, sizeof(link->node), v6 ? "[%s]:%u" : "%s:%u", node->host, node->port);
     unsigned wait_ms = link->limit_ms < CONNECT_MS ? link->limit_ms : CONNECT_MS;
-    link->context =
-        kw_cli_link_open_at(node->host, node->port, NULL, link->target->secret, wait_ms, error, sizeof(error));
+    link->context = kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, link->target->secret, wait_ms, error,
+                                        sizeof(error));
     if (link->context != NULL) return true;
     bool refused = strncmp(error, "WRONGPASS", 9) == 0;
     char text[sizeof(link->node) + sizeof(error) + 32];

@@ -79,7 +79,7 @@ static bool password_check(const struct addition *add, const struct kw_seed *pri
     bool good = false;
     if (password == NULL) goto out;
     redisContext *link =
-        kw_cli_link_open_at(primary->host, primary->port, kw_cli_reply_text(user->element[1]),
+        kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_cli_reply_text(user->element[1]),
                             kw_cli_reply_text(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
     if (link != NULL) redisFree(link);

@@ -36,8 +36,8 @@ static int help(const struct kw_cli_proxy_list *command) {
 
 static int ask(const struct kw_cli_proxy_list *command, const struct proxy *proxy) {
     char error[256];
-    redisContext *link = kw_cli_link_open_at(proxy->host, (unsigned)proxy->port, NULL, proxy->password, TIMEOUT_MS,
-                                             error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, proxy->host, (unsigned)proxy->port, NULL, proxy->password,
+                                             TIMEOUT_MS, error, sizeof(error));
     if (!link) {
         kw_report_error("no proxy answers at %s:%u: %s", proxy->host, (unsigned)proxy->port, error);
         return KW_EXIT_FAILED;

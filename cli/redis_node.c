@@ -20,9 +20,7 @@ bool kw_cli_login_complete(struct kw_cli_login *login) {
 }
 
 static bool peer_read(struct kw_cli_redis_node *node) {
-    struct sockaddr_storage addr = {0};
-    socklen_t len = sizeof(addr);
-    if (getpeername(node->link->fd, (struct sockaddr *)&addr, &len) != 0) return false;
+    struct sockaddr_storage addr = kw_cli_link_address(node->link);
     const void *raw = addr.ss_family == AF_INET6 ? (const void *)&((struct sockaddr_in6 *)&addr)->sin6_addr
                                                  : (const void *)&((struct sockaddr_in *)&addr)->sin_addr;
     return inet_ntop(addr.ss_family, raw, node->host, sizeof(node->host)) != NULL;
@@ -34,8 +32,8 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed 
     (void)snprintf(node->name, sizeof(node->name), strchr(at->host, ':') != NULL ? "[%s]:%u" : "%s:%u", at->host,
                    at->port);
     node->port = at->port;
-    node->link =
-        kw_cli_link_open_at(at->host, at->port, login->user, login->password, timeout_ms, error, sizeof(error));
+    node->link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, timeout_ms, error,
+                                     sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
     kw_report_error("%s: %s", node->name, error);
     kw_cli_redis_node_close(node);

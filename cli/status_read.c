@@ -51,8 +51,8 @@ static void member_look(struct kw_cli_status_member *member, const char *address
                         const struct kw_cli_meta_target *target) {
     struct kw_seed *seed = NULL;
     if (kw_seeds_parse(&seed, address, member->error, sizeof(member->error)) < 0) return;
-    redisContext *link = kw_cli_link_open_at(seed->host, seed->port, NULL, target->secret, KW_CLI_STATUS_LOOK_MS,
-                                             member->error, sizeof(member->error));
+    redisContext *link = kw_cli_link_open_at(KW_TLS_META, seed->host, seed->port, NULL, target->secret,
+                                             KW_CLI_STATUS_LOOK_MS, member->error, sizeof(member->error));
     kw_free(seed);
     if (link == NULL) return;
     redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");

@@ -223,8 +223,8 @@ static void proxy_connect(struct kw_top *top, const char *address) {
     struct kw_seed *at = NULL;
     struct kw_top_source *source = source_of(top, address);
     if (source->proxy.link != NULL || kw_seeds_parse(&at, address, why, sizeof(why)) < 1) return;
-    source->proxy.link = kw_cli_link_open_at(at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"), PROXY_MS,
-                                             source->proxy.error, sizeof(source->proxy.error));
+    source->proxy.link = kw_cli_link_open_at(KW_TLS_PROXIES, at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"),
+                                             PROXY_MS, source->proxy.error, sizeof(source->proxy.error));
     kw_free(at);
 }
 

@@ -15,38 +15,73 @@
 
 enum { ACCEPTS_A_TURN = 256, PAUSE_MS = 100 };
 
+static const char *const directives[KW_PORT_KINDS] = {"port", "cluster-port", "tls-port", "tls-cluster-port"};
+
+enum { SOCKETS_MAX = KW_PORT_KINDS * KW_BIND_MAX };
+
 struct kw_listener {
-    uv_poll_t polls[KW_BIND_MAX];
-    int fds[KW_BIND_MAX];
+    uv_poll_t polls[SOCKETS_MAX];
+    int fds[SOCKETS_MAX];
+    unsigned kinds[SOCKETS_MAX];
     unsigned count;
     uv_timer_t pause; /* out of descriptors: try again a little later */
     struct kw_listener_hooks hooks;
     bool closed;
 };
 
-int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings, unsigned port,
-                     const struct kw_listener_hooks *hooks) {
-    struct kw_listener *listener = kw_calloc(1, sizeof(*listener));
-    listener->hooks = *hooks;
-    uv_timer_init(loop, &listener->pause);
-    listener->pause.data = listener;
-    char why[256];
-    int count = kw_bind_open(listener->fds, settings->bind, port, (int)settings->tcp_backlog, why, sizeof(why));
-    if (count < 0) {
-        fprintf(stderr, "keyway-proxy: %s\n", why);
-        return count; /* the process ends */
+static int check_ports(const long long ports[KW_PORT_KINDS]) {
+    if (!ports[0] && !ports[KW_PORT_TLS]) {
+        fprintf(stderr, "keyway-proxy: port is 0 and there is no tls-port: set one of them\n");
+        return KW_EINVALID;
     }
-    for (; listener->count < (unsigned)count; listener->count++) {
-        uv_poll_t *poll = &listener->polls[listener->count];
-        uv_poll_init(loop, poll, listener->fds[listener->count]);
-        poll->data = listener;
+    for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
+        for (unsigned other = 0; other < kind; other++) {
+            if (!ports[kind] || ports[kind] != ports[other]) continue;
+            fprintf(stderr, "keyway-proxy: %s %lld is the %s too: give it another\n", directives[kind], ports[kind],
+                    other ? directives[other] : "port of ordinary clients");
+            return KW_EINVALID;
+        }
     }
-    *out = listener;
     return 0;
 }
 
-bool kw_listener_is_at(const struct kw_listener *listener, const char *host, unsigned port) {
-    return kw_bind_is_at(listener->fds, listener->count, host, port);
+static int open_port(struct kw_listener *listener, const struct kw_settings *settings, unsigned port, unsigned kind) {
+    char why[256];
+    int count = kw_bind_open(listener->fds + listener->count, settings->bind, port, (int)settings->tcp_backlog, why,
+                             sizeof(why));
+    if (count < 0) {
+        fprintf(stderr, "keyway-proxy: %s\n", why);
+        return count;
+    }
+    for (; count > 0; count--, listener->count++) {
+        uv_poll_t *poll = &listener->polls[listener->count];
+        uv_poll_init(listener->pause.loop, poll, listener->fds[listener->count]);
+        poll->data = listener;
+        listener->kinds[listener->count] = kind;
+    }
+    return 0;
+}
+
+int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings,
+                     const struct kw_listener_hooks *hooks) {
+    const long long ports[KW_PORT_KINDS] = {settings->port, settings->cluster_port, settings->tls.port,
+                                            settings->tls_cluster_port};
+    struct kw_listener *listener = *out = kw_calloc(1, sizeof(*listener));
+    listener->hooks = *hooks;
+    uv_timer_init(loop, &listener->pause);
+    listener->pause.data = listener;
+    int err = check_ports(ports);
+    for (unsigned kind = 0; kind < KW_PORT_KINDS && !err; kind++) {
+        if (ports[kind]) err = open_port(listener, settings, (unsigned)ports[kind], kind);
+    }
+    return err; /* after an error the process ends */
+}
+
+const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port) {
+    for (unsigned i = 0; i < listener->count; i++) {
+        if (kw_bind_is_at(&listener->fds[i], 1, host, port)) return directives[listener->kinds[i]];
+    }
+    return NULL;
 }
 
 static void refuse(int fd) {
@@ -70,8 +105,8 @@ static void on_ready(uv_poll_t *poll, int status, int events) {
     (void)status;
     (void)events;
     struct kw_listener *listener = poll->data;
-    int listening;
-    uv_fileno((uv_handle_t *)poll, &listening);
+    int listening = listener->fds[poll - listener->polls];
+    unsigned kind = listener->kinds[poll - listener->polls];
     for (int i = 0; i < ACCEPTS_A_TURN; i++) {
         int fd = accept4(listening, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
@@ -88,7 +123,9 @@ static void on_ready(uv_poll_t *poll, int status, int events) {
             return;
         }
         if (listener->hooks.may_accept(listener->hooks.ctx, fd)) {
-            listener->hooks.on_client(listener->hooks.ctx, fd);
+            listener->hooks.on_client(listener->hooks.ctx, fd, kind);
+        } else if (kind & KW_PORT_TLS) {
+            close(fd); /* saying why would take a handshake */
         } else {
             refuse(fd);
         }

@@ -13,16 +13,16 @@
 struct kw_listener;
 
 struct kw_listener_hooks {
-    void (*on_client)(void *ctx, int fd); /* takes the descriptor over */
+    void (*on_client)(void *ctx, int fd, unsigned port_kind); /* takes the descriptor over */
     bool (*may_accept)(void *ctx, int fd);
     void *ctx;
 };
 
-/* Binds `port` at every address of `bind`. Prints why not to standard error. 0 or KW_EIO, KW_EINVALID. */
-int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings, unsigned port,
+/* Binds the ports at every address of `bind`. Prints why not to standard error. 0 or KW_EIO, KW_EINVALID. */
+int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings,
                      const struct kw_listener_hooks *hooks);
-/* Whether a connection to host:port would come in here. May block while a name is resolved. */
-bool kw_listener_is_at(const struct kw_listener *listener, const char *host, unsigned port);
+/* The directive of the port that a connection to host:port would come in by; NULL: none. May block to resolve. */
+const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port);
 void kw_listener_start(struct kw_listener *listener);
 /* No new connections from here on. */
 void kw_listener_close(struct kw_listener *listener);

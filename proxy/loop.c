@@ -229,21 +229,21 @@ struct client_message {
     struct kw_message message;
     uint64_t id;
     int fd;
-    bool by_cluster_port;
+    unsigned port_kind;
 };
 
 static void take_client(struct kw_worker *worker, struct kw_message *message) {
     struct client_message *client = KW_CONTAINER_OF(message, struct client_message, message);
-    kw_session_accept(worker, client->fd, client->id, client->by_cluster_port);
+    kw_session_accept(worker, client->fd, client->id, client->port_kind);
     kw_free(client);
 }
 
-void kw_worker_post_client(struct kw_worker *worker, int fd, bool by_cluster_port) {
+void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind) {
     struct client_message *client = kw_calloc(1, sizeof(*client));
     client->message.run = take_client;
     client->id = kw_server_next_client_id(worker->server);
     client->fd = fd;
-    client->by_cluster_port = by_cluster_port;
+    client->port_kind = port_kind;
     atomic_fetch_add_explicit(&worker->load, 1, memory_order_relaxed);
     if (kw_worker_post(worker, &client->message)) return;
     atomic_fetch_sub_explicit(&worker->load, 1, memory_order_relaxed);

@@ -20,7 +20,7 @@ void kw_worker_join(struct kw_worker *worker);
 void kw_worker_deinit(struct kw_worker *worker);
 
 /* These send the worker a message: a new client, a new topology, or that it has to end. Any thread. */
-void kw_worker_post_client(struct kw_worker *worker, int fd, bool by_cluster_port);
+void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind);
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology);
 void kw_worker_post_drain(struct kw_worker *worker, uint64_t deadline_us);
 

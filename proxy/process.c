@@ -25,6 +25,7 @@
 #include "base/log.h"
 #include "base/notify.h"
 #include "base/pidfile.h"
+#include "base/tls/tls.h"
 #include "base/trouble.h"
 #include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
@@ -52,7 +53,6 @@ struct kw_process {
     uv_signal_t on_term, on_int, on_hup;
     uv_timer_t tick; /* for kw_trouble_tick */
     struct kw_listener *listener;
-    struct kw_listener *cluster_listener; /* NULL: there is no cluster port */
     struct kw_discovery *discovery;
     struct kw_proxy_watch *proxies; /* own */
     struct kw_settings *settings;   /* borrowed */
@@ -150,7 +150,6 @@ static void open_if_known(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping) return;
     uv_timer_stop(&process->open_late);
     kw_listener_start(process->listener);
-    if (process->cluster_listener) kw_listener_start(process->cluster_listener);
     kw_notify("STATUS=serves clients");
 }
 
@@ -186,7 +185,8 @@ static void on_stranded(void *ctx) {
 }
 
 /* Gives the client to the least busy worker; a tie goes to the next in turn. */
-static void hand_over(struct kw_process *process, int fd, bool by_cluster_port) {
+static void on_client(void *ctx, int fd, unsigned port_kind) {
+    struct kw_process *process = ctx;
     static unsigned turn;
     unsigned best = turn++ % process->server.worker_count;
     size_t least = atomic_load_explicit(&process->server.workers[best].load, memory_order_relaxed);
@@ -197,15 +197,7 @@ static void hand_over(struct kw_process *process, int fd, bool by_cluster_port) 
             best = i;
         }
     }
-    kw_worker_post_client(&process->server.workers[best], fd, by_cluster_port);
-}
-
-static void on_client(void *ctx, int fd) {
-    hand_over(ctx, fd, false);
-}
-
-static void on_cluster_client(void *ctx, int fd) {
-    hand_over(ctx, fd, true);
+    kw_worker_post_client(&process->server.workers[best], fd, port_kind);
 }
 
 static size_t client_count(void *ctx) {
@@ -285,7 +277,6 @@ static void on_signal(uv_signal_t *handle, int signum) {
     kw_log(KW_LOG_NOTICE, "signal %d: finishing what is on its way, %lld s at most", signum,
            process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
-    if (process->cluster_listener) kw_listener_close(process->cluster_listener);
     uint64_t deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_post_drain(&process->server.workers[i], deadline_us);
@@ -297,11 +288,17 @@ static void on_hangup(uv_signal_t *handle, int signum) {
     (void)signum;
     kw_log_reopen();
     kw_config_reload(process->server.cfg);
+    kw_tls_reload();
 }
 
 static void on_tick(uv_timer_t *timer) {
     (void)timer;
     kw_trouble_tick();
+}
+
+/* The port under which the metadata service lists this proxy, and at which keyway-cli looks for it. */
+static long long announced_port(const struct kw_settings *settings) {
+    return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
 }
 
 static void fill_identity(struct kw_process *process) {
@@ -314,7 +311,7 @@ static void fill_identity(struct kw_process *process) {
     struct kw_bind_host at = {"", 0, false};
     kw_bind_next(&cursor, &at);
     snprintf(process->address, sizeof(process->address), "%.*s:%lld", (int)at.len, at.len ? at.host : "",
-             process->settings->port);
+             announced_port(process->settings));
     process->server.address = process->address;
     process->server.facts = (struct kw_server_facts){
         .run_id = process->run_id,
@@ -322,6 +319,7 @@ static void fill_identity(struct kw_process *process) {
         .config_file = kw_config_path(process->server.cfg) ? kw_config_path(process->server.cfg) : "",
         .bind = process->settings->bind,
         .port = (unsigned)process->settings->port,
+        .tls_port = (unsigned)process->settings->tls.port,
         .started_ms = kw_clock_ms(),
     };
 }
@@ -359,15 +357,12 @@ static int check_seeds(const struct kw_process *process) {
     struct kw_seed *list = NULL;
     int err = 0, count = seeds(process) ? kw_seeds_parse(&list, seeds(process), why, sizeof(why)) : 0;
     for (int i = 0; i < count && !err; i++) {
-        bool ordinary = kw_listener_is_at(process->listener, list[i].host, list[i].port);
-        if (!ordinary &&
-            !(process->cluster_listener && kw_listener_is_at(process->cluster_listener, list[i].host, list[i].port))) {
-            continue;
-        }
+        const char *directive = kw_listener_port_at(process->listener, list[i].host, list[i].port);
+        if (!directive) continue;
         fprintf(stderr,
                 "keyway-proxy: cluster-nodes names %s:%u, which is this proxy itself (directive %s); name nodes of the "
                 "Redis Cluster there\n",
-                list[i].host, list[i].port, ordinary ? "port" : "cluster-port");
+                list[i].host, list[i].port, directive);
         err = KW_EINVALID;
     }
     if (count > 0) kw_free(list);
@@ -429,20 +424,24 @@ static void start_signals(struct kw_process *process) {
     uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
 }
 
+/* Reads the certificates. Prints why not. */
+static int start_tls(const struct kw_settings *settings) {
+    char why[512];
+    struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port};
+    uses.dials[KW_TLS_NODES] = settings->tls.cluster;
+    uses.dials[KW_TLS_META] = settings->tls.replication;
+    /* cluster-announce-proxies names plain ports as long as cluster clients have one. */
+    uses.dials[KW_TLS_PROXIES] = !settings->cluster_port && (settings->tls_cluster_port || !settings->port);
+    int err = kw_tls_start(&settings->tls, &uses, why, sizeof(why));
+    if (err) fprintf(stderr, "keyway-proxy: TLS: %s\n", why);
+    return err;
+}
+
 /* Binds the ports. Prints why not. */
 static int open_listeners(struct kw_process *process) {
-    const struct kw_settings *settings = process->settings;
     struct kw_listener_hooks hooks = {on_client, may_accept, process};
-    struct kw_listener_hooks cluster_hooks = {on_cluster_client, may_accept, process};
-    if (settings->cluster_port == settings->port) {
-        fprintf(stderr, "keyway-proxy: cluster-port %lld is the port of ordinary clients too: give it another\n",
-                settings->cluster_port);
-        return KW_EINVALID;
-    }
-    int err = kw_listener_open(&process->listener, &process->loop, settings, (unsigned)settings->port, &hooks);
-    if (err || !settings->cluster_port) return err;
-    return kw_listener_open(&process->cluster_listener, &process->loop, settings, (unsigned)settings->cluster_port,
-                            &cluster_hooks);
+    int err = kw_listener_open(&process->listener, &process->loop, process->settings, &hooks);
+    return err ? err : start_tls(process->settings);
 }
 
 static void spread_databases(const struct kw_settings *settings) {
@@ -492,13 +491,14 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
            settings->meta_nodes[0] ? "; meta-nodes " : "", settings->meta_nodes);
     if (settings->cluster_port)
         kw_log(KW_LOG_NOTICE, "cluster clients are served on port %lld", settings->cluster_port);
+    if (settings->tls.port) kw_log(KW_LOG_NOTICE, "TLS is served on port %lld", settings->tls.port);
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
     kw_log(KW_LOG_NOTICE, "bye");
     kw_pidfile_remove(settings->pidfile);
     kw_topology_unref(process->topology);
     kw_listener_free(process->listener);
-    kw_listener_free(process->cluster_listener);
+    kw_tls_stop();
     kw_scripts_free(process->server.scripts);
     kw_advice_free(process->server.advice);
     kw_pause_deinit(&process->server.alert);

@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/tls/tls.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
@@ -94,7 +95,7 @@ static int valid_share(const char *value, char *why, size_t why_size) {
 /* clang-format off */
 const struct kw_config_row kw_settings_rows[] = {
     TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on; * is all IPv4 ones, ::* all IPv6 ones; a - in front: no error where the machine lacks it", NULL, NULL),
-    INT("port", port, 0, "7379", 1, 65535, NULL, "TCP port of the endpoint", NULL),
+    INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port of the endpoint; 0 is none, where there is a tls-port", NULL),
     INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster clients, on the same addresses: there the proxies are the nodes of a cluster; 0 is none", NULL),
     INT("workers", workers, 0, "0", 0, 256, "threads", "Worker threads; 0 is one a processor", NULL),
     INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Clients connected at once; one more is told so and closed; lowered at the start where the limit of file descriptors allows no more", kw_apply_maxclients),
@@ -124,6 +125,8 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
     TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give; empty is none", NULL, kw_apply_limits),
     TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "A second password that is accepted, while clients change from one to the other; empty is none", NULL, kw_apply_limits),
+#include "base/tls/settings_table.inc"
+    INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "As cluster-port, for cluster clients that speak TLS; 0 is none", NULL),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Class, hard limit, soft limit, soft seconds: a client with more unread is closed; 0 is no limit, as in Redis", NULL, kw_apply_limits},
     TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "What all clients together may make the proxy hold, a size or a share of the memory that the process may use; beyond it the client that holds most is closed; 0 is no limit", valid_share, kw_apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Bytes of requests that may be held for a client while they are received, or wait behind a command that blocks; beyond it is closed"),

@@ -13,16 +13,22 @@
 
 #include "base/config.h"
 #include "base/resp_request.h"
+#include "base/tls/settings.h"
 #include "cluster/topology/proxies.h"
 
 /* Whether the ordinary port speaks cluster. KW_EMULATION_AUTO is a word of older configurations, taken as no. */
 enum { KW_EMULATION_NO, KW_EMULATION_YES, KW_EMULATION_AUTO };
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
+/* The ports for clients. The number of each is made of these bits; 0 is `port`. */
+enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_KINDS = 4 };
+
 struct kw_settings {
     char *bind;
     long long port;
-    long long cluster_port; /* 0: none */
+    long long cluster_port;     /* 0: none */
+    long long tls_cluster_port; /* 0: none */
+    struct kw_tls_settings tls;
     long long workers;
     long long maxclients;
     long long timeout_s;

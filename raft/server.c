@@ -25,6 +25,7 @@
 #include "base/log.h"
 #include "base/notify.h"
 #include "base/pidfile.h"
+#include "base/tls/tls.h"
 #include "base/trouble.h"
 #include "raft/api/api.h"
 #include "raft/leader/failover.h"
@@ -196,6 +197,7 @@ static void on_hangup(uv_signal_t *handle, int signum) {
     (void)signum;
     kw_log_reopen();
     kw_config_reload(server->cfg);
+    kw_tls_reload();
 }
 
 static void on_shutdown(void *ctx) {
@@ -203,6 +205,16 @@ static void on_shutdown(void *ctx) {
 }
 
 /* ---- the start */
+
+/* Members that know each other by their TLS ports use TLS for Raft too, whatever tls-replication says. */
+static int start_tls(const struct kw_meta_server *server, char *why, size_t why_size) {
+    const struct kw_tls_settings *tls = &server->settings->tls;
+    struct kw_tls_uses uses = {.accepts = tls->port || tls->replication};
+    uses.dials[KW_TLS_NODES] = tls->cluster;
+    uses.dials[KW_TLS_META] = server->identity.address.port == tls->port;
+    uses.dials[KW_TLS_RAFT] = tls->replication || uses.dials[KW_TLS_META];
+    return kw_tls_start(tls, &uses, why, why_size);
+}
 
 static int open_api(struct kw_meta_server *server, char *why, size_t why_size) {
     struct kw_api_options options = {
@@ -256,14 +268,15 @@ static void say_ready(const struct kw_meta_settings *settings) {
     if (!kw_bind_next(&cursor, &at)) return;
     kw_notify("READY=1");
     kw_log(KW_LOG_NOTICE, "ready: node %lld serves clients on %.*s:%lld", settings->id, (int)at.len, at.host,
-           settings->port);
+           settings->port ? settings->port : settings->tls.port);
 }
 
 /* The exit code, or 0 when all is open. */
 static int open_all(struct kw_meta_server *server) {
     const struct kw_meta_settings *settings = server->settings;
     char why[WHY_SIZE] = "";
-    if (kw_meta_settings_judge(settings, &server->identity, why, sizeof(why)) || open_api(server, why, sizeof(why))) {
+    if (kw_meta_settings_judge(settings, &server->identity, why, sizeof(why)) || start_tls(server, why, sizeof(why)) ||
+        open_api(server, why, sizeof(why))) {
         complain(settings, why);
         return KW_META_EXIT_CONFIG;
     }
@@ -325,6 +338,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     uv_run(&server->loop, UV_RUN_DEFAULT);
     kw_log(KW_LOG_NOTICE, "bye");
     kw_pidfile_remove(settings->pidfile);
+    kw_tls_stop();
     uv_loop_close(&server->loop);
     kw_free(server);
     return 0;

@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/bind.h"
 #include "base/error.h"
+#include "base/tls/tls.h"
 
 enum { SECRET_MIN = 8, PORT_MAX = 65535 };
 
@@ -39,7 +40,7 @@ static int valid_secret(const char *value, char *why, size_t why_size) {
 const struct kw_config_row kw_meta_settings_rows[] = {
     INT("id", id, 0, "1", 1, LLONG_MAX, NULL, "Number of this node, its own for ever: a new or wiped data folder takes a new one"),
     TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on; * is all IPv4 ones, ::* all IPv6 ones; a - in front: no error where the machine lacks it", NULL, NULL),
-    INT("port", port, 0, "7380", 1, PORT_MAX, NULL, "TCP port for clients"),
+    INT("port", port, 0, "7380", 0, PORT_MAX, NULL, "TCP port for clients; 0 is none, where there is a tls-port"),
     INT("raft-port", raft_port, 0, "0", 0, PORT_MAX, NULL, "TCP port for the other metadata nodes; 0 is port + 10000"),
     TEXT("announce", KW_CONFIG_STRING, announce, 0, "", "Host under which the others reach this node; empty is the one in peers, else the first of bind", NULL, NULL),
     TEXT("peers", KW_CONFIG_LIST, peers, 0, "", "All first members, id=host:port[:raftport], this one among them; read by an empty data folder only", NULL, NULL),
@@ -62,6 +63,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, move.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "A move slows down, to a quarter of its pace at most, while the p99 of a proxy is above this and above twice what it was before; 0: it never does", NULL, NULL},
     {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, move_together_s), "600", 0, 31536000, NULL, NULL, "seconds", "With cross-slot, slots that keep meeting are moved to one shard, and stay there until they have not met for so long; proxies tell of them every ten seconds; 0: none is moved", NULL, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Whether a replaced primary that is back keeps its old data on its disk, where it had writes that its successor never got", NULL, NULL},
+#include "base/tls/settings_table.inc"
     {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Least important kind of line that is logged", NULL, kw_meta_apply_log},
     TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "File to log to; empty is standard output; opened anew at SIGHUP", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "File to write the process id to; empty is none", NULL, NULL),
@@ -125,23 +127,38 @@ static int judge_peers(const struct kw_meta_settings *settings, struct kw_meta_i
     return KW_EINVALID;
 }
 
+static int judge_ports(const struct kw_meta_settings *settings, char *why, size_t why_size) {
+    if (settings->port != settings->tls.port) return 0;
+    snprintf(why, why_size, "port and tls-port are both %lld: %s", settings->port,
+             settings->port ? "give one of them another, or say `port 0`" : "set one of them");
+    return KW_EINVALID;
+}
+
+/* A member has one address for clients. Of two ports it is the one in `peers`, else tls-replication decides. */
+static long long announced_port(const struct kw_meta_settings *settings, const struct kw_meta_peer *own) {
+    if (!settings->port) return settings->tls.port;
+    bool tls = own ? own->address.port == settings->tls.port : settings->tls.replication;
+    return tls && settings->tls.port ? settings->tls.port : settings->port;
+}
+
 /* The address under which other nodes reach this one: `announce`, else the one in `peers`, else the first of `bind`. */
 static int judge_address(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                          size_t why_size) {
-    long long raft_port = settings->raft_port ? settings->raft_port : settings->port + KW_META_RAFT_PORT_OFFSET;
+    const struct kw_meta_peer *own = own_entry(out, (uint64_t)settings->id);
+    long long port = announced_port(settings, own);
+    long long raft_port = settings->raft_port ? settings->raft_port : port + KW_META_RAFT_PORT_OFFSET;
     if (raft_port > PORT_MAX) {
         snprintf(why, why_size, "raft-port: port + %d is %lld, which is no port: set raft-port",
                  KW_META_RAFT_PORT_OFFSET, raft_port);
         return KW_EINVALID;
     }
-    const struct kw_meta_peer *own = own_entry(out, (uint64_t)settings->id);
     if (own && !settings->announce[0]) {
-        if (own->address.port != (unsigned)settings->port ||
+        if (own->address.port != (unsigned)port ||
             (settings->raft_port && own->address.raft_port != (unsigned)settings->raft_port)) {
             snprintf(why, why_size,
                      "peers gives this node the ports %u and %u, port and raft-port are %lld and %lld: correct one of "
                      "them, or set announce",
-                     (unsigned)own->address.port, (unsigned)own->address.raft_port, settings->port, raft_port);
+                     (unsigned)own->address.port, (unsigned)own->address.raft_port, port, raft_port);
             return KW_EINVALID;
         }
         out->address = own->address;
@@ -160,7 +177,7 @@ static int judge_address(const struct kw_meta_settings *settings, struct kw_meta
     }
     memcpy(out->address.host, at.host, at.len);
     out->address.host[at.len] = '\0';
-    out->address.port = (unsigned)settings->port;
+    out->address.port = (unsigned)port;
     out->address.raft_port = (unsigned)raft_port;
     return 0;
 }
@@ -176,6 +193,7 @@ int kw_meta_settings_judge(const struct kw_meta_settings *settings, struct kw_me
                            size_t why_size) {
     *out = (struct kw_meta_identity){0};
     int err = judge_secret(settings, why, why_size);
+    if (!err) err = judge_ports(settings, why, why_size);
     if (!err) err = judge_times(settings, why, why_size);
     if (!err) err = judge_peers(settings, out, why, why_size);
     if (!err) err = judge_address(settings, out, why, why_size);

@@ -10,6 +10,7 @@
 #include <stddef.h>
 
 #include "base/config.h"
+#include "base/tls/settings.h"
 #include "cluster/moves/pace.h"
 #include "raft/store/address.h"
 
@@ -18,6 +19,7 @@ struct kw_meta_settings {
     char *bind;
     long long port;
     long long raft_port;
+    struct kw_tls_settings tls;
     char *announce;
     char *peers;
     bool join;

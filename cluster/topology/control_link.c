@@ -248,7 +248,7 @@ static void on_end(struct kw_stream *stream, int err) {
     if (err == UV_EOF) {
         link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->refusal[0] ? ": " : "", link->refusal);
     } else {
-        link_fail(link, KW_ELINKLOST, "%s", uv_strerror(err));
+        link_fail(link, KW_ELINKLOST, "%s", kw_stream_strerror(stream, err));
     }
 }
 
@@ -338,9 +338,7 @@ static int open_conn(struct kw_control_link *link, int fd) {
         return UV_ENOMEM;
     }
     kw_stream_init(&conn->stream, link->loop, &stream_user);
-    int err = kw_stream_open(&conn->stream, fd);
-    if (!err) kw_stream_read(&conn->stream, true);
-    return err;
+    return kw_stream_open_to(&conn->stream, fd, link->opts.peer, link->host);
 }
 
 static void on_dialled(void *ctx, int fd, int err) {
@@ -387,7 +385,10 @@ static void on_timer(uv_timer_t *timer) {
     switch (link->state) {
     case WAITING: begin_attempt(link); break;
     case DIALLING: link_fail(link, KW_ETIMEOUT, "no connection within %u ms", link->opts.connect_timeout_ms); break;
-    case GREETING: link_fail(link, KW_ETIMEOUT, "connected, but no answer to PING"); break;
+    case GREETING:
+        link_fail(link, KW_ETIMEOUT, "connected, but no answer to %s",
+                  kw_stream_in_handshake(&link->conn->stream) ? "the TLS handshake" : "PING");
+        break;
     case UP: check_deadline(link); break;
     case CLOSED: break;
     }

@@ -17,6 +17,8 @@
 #include <stddef.h>
 #include <uv.h>
 
+#include "base/tls/tls.h"
+
 struct kw_control_link;
 struct redisReply;
 
@@ -35,6 +37,7 @@ typedef void kw_control_link_reply_fn(void *ctx, const struct redisReply *reply)
 struct kw_control_link_options {
     const char *host; /* name or address; copied */
     unsigned port;
+    enum kw_tls_peer peer;                   /* what is there, which decides about TLS; 0: a Redis node */
     const struct kw_control_link_auth *auth; /* borrowed as long as the link lives; may be NULL */
     unsigned connect_timeout_ms;             /* resolve, connect, AUTH and PING together; 0: 500 */
     unsigned command_timeout_ms;             /* per command; 0: 1000. A command without reply in time ends the link */

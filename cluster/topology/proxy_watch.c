@@ -69,6 +69,7 @@ static struct peer *peer_new(struct kw_proxy_watch *watch, const struct kw_proxy
     struct kw_control_link_options options = {
         .host = peer->host,
         .port = peer->port,
+        .peer = KW_TLS_PROXIES,
         .auth = &peer->auth,
         .any_reply = true,
         .on_up = on_up,

@@ -100,7 +100,8 @@ static void view_init(struct view *view, struct kw_session *session) {
     unsigned port;
     local_address(session, host, sizeof(host), &port);
     *view = (struct view){.proxies = &limits->proxies};
-    if (limits->proxies.count == 0) {
+    /* The list names either TLS ports or plain ones. A client of the other kind could not use it. */
+    if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_dials(KW_TLS_PROXIES)) {
         kw_proxies_one(&view->own, host, port);
     } else {
         leave_out(&view->own, limits, find_self(session, &limits->proxies, host, port));
@@ -159,7 +160,7 @@ static void print_pair(struct kw_command_call *call, const char *name, const cha
 static void print_shard_node(struct kw_command_call *call, const struct kw_proxy *proxy) {
     kw_str_resp_map(call->out, call->resp, proxy->named ? 8 : 7);
     print_pair(call, "id", proxy->id);
-    kw_str_resp_text(call->out, "port");
+    kw_str_resp_text(call->out, call->session->stream.tls ? "tls-port" : "port");
     kw_str_resp_int(call->out, proxy->port);
     print_pair(call, "ip", proxy->host);
     print_pair(call, "endpoint", proxy->host);

@@ -18,6 +18,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/tls/tls.h"
 #include "cluster/names/space.h"
 #include "lua/served.h"
 #include "proxy/commands/handlers.h"
@@ -97,6 +98,7 @@ static void set_server(struct info *info) {
     struct utsname os;
     uname(&os);
     uint64_t up_s = (kw_clock_ms() - facts->started_ms) / 1000;
+    unsigned port = facts->port ? facts->port : facts->tls_port;
     const char *mode = info->shows_cluster ? "cluster" : "standalone";
     kw_info_merge_set(text, "redis_mode", "%s", mode);
     kw_info_merge_set(text, "server_mode", "%s", mode);
@@ -104,7 +106,7 @@ static void set_server(struct info *info) {
     kw_info_merge_set(text, "process_id", "%d", (int)getpid());
     kw_info_merge_set(text, "process_supervised", "no");
     kw_info_merge_set(text, "run_id", "%s", facts->run_id);
-    kw_info_merge_set(text, "tcp_port", "%u", facts->port);
+    kw_info_merge_set(text, "tcp_port", "%u", port);
     kw_info_merge_set(text, "server_time_usec", "%llu", (unsigned long long)kw_clock_wall_us());
     kw_info_merge_set(text, "uptime_in_seconds", "%llu", (unsigned long long)up_s);
     kw_info_merge_set(text, "uptime_in_days", "%llu", (unsigned long long)(up_s / 86400));
@@ -115,7 +117,8 @@ static void set_server(struct info *info) {
         kw_str_printf(&listener, ",bind=%.*s", (int)strcspn(at, " "), at);
         at += strcspn(at, " ");
     }
-    kw_info_merge_set(text, "listener0", "name=tcp%s,port=%u", listener.data ? listener.data : "", facts->port);
+    kw_info_merge_set(text, "listener0", "name=%s%s,port=%u", facts->port ? "tcp" : "tls",
+                      listener.data ? listener.data : "", port);
     kw_str_deinit(&listener);
 }
 
@@ -220,6 +223,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         (unsigned long long)info->stats.redirects, (unsigned long long)info->stats.output_limit_closed,
         (unsigned long long)info->stats.logins_denied, (unsigned long long)(topology ? topology->version : 0),
         topology ? topology->primary_count : 0, info->answered, topology ? topology->owned_slots : 0);
+    kw_tls_info(out);
     kw_str_append_text(out, "latency_histogram_usec:");
     kw_stats_print_times(&info->stats, out);
     kw_str_append_text(out, "\r\n");

@@ -53,6 +53,8 @@ bool kw_linger_begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (worker->stopping || worker->lingerer_count >= LINGERERS_MAX) return false;
     if (queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
+    /* A client that takes its reply and leaves would answer these bytes with a reset, as if it had got nothing. */
+    if (!kw_delivery_pending(session)) kw_stream_notify_close(&session->stream);
     if (shutdown(kw_stream_fd(&session->stream), SHUT_WR)) return false;
     session->lingers = true;
     session->quiet = false;

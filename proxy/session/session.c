@@ -219,15 +219,16 @@ static void on_flushed(struct kw_stream *stream, int status) {
     kw_session_mark_dirty(session);
 }
 
-static const struct kw_stream_user stream_user = {kw_session_room, on_read, on_end, on_flushed, kw_session_closed};
+static const struct kw_stream_user stream_user = {kw_session_room, on_read,           on_end,
+                                                  on_flushed,      kw_session_closed, NULL};
 
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, bool by_cluster_port) {
+void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     kw_stream_init(&session->stream, &worker->loop, &stream_user);
     session->pipeline.id = id;
     kw_session_select(session, 0);
-    session->by_cluster_port = by_cluster_port;
+    session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
     session->pipeline.reply_avg = FIRST_REPLY_GUESS;
     session->created_s = session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
     session->authenticated = !kw_server_limits(worker->server)->needs_password;
@@ -236,7 +237,8 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, bool by_cl
     worker->sessions = session;
     worker->session_count++;
     worker->stats.connections++;
-    if (kw_stream_open(&session->stream, fd)) {
+    if (kw_stream_open(&session->stream, fd) ||
+        (port_kind & KW_PORT_TLS && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {
         kw_session_close(session);
         return;
     }
@@ -350,8 +352,7 @@ void kw_session_tick(struct kw_session *session) {
 }
 
 bool kw_session_has_left(const struct kw_session *session) {
-    char byte;
-    return session->pipeline.closing || recv(kw_stream_fd(&session->stream), &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
+    return session->pipeline.closing || kw_stream_at_end(&session->stream);
 }
 
 void kw_session_peer(const struct kw_session *session, char *out, size_t len) {

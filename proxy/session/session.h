@@ -91,10 +91,10 @@ struct kw_session_reader {
 extern const struct kw_session_reader kw_session_reader;
 
 /*
- * Takes over a connected socket. `id`: what CLIENT ID answers; `by_cluster_port`: it came by the port for cluster
- * clients. Worker's thread.
+ * Takes over a connected socket. `id`: what CLIENT ID answers; `port_kind`: the KW_PORT_ bits of the port that it
+ * came by. Worker's thread.
  */
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, bool by_cluster_port);
+void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind);
 
 /* Closes now: replies that have not left are dropped. Safe to call twice. */
 void kw_session_close(struct kw_session *session);

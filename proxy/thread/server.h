@@ -29,8 +29,8 @@ struct kw_server_facts {
     const char *executable;
     const char *config_file; /* "": none */
     const char *bind;        /* addresses with blanks between them */
-    unsigned port;
-    uint64_t started_ms; /* monotonic */
+    unsigned port, tls_port; /* 0: none */
+    uint64_t started_ms;     /* monotonic */
 };
 
 struct kw_server {

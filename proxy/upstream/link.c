@@ -91,7 +91,7 @@ static char *room(struct kw_stream *stream, size_t *size) {
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
-    kw_link_close(link, err == UV_EOF ? "the node closed the connection" : uv_strerror(err));
+    kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
     kw_server_topology_doubt(link->worker->server);
 }
 
@@ -124,27 +124,33 @@ static void on_flushed(struct kw_stream *stream, int status) {
     if (link->streaming && link->streaming->pipeline) kw_pipeline_client.resume(link->streaming->pipeline);
 }
 
-static const struct kw_stream_user stream_user = {room, on_read, on_end, on_flushed, on_closed};
-
-static void on_dialled(void *ctx, int fd, int err) {
-    struct kw_link *link = ctx;
-    link->dial = NULL;
-    if (fd >= 0) err = kw_stream_open(&link->stream, fd);
-    if (err) {
-        kw_link_close(link, uv_strerror(err));
-        kw_server_topology_doubt(link->worker->server);
-        return;
-    }
+/* With TLS, after the handshake: one that fails or hangs counts as a failure to connect. */
+static void on_connected(struct kw_stream *stream) {
+    struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
+    if (link->closing) return;
     link->connected = true;
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.served = kw_stream_peer(&link->stream); /* for when its name cannot be resolved any more */
-    kw_stream_read(&link->stream, true);
-    err = link->login ? kw_login_start(link) : 0;
+    int err = link->login ? kw_login_start(link) : 0;
     if (err) {
         kw_link_close(link, uv_strerror(err));
     } else if (link->out.bytes) {
         kw_link_mark_dirty(link);
+    }
+}
+
+static const struct kw_stream_user stream_user = {room, on_read, on_end, on_flushed, on_closed, on_connected};
+
+static void on_dialled(void *ctx, int fd, int err) {
+    struct kw_link *link = ctx;
+    link->dial = NULL;
+    if (fd >= 0) err = kw_stream_open_to(&link->stream, fd, KW_TLS_NODES, link->node->host);
+    if (err) {
+        kw_link_close(link, uv_strerror(err));
+        kw_server_topology_doubt(link->worker->server);
+    } else if (!kw_stream_in_handshake(&link->stream)) {
+        on_connected(&link->stream);
     }
 }
 

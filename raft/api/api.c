@@ -59,7 +59,7 @@ static void on_tick(uv_timer_t *timer) {
     kw_api_counts_tick(api);
 }
 
-static void on_connection(uv_stream_t *listener, int status) {
+static void take_connection(uv_stream_t *listener, int status, bool tls) {
     struct kw_api *api = listener->data;
     if (status < 0) {
         kw_trouble("clients", 1,
@@ -68,7 +68,15 @@ static void on_connection(uv_stream_t *listener, int status) {
                    uv_strerror(status));
         return;
     }
-    kw_api_accept(api, listener);
+    kw_api_accept(api, listener, tls);
+}
+
+static void on_plain_connection(uv_stream_t *listener, int status) {
+    take_connection(listener, status, false);
+}
+
+static void on_tls_connection(uv_stream_t *listener, int status) {
+    take_connection(listener, status, true);
 }
 
 void kw_api_applied(struct kw_api *api) {
@@ -84,7 +92,7 @@ void kw_api_role(struct kw_api *api) {
 
 /* ---- opening */
 
-static int listen_on(struct kw_api *api, int fd) {
+static int listen_on(struct kw_api *api, int fd, uv_connection_cb on_connection) {
     uv_tcp_t *tcp = &api->listeners[api->listener_count++];
     uv_tcp_init(api->loop, tcp);
     tcp->data = api;
@@ -97,17 +105,18 @@ static int listen_on(struct kw_api *api, int fd) {
     return uv_listen((uv_stream_t *)tcp, BACKLOG, on_connection);
 }
 
-static int open_listeners(struct kw_api *api, char *why, size_t why_size) {
+static int open_port(struct kw_api *api, long long port, uv_connection_cb on_connection, char *why, size_t why_size) {
     const struct kw_meta_settings *settings = api->options.settings;
     int fds[KW_BIND_MAX];
     int err = 0;
-    int count = kw_bind_open(fds, settings->bind, (unsigned)settings->port, BACKLOG, why, why_size);
+    if (port == 0) return 0;
+    int count = kw_bind_open(fds, settings->bind, (unsigned)port, BACKLOG, why, why_size);
     for (int i = 0; i < count; i++) {
-        int rc = listen_on(api, fds[i]);
+        int rc = listen_on(api, fds[i], on_connection);
         if (rc) err = rc;
     }
     if (count < 0) return count;
-    if (err) snprintf(why, why_size, "cannot listen on port %lld: %s", settings->port, uv_strerror(err));
+    if (err) snprintf(why, why_size, "cannot listen on port %lld: %s", port, uv_strerror(err));
     return err ? KW_EIO : 0;
 }
 
@@ -133,7 +142,8 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     api->flush.data = api->awake.data = api->tick.data = api;
     api->open_handles = 3;
     *out = api;
-    return open_listeners(api, why, why_size);
+    int err = open_port(api, options->settings->port, on_plain_connection, why, why_size);
+    return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
 }
 
 void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_observer *observer,

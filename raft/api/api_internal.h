@@ -16,6 +16,7 @@
 #include "base/arg.h"
 #include "base/bind.h"
 #include "base/buffer.h"
+#include "base/net/stream.h"
 #include "base/resp_request.h"
 #include "base/str.h"
 #include "base/table.h"
@@ -81,7 +82,7 @@ struct kw_api_watch {
 };
 
 struct kw_api_session {
-    uv_tcp_t tcp; /* first */
+    struct kw_stream stream;
     struct kw_api *api;
     struct kw_api_session *prev, *next;
     struct kw_api_session *dirty_next;
@@ -98,7 +99,6 @@ struct kw_api_session {
     bool paused;              /* not reading: too much waits */
     uint64_t slowed_until_ms; /* uv_now; after a wrong secret; 0: not slowed */
     bool held;                /* the next request waits until nothing is before it */
-    bool writing;             /* a uv_write is under way */
     /* in */
     struct kw_request_parse parse;
     char *carry; /* own; a request that has not come whole, or must wait */
@@ -109,8 +109,6 @@ struct kw_api_session {
     size_t held_bytes; /* replies that wait for their turn */
     /* out */
     struct kw_outq out;
-    uv_write_t write;
-    size_t write_len; /* bytes of `out` that it carries */
     struct kw_api_watch watch;
     /* tagged.c */
     bool tagged;
@@ -171,7 +169,7 @@ struct kw_api_encoded;
 
 struct kw_api {
     uv_loop_t *loop;
-    uv_tcp_t listeners[KW_BIND_MAX];
+    uv_tcp_t listeners[2 * KW_BIND_MAX]; /* of port and tls-port */
     unsigned listener_count;
     uv_prepare_t flush;
     uv_idle_t awake; /* active: the loop must not block, something is to be written */
@@ -240,7 +238,7 @@ void kw_api_session_gone(struct kw_api_session *session); /* its handle is close
 bool kw_api_needs_secret(const struct kw_api *api);
 
 /* ---- session.c */
-void kw_api_accept(struct kw_api *api, uv_stream_t *listener);
+void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls);
 void kw_api_close_session(struct kw_api_session *session);
 /* Reads requests again, unless something still forbids it. */
 void kw_api_resume(struct kw_api_session *session);
@@ -252,6 +250,8 @@ const char *kw_api_who(const struct kw_api_session *session);
 void kw_api_denied(struct kw_api_session *session);
 void kw_api_read_stop(struct kw_api_session *session);
 size_t kw_api_unread_bytes(const struct kw_api_session *session);
+/* Those of them that only wait for the socket. */
+size_t kw_api_unsent_bytes(const struct kw_api_session *session);
 
 /* ---- commands.c */
 /* Runs a request. False: it must wait until all earlier ones are answered. */

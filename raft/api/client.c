@@ -79,9 +79,7 @@ void kw_api_client_no_touch(struct kw_api_call *call) {
 /* ---- LIST, INFO */
 
 static void print_peer(const struct kw_api_session *session, char out[ADDR_MAX]) {
-    struct sockaddr_storage peer = {0};
-    int len = sizeof(peer);
-    uv_tcp_getpeername(&session->tcp, (struct sockaddr *)&peer, &len);
+    struct sockaddr_storage peer = kw_stream_peer(&session->stream);
     kw_address_print((const struct sockaddr *)&peer, out, ADDR_MAX);
 }
 
@@ -106,13 +104,10 @@ void kw_api_denied(struct kw_api_session *session) {
 }
 
 static void describe(const struct kw_api_session *session, struct kw_str *out) {
-    struct sockaddr_storage peer = {0}, local = {0};
-    int peer_len = sizeof(peer), local_len = sizeof(local), fd = -1;
+    struct sockaddr_storage peer = kw_stream_peer(&session->stream), local = kw_stream_local(&session->stream);
+    int fd = kw_stream_fd(&session->stream);
     char peer_text[ADDR_MAX], local_text[ADDR_MAX], flags[4];
     uint64_t now = uv_now(session->api->loop);
-    uv_tcp_getpeername(&session->tcp, (struct sockaddr *)&peer, &peer_len);
-    uv_tcp_getsockname(&session->tcp, (struct sockaddr *)&local, &local_len);
-    uv_fileno((const uv_handle_t *)&session->tcp, &fd);
     kw_address_print((const struct sockaddr *)&peer, peer_text, ADDR_MAX);
     kw_address_print((const struct sockaddr *)&local, local_text, ADDR_MAX);
     snprintf(flags, sizeof(flags), "%s%s",
@@ -128,8 +123,8 @@ static void describe(const struct kw_api_session *session, struct kw_str *out) {
                   "multi=-1 qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu "
                   "events=%s cmd=%s user=default redir=-1 resp=%d lib-name=%s lib-ver=%s\n",
                   session->carry_len, session->pending_count, kw_api_unread_bytes(session),
-                  sizeof(*session) + session->carry_cap + kw_api_unread_bytes(session), session->writing ? "rw" : "r",
-                  session->last ? session->last->name : "NULL", session->resp,
+                  sizeof(*session) + session->carry_cap + kw_api_unread_bytes(session),
+                  session->stream.writing ? "rw" : "r", session->last ? session->last->name : "NULL", session->resp,
                   session->lib_name ? session->lib_name : "", session->lib_version ? session->lib_version : "");
 }
 

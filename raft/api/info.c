@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/tls/tls.h"
 #include "raft/api/api_internal.h"
 
 typedef unsigned long long ull;
@@ -36,7 +37,8 @@ static void print_server(struct kw_api *api, struct kw_str *out) {
                   "multiplexing_api:epoll\r\nprocess_id:%d\r\nrun_id:%s\r\ntcp_port:%lld\r\nserver_time_usec:%llu\r\n"
                   "uptime_in_seconds:%llu\r\nuptime_in_days:%llu\r\nexecutable:%s\r\nconfig_file:%s\r\n"
                   "keyway_version:%s\r\nkeyway_role:meta\r\n",
-                  os.sysname, os.release, os.machine, (int)getpid(), api->run_id, api->options.settings->port,
+                  os.sysname, os.release, os.machine, (int)getpid(), api->run_id,
+                  api->options.settings->port ? api->options.settings->port : api->options.settings->tls.port,
                   (ull)kw_clock_wall_us(), (ull)up_s, (ull)(up_s / 86400), executable, path ? path : "", KW_VERSION);
 }
 
@@ -49,6 +51,7 @@ static void print_clients(struct kw_api *api, struct kw_str *out) {
                   api->session_count, api->options.settings->maxclients, api->watcher_count, (ull)api->connections,
                   (ull)api->rejected, (ull)api->slow_closed, (ull)api->commands, (ull)api->errors, (ull)api->bytes_in,
                   (ull)api->bytes_out, (ull)api->pushes);
+    kw_tls_info(out);
 }
 
 static void print_memory(struct kw_api *api, struct kw_str *out) {

@@ -10,10 +10,14 @@
 #include "base/log.h"
 #include "raft/api/api_internal.h"
 
-enum { IOV_COUNT = 64, CHUNK_SIZE = 16 * 1024, SHORT_SIZE = 4 * 1024, PIECE_SIZE = 64 * 1024 };
+enum { CHUNK_SIZE = 16 * 1024, SHORT_SIZE = 4 * 1024, PIECE_SIZE = 64 * 1024 };
+
+size_t kw_api_unsent_bytes(const struct kw_api_session *session) {
+    return session->out.bytes + kw_stream_unsent(&session->stream);
+}
 
 size_t kw_api_unread_bytes(const struct kw_api_session *session) {
-    return session->out.bytes + session->held_bytes;
+    return kw_api_unsent_bytes(session) + session->held_bytes;
 }
 
 static void on_awake(uv_idle_t *awake) {
@@ -71,7 +75,7 @@ bool kw_api_stream(struct kw_api_session *session) {
         if (!ok) return false;
     }
     while (pending->piece < count) {
-        if (session->out.bytes >= KW_API_OUT_HIGH) return false;
+        if (kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return false;
         const struct kw_piece *piece = &pieces[pending->piece];
         size_t left = piece->len - pending->piece_off;
         size_t take = left < PIECE_SIZE ? left : PIECE_SIZE;
@@ -86,68 +90,22 @@ bool kw_api_stream(struct kw_api_session *session) {
     return kw_api_send(session, "\r\n", 2);
 }
 
-static void write_out(struct kw_api_session *session);
-
-static void took(struct kw_api_session *session, size_t len) {
-    session->api->bytes_out += len;
-    kw_outq_consume(&session->out, session->api->pool, len);
-}
-
-static void on_written(uv_write_t *req, int status) {
-    struct kw_api_session *session = req->data;
-    session->writing = false;
-    if (session->closing) return;
-    if (status < 0) {
-        kw_api_close_session(session);
-        return;
-    }
-    took(session, session->write_len);
-    kw_api_mark(session);
-}
-
-static void write_later(struct kw_api_session *session) {
-    struct iovec iov[IOV_COUNT];
-    int count = kw_outq_iov(&session->out, iov, IOV_COUNT);
-    session->write_len = 0;
-    for (int i = 0; i < count; i++) session->write_len += iov[i].iov_len;
-    session->write.data = session;
-    /* uv_buf_t is laid out as struct iovec on every Unix (uv/unix.h). */
-    int err = uv_write(&session->write, (uv_stream_t *)&session->tcp, (uv_buf_t *)iov, (unsigned)count, on_written);
-    if (err) {
-        kw_api_close_session(session);
-    } else {
-        session->writing = true;
-    }
-}
-
 static void write_out(struct kw_api_session *session) {
-    while (session->out.bytes > 0 && !session->writing && !session->closing) {
-        struct iovec iov[IOV_COUNT];
-        size_t offered = 0;
-        int count = kw_outq_iov(&session->out, iov, IOV_COUNT);
-        for (int i = 0; i < count; i++) offered += iov[i].iov_len;
-        int wrote = uv_try_write((uv_stream_t *)&session->tcp, (uv_buf_t *)iov, (unsigned)count);
-        if (wrote < 0 && wrote != UV_EAGAIN) {
-            kw_api_close_session(session);
-            return;
-        }
-        if (wrote > 0) took(session, (size_t)wrote);
-        if (wrote < 0 || (size_t)wrote < offered) {
-            write_later(session);
-            return;
-        }
-    }
+    size_t before = session->out.bytes;
+    int err = kw_stream_flush(&session->stream, &session->out, session->api->pool);
+    session->api->bytes_out += before - session->out.bytes;
+    if (err) kw_api_close_session(session);
 }
 
 static void flush_session(struct kw_api_session *session) {
     write_out(session);
     if (session->closing) return;
-    if (session->out.bytes < KW_API_OUT_HIGH) {
+    if (kw_api_unsent_bytes(session) < KW_API_OUT_HIGH) {
         if (session->head && session->head->done) kw_api_pending_advance(session);
         if (session->closing) return;
         kw_api_resume(session);
     }
-    if (session->ending && !session->closing && session->out.bytes == 0 && !session->head) {
+    if (session->ending && !session->closing && kw_api_unsent_bytes(session) == 0 && !session->head) {
         kw_api_close_session(session);
     }
 }

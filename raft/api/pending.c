@@ -62,7 +62,7 @@ void kw_api_pending_advance(struct kw_api_session *session) {
     while (!session->closing && session->head && session->head->done) {
         struct kw_api_pending *pending = session->head;
         /* Reads and images go on when the client has read some. */
-        if (pending->read_due && session->out.bytes >= KW_API_OUT_HIGH) return;
+        if (pending->read_due && kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return;
         if (pending->read_due) run_read(pending);
         if (pending->image && !kw_api_stream(session)) return;
         session->head = pending->next;

@@ -143,64 +143,54 @@ static void take_carried(struct kw_api_session *session) {
     }
 }
 
-static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
-    (void)suggested;
-    struct kw_api_session *session = (struct kw_api_session *)handle;
-    if (session->carry_len == 0) {
-        *buf = uv_buf_init(session->api->read_buffer, KW_API_READ_SIZE);
-    } else if (carry_reserve(session, CARRY_FIRST)) {
-        *buf = uv_buf_init(session->carry + session->carry_len, (unsigned)(session->carry_cap - session->carry_len));
-    } else {
-        *buf = uv_buf_init(NULL, 0); /* on_read gets UV_ENOBUFS */
-    }
+static struct kw_api_session *session_of(struct kw_stream *stream) {
+    return KW_CONTAINER_OF(stream, struct kw_api_session, stream);
 }
 
-static void read_start(struct kw_api_session *session);
-
-static void read_pause(struct kw_api_session *session) {
-    session->paused = true;
-    uv_read_stop((uv_stream_t *)&session->tcp);
+/* Behind a partial request there is always room: on_read sees to it. */
+static char *room(struct kw_stream *stream, size_t *size) {
+    struct kw_api_session *session = session_of(stream);
+    *size = session->carry_len ? session->carry_cap - session->carry_len : KW_API_READ_SIZE;
+    return session->carry_len ? session->carry + session->carry_len : session->api->read_buffer;
 }
 
-static void on_read(uv_stream_t *stream, ssize_t got, const uv_buf_t *buf) {
-    struct kw_api_session *session = (struct kw_api_session *)stream;
-    if (session->closing || got == 0) return;
-    if (got < 0) {
-        if (got == UV_ENOBUFS) {
-            no_room(session);
-        } else {
-            kw_api_close_session(session);
-        }
-        return;
+/* Runs what has come and keeps the rest. False: there is no room for that, and for what is to follow. */
+static bool take_read(struct kw_api_session *session, size_t len) {
+    if (session->carry_len) {
+        session->carry_len += len;
+        take_carried(session);
+        return session->carry_len == 0 || carry_reserve(session, CARRY_FIRST);
     }
-    session->api->bytes_in += (uint64_t)got;
+    size_t used = take(session, session->api->read_buffer, len);
+    if (used == len) return true;
+    if (!carry_reserve(session, len - used + 1)) return false;
+    memcpy(session->carry, session->api->read_buffer + used, len - used);
+    session->carry_len = len - used;
+    return true;
+}
+
+static void on_read(struct kw_stream *stream, size_t len) {
+    struct kw_api_session *session = session_of(stream);
+    session->api->bytes_in += len;
     session->last_ms = uv_now(session->api->loop);
     if (session->ending) return;
-    if (buf->base != session->api->read_buffer) {
-        session->carry_len += (size_t)got;
-        take_carried(session);
-    } else {
-        size_t used = take(session, buf->base, (size_t)got);
-        size_t left = (size_t)got - used;
-        if (left && !session->closing) {
-            if (!carry_reserve(session, left)) {
-                no_room(session);
-                return;
-            }
-            memcpy(session->carry, buf->base + used, left);
-            session->carry_len = left;
-        }
+    bool fits = take_read(session, len);
+    if (session->closing) return;
+    if (!fits) {
+        no_room(session);
+    } else if (session->held || too_much(session)) {
+        session->paused = true;
+        kw_api_read_stop(session);
     }
-    if (!session->closing && (session->held || too_much(session))) read_pause(session);
 }
 
 static void read_start(struct kw_api_session *session) {
     session->paused = false;
-    uv_read_start((uv_stream_t *)&session->tcp, on_alloc, on_read);
+    kw_stream_read(&session->stream, true);
 }
 
 void kw_api_read_stop(struct kw_api_session *session) {
-    uv_read_stop((uv_stream_t *)&session->tcp);
+    kw_stream_read(&session->stream, false);
 }
 
 void kw_api_resume(struct kw_api_session *session) {
@@ -223,8 +213,20 @@ void kw_api_unslow(struct kw_api *api) {
 
 /* ---- life */
 
-static void on_closed(uv_handle_t *handle) {
-    struct kw_api_session *session = (struct kw_api_session *)handle;
+static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
+    kw_api_close_session(session_of(stream));
+}
+
+static void on_flushed(struct kw_stream *stream, int status) {
+    if (status < 0) {
+        kw_api_close_session(session_of(stream));
+    } else {
+        kw_api_mark(session_of(stream));
+    }
+}
+
+static void on_closed(struct kw_stream *stream) {
+    struct kw_api_session *session = session_of(stream);
     kw_outq_clear(&session->out, session->api->pool);
     kw_request_parse_deinit(&session->parse);
     carry_drop(session);
@@ -233,6 +235,9 @@ static void on_closed(uv_handle_t *handle) {
     kw_free(session->lib_version);
     kw_api_session_gone(session);
 }
+
+static const struct kw_stream_user stream_user = {
+    .room = room, .on_read = on_read, .on_end = on_end, .on_flushed = on_flushed, .on_closed = on_closed};
 
 void kw_api_close_session(struct kw_api_session *session) {
     struct kw_api *api = session->api;
@@ -247,7 +252,7 @@ void kw_api_close_session(struct kw_api_session *session) {
     api->session_count--;
     kw_api_watch_stop(session);
     kw_api_pending_forget(session);
-    uv_close((uv_handle_t *)&session->tcp, on_closed);
+    kw_stream_close(&session->stream);
 }
 
 static void on_refused(uv_handle_t *handle) {
@@ -256,7 +261,7 @@ static void on_refused(uv_handle_t *handle) {
     kw_free(handle);
 }
 
-static void refuse(struct kw_api *api, uv_stream_t *listener) {
+static void refuse(struct kw_api *api, uv_stream_t *listener, bool tls) {
     static const char text[] = "-ERR max number of clients reached\r\n";
     uv_tcp_t *tcp = kw_calloc(1, sizeof(*tcp));
     uv_buf_t buf = uv_buf_init((char *)text, sizeof(text) - 1);
@@ -264,17 +269,17 @@ static void refuse(struct kw_api *api, uv_stream_t *listener) {
     tcp->data = api;
     api->open_handles++;
     api->rejected++;
-    if (uv_accept(listener, (uv_stream_t *)tcp) == 0) uv_try_write((uv_stream_t *)tcp, &buf, 1);
+    if (uv_accept(listener, (uv_stream_t *)tcp) == 0 && !tls) uv_try_write((uv_stream_t *)tcp, &buf, 1);
     uv_close((uv_handle_t *)tcp, on_refused);
 }
 
-void kw_api_accept(struct kw_api *api, uv_stream_t *listener) {
+void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls) {
     if ((long long)api->session_count >= api->options.settings->maxclients) {
         kw_trouble("clients", 1,
                    "refused, because as many are connected as maxclients allows (%lld). See who they are with CLIENT "
                    "LIST, or raise maxclients",
                    api->options.settings->maxclients);
-        refuse(api, listener);
+        refuse(api, listener, tls);
         return;
     }
     struct kw_api_session *session = kw_calloc(1, sizeof(*session));
@@ -284,18 +289,19 @@ void kw_api_accept(struct kw_api *api, uv_stream_t *listener) {
     session->authenticated = !kw_api_needs_secret(api);
     session->since_ms = session->last_ms = uv_now(api->loop);
     kw_request_parse_init(&session->parse);
-    uv_tcp_init(api->loop, &session->tcp);
+    kw_stream_init(&session->stream, api->loop, &stream_user);
     api->open_handles++;
     api->connections++;
     session->next = api->sessions;
     if (session->next) session->next->prev = session;
     api->sessions = session;
     api->session_count++;
-    if (uv_accept(listener, (uv_stream_t *)&session->tcp)) {
+    if (uv_accept(listener, (uv_stream_t *)&session->stream.tcp) ||
+        (tls && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {
         kw_api_close_session(session);
         return;
     }
-    uv_tcp_nodelay(&session->tcp, 1);
-    uv_tcp_keepalive(&session->tcp, 1, KEEPALIVE_S);
+    uv_tcp_nodelay(&session->stream.tcp, 1);
+    uv_tcp_keepalive(&session->stream.tcp, 1, KEEPALIVE_S);
     read_start(session);
 }

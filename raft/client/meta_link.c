@@ -24,6 +24,7 @@ enum { READ_SIZE = 64 * 1024, KEEP_MAX = 256 * 1024, KEEPALIVE_S = 15 };
 struct kw_meta_link {
     uv_loop_t *loop;
     struct kw_meta_link_hooks hooks;
+    char *host;           /* own */
     struct kw_dial *dial; /* while it connects */
     struct kw_dial_memory memory;
     struct kw_stream stream;
@@ -96,13 +97,14 @@ static void on_read(struct kw_stream *stream, size_t len) {
 
 static void on_stream_end(struct kw_stream *stream, int err) {
     struct kw_meta_link *link = KW_CONTAINER_OF(stream, struct kw_meta_link, stream);
-    end(link, KW_ELINKLOST, err == UV_EOF ? "closed by the node" : uv_strerror(err));
+    end(link, KW_ELINKLOST, err == UV_EOF ? "closed by the node" : kw_stream_strerror(stream, err));
 }
 
 /* ---- connecting, closing ---- */
 
 static void free_link(struct kw_meta_link *link) {
     kw_str_deinit(&link->partial);
+    kw_free(link->host);
     kw_free(link);
 }
 
@@ -119,8 +121,7 @@ static void on_dialled(void *ctx, int fd, int err) {
     if (fd >= 0) {
         kw_stream_init(&link->stream, link->loop, &stream_user);
         link->streams = true;
-        err = kw_stream_open(&link->stream, fd);
-        if (!err) kw_stream_read(&link->stream, true);
+        err = kw_stream_open_to(&link->stream, fd, KW_TLS_META, link->host);
     }
     if (err != 0) {
         end(link, KW_EUNREACHABLE, link->memory.unresolved ? "its name is not resolved" : uv_strerror(err));
@@ -135,6 +136,7 @@ struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const char *host, unsign
     struct kw_meta_link *link = kw_calloc(1, sizeof(*link));
     struct kw_dial_options options = {.host = host, .port = port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
     link->loop = loop;
+    link->host = kw_strdup(host);
     link->hooks = *hooks;
     link->memory.turn = attempt;
     link->dial = kw_dial_start(loop, &options, on_dialled, link);

@@ -59,6 +59,7 @@ void kw_reporter_follow(struct kw_reporter *reporter) {
     struct kw_control_link_options options = {
         .host = leader.host,
         .port = leader.port,
+        .peer = KW_TLS_META,
         .auth = &reporter->auth,
         .on_up = on_up,
         .on_down = on_down,

@@ -2,6 +2,7 @@
  * The transport between metadata nodes, with the interface of libraft's uv backend. It resolves names without blocking
  * and authenticates both sides (handshake.h), then hands the bare socket to libraft. A stranger can send a few hundred
  * bytes, for a limited time, on a few connections. TCP_NODELAY, TCP_USER_TIMEOUT 2 s, keepalive.
+ * With TLS all of this passes through a relay (base/net/relay.h), and both sides show a certificate.
  *
  * What libraft reads from the socket afterwards comes from a peer that knows the secret, and still passes a filter that
  * checks lengths before libraft allocates by them (transport_filter.h).

@@ -62,7 +62,7 @@ static int open_link(struct kw_meta_dial *dial, int fd) {
         return err;
     }
     if (uv_tcp_open(dial->link.tcp, fd) == 0) {
-        kw_link_dial(&dial->link, dial->id, dial->purpose);
+        kw_link_dial(&dial->link, dial->address.host, dial->id, dial->purpose);
     } else {
         close(fd);
         kw_link_fail(&dial->link, KW_LINK_GONE);

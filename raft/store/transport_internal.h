@@ -51,7 +51,7 @@ int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
                  void (*ended)(struct kw_meta_link *link, uv_tcp_t *tcp));
 /* The socket is connected: shakes hands. */
 void kw_link_accept(struct kw_meta_link *link);
-void kw_link_dial(struct kw_meta_link *link, uint64_t id, enum kw_handshake_purpose purpose);
+void kw_link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose);
 /* Ends it now, if nothing has. */
 void kw_link_fail(struct kw_meta_link *link, enum kw_link_end end);
 /* TCP_NODELAY, TCP_USER_TIMEOUT, keepalive. */

@@ -11,6 +11,8 @@
 #include <sys/random.h>
 
 #include "base/base.h"
+#include "base/net/relay.h"
+#include "base/trouble.h"
 #include "raft/store/transport_filter.h"
 #include "raft/store/transport_internal.h"
 
@@ -212,10 +214,25 @@ static void draw_nonce(unsigned char nonce[KW_HANDSHAKE_NONCE]) {
     KW_ASSERT(got == KW_HANDSHAKE_NONCE);
 }
 
-static void start(struct kw_meta_link *link) {
+static void on_tls_failed(const char *host, const char *why) {
+    kw_trouble("metadata transport", 1, "no secure connection to %s: %s. See docs/tls.md", host, why);
+}
+
+/* libraft reads and writes the socket itself, so TLS is a relay behind it. 0 or a libuv error. */
+static int secure(struct kw_meta_link *link, const char *host) {
+    uv_loop_t *loop = link->transport->loop;
+    int fd = -1;
+    if (!kw_tls_dials(KW_TLS_RAFT)) return 0;
+    uv_fileno((const uv_handle_t *)link->tcp, &fd);
+    if (link->accepted) return kw_relay_start(loop, fd, KW_TLS_SERVER_MUTUAL, NULL, NULL);
+    return kw_relay_start(loop, fd, KW_TLS_CLIENT, host, on_tls_failed);
+}
+
+/* `host` is what was dialled; NULL for a connection that was accepted. */
+static void start(struct kw_meta_link *link, const char *host) {
     name_host(link);
     kw_link_tune(link->tcp);
-    if (uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 || !flush(link)) {
+    if (secure(link, host) != 0 || uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 || !flush(link)) {
         kw_link_fail(link, KW_LINK_GONE);
     }
 }
@@ -226,12 +243,12 @@ void kw_link_accept(struct kw_meta_link *link) {
     link->accepted = true;
     link->transport->pending++;
     kw_handshake_accept(&link->shake, &link->transport->self, nonce);
-    start(link);
+    start(link, NULL);
 }
 
-void kw_link_dial(struct kw_meta_link *link, uint64_t id, enum kw_handshake_purpose purpose) {
+void kw_link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose) {
     unsigned char nonce[KW_HANDSHAKE_NONCE];
     draw_nonce(nonce);
     kw_handshake_dial(&link->shake, &link->transport->self, id, purpose, nonce);
-    start(link);
+    start(link, host);
 }
