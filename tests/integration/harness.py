@@ -291,13 +291,16 @@ def encode(*args):
     return b"".join(out)
 
 
+TLS_PORTS = {}  # port: the SSLContext with which a Client connects to it; see tls_harness.py
+
+
 class Client:
     """
     A blocking socket and a RESP reader. Calling it sends one command and answers its reply; an error reply is a
     ReplyError *value*. read() takes the next reply, and raw holds that reply's bytes exactly as they came.
     """
 
-    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None):
+    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None):
         self.timeout = timeout * TIME_SCALE
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         if rcvbuf:
@@ -305,6 +308,9 @@ class Client:
         self.sock.settimeout(self.timeout)
         self.sock.connect((host, port))
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        tls = tls or TLS_PORTS.get(port)
+        if tls:
+            self.sock = tls.wrap_socket(self.sock, session=session)
         self.buf = bytearray()
         self.pos = 0
         self.raw = b""
