@@ -12,14 +12,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
-#include <time.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/log_format.h"
+#include "base/trouble.h"
 
-enum { LINE_MAX_BYTES = 1024 };
+enum { SUBJECT_SIZE = 128 };
+
+const char *const kw_log_format_names[] = {"auto", "text", "json", "journald", NULL};
 
 static _Atomic int log_fd = STDOUT_FILENO; /* reopening a file keeps this number: other threads may be writing to it */
 static _Atomic int log_level = KW_LOG_NOTICE;
@@ -28,6 +33,18 @@ static _Atomic uint64_t log_lost;         /* lines lost since the last one that 
 static _Atomic int log_lost_errno;
 static pthread_mutex_t blocking_lock = PTHREAD_MUTEX_INITIALIZER;
 static char log_path[PATH_MAX];
+static _Atomic int log_format = KW_LOG_TEXT;
+static _Atomic int journal_fd = -1;
+static struct sockaddr_un journal = {.sun_family = AF_UNIX};
+static _Atomic uint64_t warnings, dropped;
+
+/* Each level has its own allowance, so that a flood of notices hides no warning. */
+static _Atomic unsigned rate_limit;
+static _Atomic uint64_t over_rate; /* lines left out since that was last said */
+static struct {
+    _Atomic uint64_t second;
+    _Atomic unsigned lines;
+} rates[KW_LOG_WARNING + 1];
 
 /*
  * Opens the standard descriptors that are closed. Otherwise the next files and sockets would get their numbers, and
@@ -83,6 +100,35 @@ void kw_log_set_level(enum kw_log_level level) {
     atomic_store(&log_level, (int)level);
 }
 
+/* systemd names the stream that leads to its journal: see $JOURNAL_STREAM in systemd.exec(5). */
+static bool goes_to_journal(void) {
+    const char *stream = getenv("JOURNAL_STREAM");
+    struct stat info;
+    char own[48];
+    if (!stream || fstat(atomic_load(&log_fd), &info) != 0) return false;
+    snprintf(own, sizeof(own), "%llu:%llu", (unsigned long long)info.st_dev, (unsigned long long)info.st_ino);
+    return strcmp(stream, own) == 0;
+}
+
+void kw_log_set_format(enum kw_log_format format) {
+    if (format == KW_LOG_AUTO) format = goes_to_journal() ? KW_LOG_JOURNALD : KW_LOG_TEXT;
+    if (format == KW_LOG_JOURNALD && !journal.sun_path[0]) {
+        const char *path = getenv("KEYWAY_JOURNAL_SOCKET"); /* for tests */
+        snprintf(journal.sun_path, sizeof(journal.sun_path), "%s", path ? path : "/run/systemd/journal/socket");
+        /* libsystemd's sd_journal_send would block a worker while the journal is slow. */
+        atomic_store(&journal_fd, socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
+    }
+    atomic_store(&log_format, (int)format);
+}
+
+void kw_log_set_rate(unsigned lines_per_s) {
+    atomic_store(&rate_limit, lines_per_s);
+}
+
+struct kw_log_counts kw_log_counts(void) {
+    return (struct kw_log_counts){.warnings = atomic_load(&warnings), .dropped = atomic_load(&dropped)};
+}
+
 bool kw_log_enabled(enum kw_log_level level) {
     return (int)level >= atomic_load_explicit(&log_level, memory_order_relaxed);
 }
@@ -104,53 +150,88 @@ static bool put(const char *line, size_t len) {
     return good;
 }
 
-static size_t stamp(char line[LINE_MAX_BYTES], enum kw_log_level level) {
-    static const char marks[] = ".-*#";
-    struct timespec now;
-    struct tm parts;
-    clock_gettime(CLOCK_REALTIME, &now);
-    gmtime_r(&now.tv_sec, &parts);
-    size_t len = strftime(line, LINE_MAX_BYTES, "%Y-%m-%dT%H:%M:%S", &parts);
-    return len + (size_t)snprintf(line + len, LINE_MAX_BYTES - len, ".%03ldZ %d %c ", now.tv_nsec / 1000000L,
-                                  (int)getpid(), marks[level]);
+/* `after_loss`: a newline goes first, because the line before may have been written in part. */
+static bool emit(const struct kw_log_line *line, bool after_loss) {
+    char bytes[1 + KW_LOG_LINE_SIZE];
+    enum kw_log_format format = (enum kw_log_format)atomic_load(&log_format);
+    if (format == KW_LOG_JOURNALD) {
+        size_t len = kw_log_format(bytes, format, line);
+        if (sendto(atomic_load(&journal_fd), bytes, len, 0, (struct sockaddr *)&journal, sizeof(journal)) >= 0)
+            return true;
+        format = KW_LOG_TEXT;
+    }
+    bytes[0] = '\n';
+    return put(bytes, after_loss + kw_log_format(bytes + after_loss, format, line));
 }
 
-/*
- * Reports lost lines before the next line is written. The report begins with a newline, because the last line may have
- * been written in part.
- */
+/* Reports lost lines before the next line is written. */
 static void tell_lost(void) {
     uint64_t lost = atomic_exchange(&log_lost, 0);
+    char text[KW_LOG_TEXT_SIZE];
     if (!lost) return;
-    char line[LINE_MAX_BYTES] = "\n", head[LINE_MAX_BYTES];
-    head[stamp(head, KW_LOG_WARNING)] = '\0';
-    int len = snprintf(line + 1, sizeof(line) - 1,
-                       "%.100s%llu lines of the log were lost here: %s. Make room on its disk, or read its pipe\n",
-                       head, (unsigned long long)lost, strerror(atomic_load(&log_lost_errno)));
-    if (!put(line, (size_t)len + 1)) atomic_fetch_add(&log_lost, lost);
+    snprintf(text, sizeof(text), "%llu lines of the log were lost here: %s. Make room on its disk, or read its pipe",
+             (unsigned long long)lost, strerror(atomic_load(&log_lost_errno)));
+    if (!emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, true)) atomic_fetch_add(&log_lost, lost);
 }
 
-KW_PRINTF(2, 0) static void write_line(enum kw_log_level level, const char *fmt, va_list args) {
-    char line[LINE_MAX_BYTES];
-    size_t len = stamp(line, level);
-    size_t text = len;
-    int wrote = vsnprintf(line + len, sizeof(line) - len - 1, fmt, args);
-    if (wrote > 0) len += (size_t)wrote < sizeof(line) - len - 1 ? (size_t)wrote : sizeof(line) - len - 2;
-    for (size_t i = text; i < len; i++) {
-        if ((unsigned char)line[i] < ' ') line[i] = '?';
+void kw_log_tick(void) {
+    uint64_t left_out = atomic_exchange(&over_rate, 0);
+    char text[KW_LOG_TEXT_SIZE];
+    if (!left_out) return;
+    snprintf(text, sizeof(text),
+             KW_TROUBLE("%llu lines were left out of the log: more came in a second than log-rate-limit allows"),
+             (unsigned long long)left_out);
+    emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, false);
+}
+
+/* Whoever switches on the levels below notice wants every line of them. */
+static bool within_rate(enum kw_log_level level) {
+    unsigned limit = atomic_load(&rate_limit);
+    if (limit == 0 || level < KW_LOG_NOTICE) return true;
+    uint64_t second = kw_clock_ms() / 1000;
+    if (atomic_exchange(&rates[level].second, second) != second) atomic_store(&rates[level].lines, 0);
+    return atomic_fetch_add(&rates[level].lines, 1) < limit;
+}
+
+/* No text can begin another line, or another field of the journal. */
+static const char *printable(char *text) {
+    for (char *at = text; *at; at++) {
+        if ((unsigned char)*at < ' ') *at = '?';
     }
-    line[len++] = '\n';
+    return text;
+}
+
+KW_PRINTF(3, 0) static void write_line(const char *subject, enum kw_log_level level, const char *fmt, va_list args) {
+    char text[KW_LOG_TEXT_SIZE], about[SUBJECT_SIZE];
+    atomic_fetch_add(&warnings, level == KW_LOG_WARNING);
+    if (!within_rate(level)) {
+        atomic_fetch_add(&over_rate, 1);
+        atomic_fetch_add(&dropped, 1);
+        return;
+    }
+    snprintf(about, sizeof(about), "%s", subject ? subject : "");
+    size_t len = subject ? (size_t)snprintf(text, sizeof(text), "%s: ", about) : 0;
+    vsnprintf(text + len, sizeof(text) - len, fmt, args);
     tell_lost();
-    if (put(line, len)) return;
+    if (emit(&(struct kw_log_line){level, subject ? printable(about) : NULL, printable(text)}, false)) return;
     atomic_store(&log_lost_errno, errno);
     atomic_fetch_add(&log_lost, 1);
+    atomic_fetch_add(&dropped, 1);
+}
+
+void kw_log_about(const char *subject, enum kw_log_level level, const char *fmt, ...) {
+    if (!kw_log_enabled(level)) return;
+    va_list args;
+    va_start(args, fmt);
+    write_line(subject, level, fmt, args);
+    va_end(args);
 }
 
 void kw_log(enum kw_log_level level, const char *fmt, ...) {
     if (!kw_log_enabled(level)) return;
     va_list args;
     va_start(args, fmt);
-    write_line(level, fmt, args);
+    write_line(NULL, level, fmt, args);
     va_end(args);
 }
 
@@ -165,7 +246,7 @@ void kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const c
     uint64_t left_out = atomic_exchange(&limit->suppressed, 0);
     va_list args;
     va_start(args, fmt);
-    write_line(level, fmt, args);
+    write_line(NULL, level, fmt, args);
     va_end(args);
     if (left_out) kw_log(level, "(%llu similar lines left out)", (unsigned long long)left_out);
 }

@@ -14,6 +14,10 @@
 
 enum kw_log_level { KW_LOG_DEBUG, KW_LOG_VERBOSE, KW_LOG_NOTICE, KW_LOG_WARNING };
 
+/* KW_LOG_AUTO is KW_LOG_JOURNALD where systemd has connected the log to its journal, and text elsewhere. */
+enum kw_log_format { KW_LOG_AUTO, KW_LOG_TEXT, KW_LOG_JSON, KW_LOG_JOURNALD };
+extern const char *const kw_log_format_names[]; /* for the directive; ends with NULL */
+
 /*
  * Sends lines of `level` and above to the end of the file `path`; NULL or "" is standard output. Returns 0, or KW_EIO
  * with errno set, and then the log goes on as before. Also opens the descriptors 0 to 2 where they are closed, so that
@@ -26,10 +30,28 @@ int kw_log_open(const char *path, enum kw_log_level level);
  */
 void kw_log_reopen(void);
 void kw_log_set_level(enum kw_log_level level);
+/* After kw_log_open. A line that the journal does not take is written as text. Main thread. */
+void kw_log_set_format(enum kw_log_format format);
+/* Notices beyond so many in a second are left out and counted, and so are warnings. 0 is no limit. */
+void kw_log_set_rate(unsigned lines_per_s);
 bool kw_log_enabled(enum kw_log_level level);
 
 /* Writes one line; control characters in the text are replaced by '?'. Any thread. */
 void kw_log(enum kw_log_level level, const char *fmt, ...) KW_PRINTF(2, 3);
+
+/* The same for a line that begins with `subject`, such as "node 10.0.0.7:7001". JSON and the journal have a field for
+ * it. */
+void kw_log_about(const char *subject, enum kw_log_level level, const char *fmt, ...) KW_PRINTF(3, 4);
+
+/* Says how many lines were over the rate limit, if any were. To be called about once a second. */
+void kw_log_tick(void);
+
+/* Since the start of the process. */
+struct kw_log_counts {
+    uint64_t warnings;
+    uint64_t dropped; /* over the rate limit, or not writable */
+};
+struct kw_log_counts kw_log_counts(void);
 
 /* Limits one call site to one line a second. The next line says how many were left out. */
 struct kw_log_limit {

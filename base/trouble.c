@@ -64,9 +64,9 @@ static void tell(struct trouble *at, uint64_t now_ms, uint64_t grace_ms) {
     if (at->tellings > 0 && now_ms - at->told_ms < pause_after(at->tellings)) return;
     at->told_ms = now_ms;
     if (at->tellings++ == 0) {
-        kw_log(KW_LOG_WARNING, "%s: %s", at->subject, at->text);
+        kw_log_about(at->subject, KW_LOG_WARNING, "%s", at->text);
     } else {
-        kw_log(KW_LOG_WARNING, "%s: %s %s", at->subject, at->text, extent(at, now_ms, text));
+        kw_log_about(at->subject, KW_LOG_WARNING, "%s %s", at->text, extent(at, now_ms, text));
     }
 }
 
@@ -122,8 +122,8 @@ void kw_trouble_tick(void) {
         if (!at->subject[0] || now_ms - at->last_ms < QUIET_MS) continue;
         const char *help = strstr(at->text, ". ");
         if (at->tellings)
-            kw_log(KW_LOG_NOTICE, "%s: over: %.*s %s", at->subject, help ? (int)(help - at->text) : TEXT_SIZE, at->text,
-                   extent(at, at->last_ms, text));
+            kw_log_about(at->subject, KW_LOG_NOTICE, "over: %.*s %s", help ? (int)(help - at->text) : TEXT_SIZE,
+                         at->text, extent(at, at->last_ms, text));
         at->subject[0] = '\0';
     }
     pthread_mutex_unlock(&lock);

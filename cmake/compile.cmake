@@ -35,3 +35,14 @@ function(kw_library name)
   add_library(${name} STATIC ${sources})
   target_link_libraries(${name} PUBLIC kw_flags ${ARG_DEPENDS})
 endfunction()
+
+# kw_embed(library name header file ...): the files, one behind the other, as the string `name`, which `header` declares.
+function(kw_embed library name header)
+  set(script ${PROJECT_SOURCE_DIR}/cmake/embed_text.cmake)
+  set(source ${CMAKE_CURRENT_BINARY_DIR}/${name}.c)
+  list(JOIN ARGN " " parts)
+  add_custom_command(OUTPUT ${source}
+    COMMAND ${CMAKE_COMMAND} -DOUT=${source} -DNAME=${name} -DHEADER=${header} "-DPARTS=${parts}" -P ${script}
+    DEPENDS ${ARGN} ${script} VERBATIM)
+  target_sources(${library} PRIVATE ${source})
+endfunction()

@@ -28,6 +28,7 @@
 #include "proxy/session/evict.h"
 #include "proxy/session/linger.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/history.h"
 #include "proxy/thread/leader.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
@@ -144,6 +145,8 @@ static void on_tick(uv_timer_t *handle) {
     if (worker->across || kw_server_limits(worker->server)->cross_slot) kw_across_tick_all(worker);
     kw_script_texts_tick(worker);
     kw_family_stats_tick(worker);
+    kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
+    kw_history_take(worker->server->history, &worker->stats, kw_worker_now_us(worker));
     if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
 }
 
@@ -161,6 +164,7 @@ static void on_loop_ended(struct kw_worker *worker) {
     kw_pubsub_free(worker->pubsub);
     kw_free(worker->targets);
     kw_stats_deinit(&worker->stats);
+    kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->argv);
     kw_script_mapper_free(worker->script_mapper);
     kw_script_texts_free(worker);
@@ -195,6 +199,7 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->pool = kw_pool_new();
     worker->planner = kw_planner_new();
     worker->slowlog = kw_slowlog_new();
+    kw_hot_keys_init(&worker->hot_keys, kw_clock_us());
     worker->pubsub = kw_pubsub_new(worker);
     worker->home_slot = -1;
     worker->node_table_size = NODE_TABLE_FIRST;

@@ -40,6 +40,8 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
         fprintf(stderr, "keyway-proxy: cannot open logfile %s: %s\n", settings->logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
+    kw_log_set_format((enum kw_log_format)settings->log_format);
+    kw_log_set_rate((unsigned)settings->log_rate_limit);
     kw_alloc_give_back();
     return kw_process_run(cfg, settings);
 }

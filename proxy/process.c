@@ -40,8 +40,10 @@
 #include "proxy/loop.h"
 #include "proxy/meta/follow.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/status/status.h"
 #include "proxy/thread/alert.h"
 #include "proxy/thread/client_limit.h"
+#include "proxy/thread/history.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
@@ -54,6 +56,7 @@ struct kw_process {
     uv_timer_t tick; /* for kw_trouble_tick */
     struct kw_listener *listener;
     struct kw_discovery *discovery;
+    struct kw_status *status;       /* own */
     struct kw_proxy_watch *proxies; /* own */
     struct kw_settings *settings;   /* borrowed */
     uv_thread_t joiner;
@@ -141,7 +144,10 @@ int kw_apply_maxclients(void *process, char *why, size_t why_size) {
 }
 
 int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    kw_log_set_level((enum kw_log_level)((struct kw_process *)process)->settings->loglevel);
+    const struct kw_settings *settings = ((struct kw_process *)process)->settings;
+    kw_log_set_level((enum kw_log_level)settings->loglevel);
+    kw_log_set_format((enum kw_log_format)settings->log_format);
+    kw_log_set_rate((unsigned)settings->log_rate_limit);
     return 0;
 }
 
@@ -150,6 +156,7 @@ static void open_if_known(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping) return;
     uv_timer_stop(&process->open_late);
     kw_listener_start(process->listener);
+    kw_status_set_phase(process->status, KW_STATUS_SERVING);
     kw_notify("STATUS=serves clients");
 }
 
@@ -164,6 +171,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     if (process->stopping) return;
     kw_topology_unref(process->topology);
     process->topology = kw_topology_ref(topology);
+    kw_status_set_topology(process->status, process->discovery, topology);
     kw_command_show_valkey(strcmp(topology->server_name, "valkey") == 0);
     /* All but Redis up to 7.0 may have the newer commands, unknown servers too. */
     const char *version = topology->server_version;
@@ -247,8 +255,10 @@ static void on_follow_closed(void *ctx) {
 
 static void on_all_joined(uv_async_t *handle) {
     struct kw_process *process = handle->data;
+    bool done = atomic_load(&process->workers_done); /* read first: then the mailbox has their last messages */
     on_wakeup(handle);
-    if (!atomic_load(&process->workers_done) || uv_is_closing((uv_handle_t *)handle)) return;
+    if (!done || uv_is_closing((uv_handle_t *)handle)) return;
+    kw_status_close(process->status);
     if (process->server.follow) {
         kw_follow_close(process->server.follow, on_follow_closed, process);
     } else {
@@ -273,6 +283,7 @@ static void on_signal(uv_signal_t *handle, int signum) {
         _exit(1);
     }
     process->stopping = true;
+    kw_status_set_phase(process->status, KW_STATUS_STOPPING);
     kw_notify("STOPPING=1\nSTATUS=finishes what is on its way");
     kw_log(KW_LOG_NOTICE, "signal %d: finishing what is on its way, %lld s at most", signum,
            process->settings->shutdown_timeout_s);
@@ -294,6 +305,7 @@ static void on_hangup(uv_signal_t *handle, int signum) {
 static void on_tick(uv_timer_t *timer) {
     (void)timer;
     kw_trouble_tick();
+    kw_log_tick();
 }
 
 /* The port under which the metadata service lists this proxy, and at which keyway-cli looks for it. */
@@ -406,6 +418,8 @@ static int start_follow(struct kw_process *process) {
         .server = &process->server,
         .cfg = process->server.cfg,
         .families = {kw_families_work_enter, on_families_known, process->families, process},
+        .on_report = kw_status_report,
+        .report_ctx = process->status,
     };
     int err = kw_follow_start(&process->server.follow, &process->loop, &options);
     if (err) fprintf(stderr, "keyway-proxy: meta-nodes '%s': %s\n", settings->meta_nodes, kw_error_text(err));
@@ -427,7 +441,7 @@ static void start_signals(struct kw_process *process) {
 /* Reads the certificates. Prints why not. */
 static int start_tls(const struct kw_settings *settings) {
     char why[512];
-    struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port};
+    struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port || settings->metrics.tls};
     uses.dials[KW_TLS_NODES] = settings->tls.cluster;
     uses.dials[KW_TLS_META] = settings->tls.replication;
     /* cluster-announce-proxies names plain ports as long as cluster clients have one. */
@@ -458,6 +472,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->settings = settings;
     process->server.scripts = kw_scripts_new();
     process->server.advice = kw_advice_new();
+    process->server.history = kw_history_new(kw_clock_us());
     kw_pause_init(&process->server.alert);
     process->server.receivers = kw_receivers_new();
     atomic_init(&process->server.next_client_id, 1);
@@ -471,6 +486,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     settings_changed(process);
     kw_config_bind(cfg, process);
     if (open_listeners(process) || check_seeds(process)) return 1;
+    if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
     kw_pidfile_write(settings->pidfile);
     kw_client_limit_begin(&process->server.client_limit, settings, worker_count(settings));
     start_signals(process);
@@ -500,6 +516,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_listener_free(process->listener);
     kw_tls_stop();
     kw_scripts_free(process->server.scripts);
+    kw_status_free(process->status);
+    kw_history_free(process->server.history);
     kw_advice_free(process->server.advice);
     kw_pause_deinit(&process->server.alert);
     kw_receivers_free(process->server.receivers);

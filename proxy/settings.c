@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/log.h"
 #include "base/tls/tls.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
@@ -137,7 +138,12 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Scripts and functions that take longer are counted as slow (KEYWAY SCRIPTS) and named in the log now and then; 0 is off", kw_apply_limits),
     INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "A script or function that runs for longer is ended, as by SCRIPT KILL, unless it has written; its node obeys once busy-reply-threshold has passed there; 0 is never", kw_apply_limits),
     INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "How long requests on their way, and elements that go back to their lists, may take after SIGTERM; what is not settled by then is said in the log", kw_apply_limits),
+    INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port of the status page, /metrics, /healthz and /readyz; 0 is none; the default is left out where it is taken, and without a password it serves only this machine", NULL),
+    TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on; empty is those of bind", NULL, NULL),
+    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Whether metrics-port speaks HTTPS, with tls-cert-file and tls-auth-clients", NULL, NULL},
     ENUM("loglevel", loglevel, "notice", loglevel_names, "Least important kind of line that is logged", kw_apply_log),
+    ENUM("log-format", log_format, "auto", kw_log_format_names, "Form of the log: text, json (one object a line), or journald (fields, sent to the journal); auto is journald where systemd takes the log, else text", kw_apply_log),
+    INT("log-rate-limit", log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Most notices, and most warnings, that are logged in a second; the log says how many were left out; 0 is no limit", kw_apply_log),
     TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "File to log to; empty is standard output; opened anew at SIGHUP", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "File to write the process id to; empty is none", NULL, NULL),
 };

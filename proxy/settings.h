@@ -14,6 +14,7 @@
 #include "base/config.h"
 #include "base/resp_request.h"
 #include "base/tls/settings.h"
+#include "cluster/status/settings.h"
 #include "cluster/topology/proxies.h"
 
 /* Whether the ordinary port speaks cluster. KW_EMULATION_AUTO is a word of older configurations, taken as no. */
@@ -66,7 +67,10 @@ struct kw_settings {
     long long script_slow_ms;
     long long script_kill_ms;
     long long shutdown_timeout_s;
+    struct kw_site_settings metrics;
     int loglevel;
+    int log_format;
+    long long log_rate_limit;
     char *logfile;
     char *pidfile;
 };

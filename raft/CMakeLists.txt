@@ -11,7 +11,7 @@ endfunction()
 
 kw_meta_library(kw_meta_state "kw_cluster;PkgConfig::LUA" state/*.c state/recipe/*.c)
 kw_meta_library(kw_meta_client kw_meta_state client/*.c)
-kw_meta_library(kw_meta "kw_meta_state;kw_lua;PkgConfig::RAFT" store/*.c leader/*.c api/*.c *.c)
+kw_meta_library(kw_meta "kw_meta_state;kw_lua;PkgConfig::RAFT" store/*.c leader/*.c api/*.c api/status/*.c *.c)
 
 add_executable(keyway-meta main.c)
 target_link_libraries(keyway-meta PRIVATE kw_meta)

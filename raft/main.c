@@ -74,6 +74,8 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
         fprintf(stderr, "keyway-meta: cannot open logfile %s: %s\n", settings->logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;
     }
+    kw_log_set_format((enum kw_log_format)settings->log_format);
+    kw_log_set_rate((unsigned)settings->log_rate_limit);
     return kw_meta_server_run(cfg, settings);
 }
 

@@ -95,7 +95,10 @@ static void on_fatal(void *ctx, int code, const char *why) {
 /* ---- settings that change */
 
 int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    kw_log_set_level((enum kw_log_level)((struct kw_meta_server *)server)->settings->loglevel);
+    const struct kw_meta_settings *settings = ((struct kw_meta_server *)server)->settings;
+    kw_log_set_level((enum kw_log_level)settings->loglevel);
+    kw_log_set_format((enum kw_log_format)settings->log_format);
+    kw_log_set_rate((unsigned)settings->log_rate_limit);
     return 0;
 }
 
@@ -209,7 +212,7 @@ static void on_shutdown(void *ctx) {
 /* Members that know each other by their TLS ports use TLS for Raft too, whatever tls-replication says. */
 static int start_tls(const struct kw_meta_server *server, char *why, size_t why_size) {
     const struct kw_tls_settings *tls = &server->settings->tls;
-    struct kw_tls_uses uses = {.accepts = tls->port || tls->replication};
+    struct kw_tls_uses uses = {.accepts = tls->port || tls->replication || server->settings->metrics.tls};
     uses.dials[KW_TLS_NODES] = tls->cluster;
     uses.dials[KW_TLS_META] = server->identity.address.port == tls->port;
     uses.dials[KW_TLS_RAFT] = tls->replication || uses.dials[KW_TLS_META];
@@ -284,6 +287,11 @@ static int open_all(struct kw_meta_server *server) {
     if (err) {
         complain(settings, why);
         return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_FOLDER;
+    }
+    /* Last, so that its default never takes a port that was given for something else. */
+    if (kw_api_open_site(server->api, why, sizeof(why))) {
+        complain(settings, why);
+        return KW_META_EXIT_CONFIG;
     }
     kw_pidfile_write(settings->pidfile);
     return 0;

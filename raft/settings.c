@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/bind.h"
 #include "base/error.h"
+#include "base/log.h"
 #include "base/tls/tls.h"
 
 enum { SECRET_MIN = 8, PORT_MAX = 65535 };
@@ -64,7 +65,13 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, move_together_s), "600", 0, 31536000, NULL, NULL, "seconds", "With cross-slot, slots that keep meeting are moved to one shard, and stay there until they have not met for so long; proxies tell of them every ten seconds; 0: none is moved", NULL, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Whether a replaced primary that is back keeps its old data on its disk, where it had writes that its successor never got", NULL, NULL},
 #include "base/tls/settings_table.inc"
+    INT("metrics-port", metrics.port, 0, "9380", 0, PORT_MAX, NULL, "HTTP port of the status page, /metrics, /healthz and /readyz; 0 is none; the default is left out where it is taken"),
+    TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on; empty is those of bind", NULL, NULL),
+    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Whether metrics-port speaks HTTPS, with tls-cert-file and tls-auth-clients", NULL, NULL},
+    TEXT("metrics-password", KW_CONFIG_SECRET, metrics_password, KW_CONFIG_MUTABLE, "", "A password that opens /metrics and nothing else, so that Prometheus need not know the secret; empty is none", NULL, NULL),
     {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Least important kind of line that is logged", NULL, kw_meta_apply_log},
+    {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Form of the log: text, json (one object a line), or journald (fields, sent to the journal); auto is journald where systemd takes the log, else text", NULL, kw_meta_apply_log},
+    {"log-rate-limit", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, log_rate_limit), "1000", 0, INT_MAX, NULL, NULL, "lines", "Most notices, and most warnings, that are logged in a second; the log says how many were left out; 0 is no limit", NULL, kw_meta_apply_log},
     TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "File to log to; empty is standard output; opened anew at SIGHUP", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "File to write the process id to; empty is none", NULL, NULL),
 };

@@ -12,6 +12,7 @@
 #include "base/config.h"
 #include "base/tls/settings.h"
 #include "cluster/moves/pace.h"
+#include "cluster/status/settings.h"
 #include "raft/store/address.h"
 
 struct kw_meta_settings {
@@ -38,7 +39,11 @@ struct kw_meta_settings {
     long long move_together_s;
     char *cluster_username;
     char *cluster_password;
+    struct kw_site_settings metrics;
+    char *metrics_password;
     int loglevel;
+    int log_format;
+    long long log_rate_limit;
     char *logfile;
     char *pidfile;
 };

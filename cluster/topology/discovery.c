@@ -460,6 +460,19 @@ void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char 
     d->auth.password = new_password;
 }
 
+int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,
+                      void *ctx) {
+    const char *argv[] = {"INFO"};
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        const struct kw_disc_peer *peer = d->peers[i];
+        /* A seed may go by another name than the cluster has for it. */
+        bool same = peer->view ? strcmp(kw_topo_view_self_id(peer->view), node->id) == 0
+                               : peer->port == node->port && strcmp(peer->host, node->host) == 0;
+        if (same) return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);
+    }
+    return KW_EUNREACHABLE;
+}
+
 void kw_discovery_set_refresh(struct kw_discovery *d, unsigned refresh_ms) {
     d->opts.refresh_ms = refresh_ms ? refresh_ms : REFRESH_MS;
     if (d->started && !d->closing) schedule_round(d);

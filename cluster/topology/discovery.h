@@ -21,6 +21,7 @@
 #include <stddef.h>
 #include <uv.h>
 
+#include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
 
 struct kw_discovery;
@@ -84,6 +85,9 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
  * meanwhile cannot be the only one that is heard. For times without the metadata service.
  */
 void kw_discovery_need_majority(struct kw_discovery *d, bool on);
+
+/* Asks a node for INFO, by its control link. Returns as kw_control_link_command does. */
+int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn, void *ctx);
 
 /* Sets the credentials for future connections. Copied. */
 void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char *password);

@@ -207,3 +207,25 @@ struct kw_topology *kw_topology_standalone(const char *host, unsigned port) {
     kw_topology_index(topo);
     return topo;
 }
+
+unsigned kw_topology_served_slots(const struct kw_topology *topo) {
+    unsigned slots = 0;
+    for (unsigned i = 0; topo && i < topo->node_count; i++) {
+        if (kw_topo_node_is_up(&topo->nodes[i])) slots += topo->nodes[i].slot_count;
+    }
+    return slots;
+}
+
+unsigned *kw_topology_number_shards(const struct kw_topology *topo) {
+    unsigned *shards = kw_calloc(topo->node_count + 1, sizeof(*shards));
+    unsigned count = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = topo->owner[slot];
+        if (owner >= 0 && shards[owner] == 0) shards[owner] = ++count;
+    }
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        int primary = topo->nodes[i].primary_index;
+        if (!topo->nodes[i].primary && primary >= 0) shards[i] = shards[primary];
+    }
+    return shards;
+}

@@ -96,6 +96,19 @@ static inline bool kw_topology_slot_open(const struct kw_topology *topo, unsigne
     return (topo->open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
 
+static inline bool kw_topo_node_is_up(const struct kw_topo_node *node) {
+    return node->reachable && !node->failed;
+}
+
+/* How many slots have an owner that is up. `topo` may be NULL. */
+unsigned kw_topology_served_slots(const struct kw_topology *topo);
+
+/*
+ * The number of each node's shard, by node index; the caller frees the array. Shards count from 1 in the order of their
+ * lowest slots, so a failover changes no number. 0: the node has no part in any slot.
+ */
+unsigned *kw_topology_number_shards(const struct kw_topology *topo);
+
 /* Whether both have the same content. The version is not compared. */
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b);
 

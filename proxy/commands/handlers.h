@@ -62,6 +62,6 @@ bool kw_database_number(const struct kw_session *session, const struct kw_arg *a
 /* Parts of other commands. The first two write the error for too many arguments. */
 kw_command_handler kw_client_too_many, kw_acl_too_many, kw_cmd_keyway_clients, kw_cmd_keyway_slowlog_get,
     kw_cmd_keyway_databases, kw_cmd_keyway_scripts, kw_cmd_keyway_family_set, kw_cmd_keyway_family_del,
-    kw_cmd_keyway_family_stats, kw_cmd_keyway_family_list;
+    kw_cmd_keyway_family_stats, kw_cmd_keyway_family_list, kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots;
 
 #endif

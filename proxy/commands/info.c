@@ -28,12 +28,11 @@
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
-#include "proxy/request/watch.h"
+#include "proxy/session/census.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
-#include "proxy/upstream/upstream.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };
 
@@ -42,7 +41,6 @@ struct info {
     unsigned answered;              /* shards that have replied */
     bool servers, keyway, metadata; /* which sections are wanted: the servers', and Keyway's own two */
     struct kw_stats stats;
-    uint64_t subscribed, watching;            /* numbers of clients */
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
     struct kw_topology *topology; /* own reference */
@@ -65,25 +63,7 @@ static void info_free(void *context) {
 
 static void visit(struct kw_worker *worker, void *context) {
     struct info *info = context;
-    struct kw_stats here = worker->stats; /* a copy whose array still belongs to the worker */
-    here.clients = worker->session_count;
-    here.blocked = here.inflight = here.parked = here.links = here.link_bytes = 0;
-    for (struct kw_session *s = worker->sessions; s; s = s->next) {
-        here.inflight += s->pipeline.inflight;
-        here.parked += s->pipeline.parked;
-        here.blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
-        here.tracking += s->pipeline.tracking;
-        info->subscribed += s->subscribed;
-        info->watching += kw_watch_holds(&s->pipeline);
-    }
-    for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        for (struct kw_link *link = node->all; link; link = link->next) {
-            here.links++;
-            here.link_bytes += link->out.bytes;
-        }
-    }
-    here.pool_bytes = kw_pool_bytes(worker->pool);
-    kw_stats_add(&info->stats, &here);
+    kw_census_add(&info->stats, worker);
     struct rusage thread;
     getrusage(RUSAGE_THREAD, &thread);
     timeradd(&info->workers_sys, &thread.ru_stime, &info->workers_sys);
@@ -134,8 +114,8 @@ static void set_counts(struct info *info) {
         {"maxclients", (uint64_t)atomic_load(&server->client_limit.clients)},
         {"blocked_clients", info->stats.blocked},
         {"tracking_clients", info->stats.tracking},
-        {"pubsub_clients", info->subscribed},
-        {"watching_clients", info->watching},
+        {"pubsub_clients", info->stats.subscribed},
+        {"watching_clients", info->stats.watching},
         {"total_connections_received", info->stats.connections},
         {"total_commands_processed", info->stats.requests},
         {"total_net_input_bytes", info->stats.bytes_in},
@@ -224,6 +204,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         (unsigned long long)info->stats.logins_denied, (unsigned long long)(topology ? topology->version : 0),
         topology ? topology->primary_count : 0, info->answered, topology ? topology->owned_slots : 0);
     kw_tls_info(out);
+    kw_str_printf(out, "metrics_port:%u\r\n", info->server->facts.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");
     kw_stats_print_times(&info->stats, out);
     kw_str_append_text(out, "\r\n");

@@ -45,6 +45,10 @@ static const struct row {
     {"family", "list", kw_cmd_keyway_family_list, false, 0, "", "Return the families in force, in their order."},
     {"family", "stats", kw_cmd_keyway_family_stats, false, 1, "[<family>]",
      "Return what was counted of each, with examples: calls, names without a tag, long members, slow scripts."},
+    {"hotkeys", NULL, kw_cmd_keyway_hotkeys, false, 1, "[<count>]",
+     "Return the keys that were used most in the last minute (default: 10, -1 means all), estimated from samples."},
+    {"hotslots", NULL, kw_cmd_keyway_hotslots, false, 1, "[<count>]",
+     "Return the slots that were used most, likewise."},
     {"scripts", NULL, kw_cmd_keyway_scripts, false, 1, "[<count>]",
      "Return the scripts and functions that took most time (default: 50, -1 means all): calls, errors, latency, "
      "shards."},

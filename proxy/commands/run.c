@@ -474,6 +474,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
         return true;
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
+    kw_hot_keys_see(&worker->hot_keys, &plan, worker->argv);
     if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_across_watches(session, worker->argv, argc, &plan)) {
         return run_across(session, cmd, argc, kw_across_watch);
     }

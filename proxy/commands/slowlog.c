@@ -3,7 +3,6 @@
  * for the node and the proxy. Its entries have names, so that fields can be added later.
  */
 #include <limits.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -17,8 +16,7 @@
 enum { DEFAULT_COUNT = 10 };
 
 struct gathered {
-    struct kw_slow_entry *entries; /* own */
-    size_t count;
+    struct kw_slow_list list;
     size_t wanted;
     size_t length;
     bool clear;
@@ -27,18 +25,9 @@ struct gathered {
 
 static void visit(struct kw_worker *worker, void *context) {
     struct gathered *all = context;
-    size_t here = kw_slowlog_length(worker->slowlog);
-    size_t taken = here < all->wanted ? here : all->wanted;
-    all->length += here;
+    all->length += kw_slowlog_length(worker->slowlog);
+    kw_slow_list_add(&all->list, worker->slowlog, all->wanted);
     if (all->clear) kw_slowlog_clear(worker->slowlog);
-    if (!taken) return;
-    all->entries = kw_realloc(all->entries, (all->count + taken) * sizeof(*all->entries));
-    all->count += kw_slowlog_copy(worker->slowlog, all->entries + all->count, taken);
-}
-
-static int newest_first(const void *a, const void *b) {
-    const struct kw_slow_entry *x = a, *y = b;
-    return x->id < y->id ? 1 : x->id > y->id ? -1 : 0;
 }
 
 /* Writes exactly six elements. Clients would take a seventh for the next reply. */
@@ -51,40 +40,15 @@ static void print(struct kw_str *out, const struct kw_slow_entry *entry) {
     kw_slow_entry_print_client(out, entry);
 }
 
-static void print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
-    const struct {
-        const char *name;
-        uint64_t value;
-    } numbers[] = {
-        {"id", entry->id},
-        {"timestamp", entry->wall_s},
-        {"microseconds", entry->total_us},
-        {"node-microseconds", entry->node_us},
-        {"proxy-microseconds", entry->total_us - entry->node_us},
-    };
-    kw_str_resp_map(out, resp, KW_ARRAY_LEN(numbers) + 2);
-    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
-        kw_str_resp_text(out, numbers[i].name);
-        kw_str_resp_int(out, (long long)numbers[i].value);
-    }
-    kw_str_resp_text(out, "arguments");
-    kw_slow_entry_print_args(out, entry);
-    kw_str_resp_text(out, "client");
-    kw_str_resp_array(out, 2);
-    kw_slow_entry_print_client(out, entry);
-}
-
 static void finish_get(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     (void)worker;
     struct gathered *all = context;
-    if (all->count) qsort(all->entries, all->count, sizeof(*all->entries), newest_first);
-    size_t shown = all->count < all->wanted ? all->count : all->wanted;
-    kw_str_resp_array(out, shown);
-    for (size_t i = 0; i < shown; i++) {
+    kw_str_resp_array(out, all->list.count);
+    for (size_t i = 0; i < all->list.count; i++) {
         if (all->named) {
-            print_named(out, resp, &all->entries[i]);
+            kw_slow_entry_print_named(out, resp, &all->list.entries[i]);
         } else {
-            print(out, &all->entries[i]);
+            print(out, &all->list.entries[i]);
         }
     }
 }
@@ -104,8 +68,7 @@ static void finish_reset(struct kw_worker *worker, void *context, int resp, stru
 
 static void gathered_free(void *context) {
     struct gathered *all = context;
-    for (size_t i = 0; i < all->count; i++) kw_slow_entry_deinit(&all->entries[i]);
-    kw_free(all->entries);
+    kw_slow_list_deinit(&all->list);
     kw_free(all);
 }
 

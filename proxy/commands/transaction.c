@@ -134,6 +134,7 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
         return false;
     }
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    kw_hot_keys_see(&session->worker->hot_keys, &plan, argv);
     if (kw_names_reserved(session, argv, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:

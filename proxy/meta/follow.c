@@ -54,6 +54,8 @@ struct kw_follow {
     struct kw_families_follow *families; /* own */
     uv_mutex_t lock;
     struct kw_meta_client_facts facts; /* under the lock */
+    void (*on_report)(void *ctx);
+    void *report_ctx;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -276,6 +278,15 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
     follow->believed = false;
 }
 
+static void on_report(void *ctx) {
+    struct kw_follow *follow = ctx;
+    follow->on_report(follow->report_ctx);
+}
+
+bool kw_follow_has_leader(const struct kw_follow *follow) {
+    return follow->facts.up && follow->facts.leader_id != 0;
+}
+
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask) {
     return kw_meta_client_ask(follow->client, ask);
 }
@@ -309,6 +320,8 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
     struct kw_follow *follow = kw_calloc(1, sizeof(*follow));
     follow->discovery = opts->discovery;
     follow->server = opts->server;
+    follow->on_report = opts->on_report;
+    follow->report_ctx = opts->report_ctx;
     follow->id = kw_strdup(opts->id);
     follow->live = kw_live_new(opts->cfg);
     struct kw_meta_client_options options = {
@@ -320,6 +333,7 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         .on_facts = on_facts,
         .on_fence = on_fence,
         .on_config = on_config,
+        .on_report = on_report,
         .on_flush = on_flush,
         .on_move = on_move,
         .on_families = on_families,

@@ -26,6 +26,8 @@ struct kw_follow_options {
     struct kw_server *server;        /* borrowed; its workers */
     struct kw_config *cfg;           /* borrowed; cluster-wide settings are applied to it */
     struct kw_family_hooks families; /* how this process changes its families */
+    void (*on_report)(void *ctx);    /* the service wants a report for its status page */
+    void *report_ctx;
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
@@ -39,6 +41,9 @@ void kw_follow_settings(struct kw_follow *follow);
 
 /* For changes of families that begin here. Main thread. */
 struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
+
+/* Whether a node is followed that knows a leader. Main thread. */
+bool kw_follow_has_leader(const struct kw_follow *follow);
 
 /* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out);

@@ -148,6 +148,9 @@ static bool leaves_link(struct kw_link *link, struct kw_request *req) {
 }
 
 static void finish(struct kw_link *link, struct kw_request *req) {
+    if (KW_LIKELY(!(req->flags & KW_REQF_UNBOUNDED))) {
+        kw_histogram_observe(&link->node->times, kw_worker_now_us(link->worker) - req->sent_us);
+    }
     if (KW_UNLIKELY(link->node->busy.since_us)) end_busy(link, req);
     bool replicates = KW_UNLIKELY(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_DURABLE)) && !leaves_link(link, req);
     if (KW_UNLIKELY(req->pipeline && req->pipeline->parked > 0 && req->reply_type != '-')) kw_order_note_ran(req);

@@ -11,7 +11,7 @@ struct kw_worker;
 
 /* All zeros at first. */
 struct kw_move_latency {
-    uint64_t before[KW_STATS_TIMES]; /* the worker's histogram when this sample began */
+    struct kw_histogram before; /* the worker's histogram when this sample began */
     uint64_t began_us;
     uint64_t moving_until_us; /* a slot was seen open a short time before */
     unsigned quiet_us;        /* moving average of the p99 while no slot moved; 0: not known */

@@ -27,10 +27,10 @@ struct kw_worker;
 struct kw_server_facts {
     const char *run_id;
     const char *executable;
-    const char *config_file; /* "": none */
-    const char *bind;        /* addresses with blanks between them */
-    unsigned port, tls_port; /* 0: none */
-    uint64_t started_ms;     /* monotonic */
+    const char *config_file;               /* "": none */
+    const char *bind;                      /* addresses with blanks between them */
+    unsigned port, tls_port, metrics_port; /* 0: none */
+    uint64_t started_ms;                   /* monotonic */
 };
 
 struct kw_server {
@@ -39,6 +39,7 @@ struct kw_server {
     unsigned worker_count;
     struct kw_scripts *scripts;           /* own */
     struct kw_advice *advice;             /* own */
+    struct kw_history *history;           /* own */
     struct kw_receivers *receivers;       /* own */
     struct kw_alert alert;                /* whether MONITOR or CLIENT PAUSE is in force */
     struct kw_names_change *names_change; /* borrowed; see names/change.h */

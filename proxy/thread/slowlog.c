@@ -10,6 +10,7 @@
 #include <arpa/inet.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/address.h"
@@ -294,4 +295,46 @@ void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *
         kw_str_resp_text(out, "");
     }
     kw_str_resp_bulk(out, name.data, name.len);
+}
+
+void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
+    const struct {
+        const char *name;
+        uint64_t value;
+    } numbers[] = {
+        {"id", entry->id},
+        {"timestamp", entry->wall_s},
+        {"microseconds", entry->total_us},
+        {"node-microseconds", entry->node_us},
+        {"proxy-microseconds", entry->total_us - entry->node_us},
+    };
+    kw_str_resp_map(out, resp, KW_ARRAY_LEN(numbers) + 2);
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        kw_str_resp_text(out, numbers[i].name);
+        kw_str_resp_int(out, (long long)numbers[i].value);
+    }
+    kw_str_resp_text(out, "arguments");
+    kw_slow_entry_print_args(out, entry);
+    kw_str_resp_text(out, "client");
+    kw_str_resp_array(out, 2);
+    kw_slow_entry_print_client(out, entry);
+}
+
+static int newest_first(const void *a, const void *b) {
+    const struct kw_slow_entry *x = a, *y = b;
+    return x->id < y->id ? 1 : x->id > y->id ? -1 : 0;
+}
+
+void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t most) {
+    size_t taken = log->count < most ? log->count : most;
+    if (!taken) return;
+    list->entries = kw_realloc(list->entries, (list->count + taken) * sizeof(*list->entries));
+    list->count += kw_slowlog_copy(log, list->entries + list->count, taken);
+    qsort(list->entries, list->count, sizeof(*list->entries), newest_first);
+    while (list->count > most) kw_slow_entry_deinit(&list->entries[--list->count]);
+}
+
+void kw_slow_list_deinit(struct kw_slow_list *list) {
+    for (size_t i = 0; i < list->count; i++) kw_slow_entry_deinit(&list->entries[i]);
+    kw_free(list->entries);
 }

@@ -50,6 +50,18 @@ size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, 
 void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *entry);
 /* Two strings: the client's address and its name, both empty when it had left. */
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry);
+/* The whole entry as a map, as KEYWAY SLOWLOG has it. */
+void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry);
 void kw_slow_entry_deinit(struct kw_slow_entry *entry);
+
+/* Entries of several workers, newest first. An empty list is all zeros. */
+struct kw_slow_list {
+    struct kw_slow_entry *entries; /* own */
+    size_t count;
+};
+
+/* Adds copies of a log's entries, and keeps the newest `most` of all. On the thread that owns the log. */
+void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t most);
+void kw_slow_list_deinit(struct kw_slow_list *list);
 
 #endif

@@ -34,6 +34,20 @@ void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint
     row->failed += failed;
 }
 
+const char *kw_stats_family_name(unsigned family) {
+    if (family == KW_STATS_FAMILY_OTHER) return "other";
+    return KW_STATS_FAMILY_BITS >> family & 1 ? kw_command_acl_category(family) : NULL;
+}
+
+struct kw_histogram kw_stats_all_times(const struct kw_stats *stats) {
+    struct kw_histogram all = {0};
+    for (unsigned i = 0; i < KW_STATS_FAMILIES; i++) {
+        const struct kw_histogram *times = &stats->times[i];
+        if (times->sum_us || times->counts[0]) kw_histogram_add(&all, times); /* most are empty */
+    }
+    return all;
+}
+
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd) {
     row_for(stats, cmd->id)->rejected++;
 }
@@ -55,7 +69,8 @@ static void count_error(struct kw_stats *stats, const char *name, size_t len, ui
 void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len) {
     stats->error_replies++;
     size_t end = 1;
-    while (end < len && reply[end] != ' ' && reply[end] != '\r' && end < KW_STATS_ERROR_NAME - 1) end++;
+    while (end < len && reply[end] != ' ' && reply[end] != '\r' && reply[end] != '\0' && end < KW_STATS_ERROR_NAME - 1)
+        end++;
     if (end > 1) count_error(stats, reply + 1, end - 1, 1);
 }
 
@@ -69,7 +84,7 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
         row->rejected += add->rejected;
         row->failed += add->failed;
     }
-    for (unsigned i = 0; i < KW_STATS_TIMES; i++) sum->times[i] += from->times[i];
+    for (unsigned i = 0; i < KW_STATS_FAMILIES; i++) kw_histogram_add(&sum->times[i], &from->times[i]);
     sum->error_replies += from->error_replies;
     for (unsigned i = 0; i < from->error_count; i++) {
         count_error(sum, from->errors[i].name, strlen(from->errors[i].name), from->errors[i].count);
@@ -87,6 +102,8 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
     sum->inflight += from->inflight;
     sum->parked += from->parked;
     sum->tracking += from->tracking;
+    sum->subscribed += from->subscribed;
+    sum->watching += from->watching;
     sum->links += from->links;
     sum->link_bytes += from->link_bytes;
     sum->pool_bytes += from->pool_bytes;
@@ -107,10 +124,11 @@ void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out) {
 
 void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out) {
     enum { LAST = 31 }; /* longer times count there, too */
+    struct kw_histogram times = kw_stats_all_times(stats);
     unsigned long long sum = 0, last = 0;
-    for (unsigned i = LAST; i < KW_STATS_TIMES; i++) last += stats->times[i];
+    for (unsigned i = LAST; i < KW_HISTOGRAM_BUCKETS; i++) last += times.counts[i];
     for (unsigned i = 0; i <= LAST; i++) {
-        unsigned long long count = i < LAST ? stats->times[i] : last;
+        unsigned long long count = i < LAST ? times.counts[i] : last;
         if (!count) continue;
         const char *separator = sum ? "," : "";
         sum += count;

@@ -9,11 +9,27 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 #include "cluster/names/space.h"
 
-enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24, KW_STATS_TIMES = 64 };
+enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
+
+/* Durations are counted by command family: the first of these ACL categories that a command has, by its bit. */
+enum {
+    KW_STATS_FAMILY_BITS = KW_ACL_KEYSPACE | KW_ACL_SET | KW_ACL_SORTEDSET | KW_ACL_LIST | KW_ACL_HASH | KW_ACL_STRING |
+                           KW_ACL_BITMAP | KW_ACL_HYPERLOGLOG | KW_ACL_GEO | KW_ACL_STREAM | KW_ACL_PUBSUB |
+                           KW_ACL_TRANSACTION | KW_ACL_SCRIPTING,
+    KW_STATS_FAMILY_OTHER = KW_ACL_BIT_SCRIPTING + 1,
+    KW_STATS_FAMILIES,
+};
+
+/* The totals that history.h keeps over time. */
+struct kw_traffic {
+    uint64_t commands, errors;
+    struct kw_histogram times;
+};
 
 struct kw_command_stats {
     uint64_t calls;
@@ -32,8 +48,9 @@ struct kw_stats {
     size_t command_count;
     struct kw_error_stats errors[KW_STATS_ERRORS_MAX];
     unsigned error_count;
-    uint64_t times[KW_STATS_TIMES]; /* how many commands took up to 2^i microseconds, without those that may block */
-    uint64_t error_replies;         /* of all errors together */
+    struct kw_histogram times[KW_STATS_FAMILIES]; /* without commands that may block */
+    struct kw_traffic in_history;                 /* what kw_history_take has seen */
+    uint64_t error_replies;                       /* of all errors together */
     uint64_t requests;
     uint64_t in_database[KW_DATABASES_MAX]; /* those of clients in database 1, 2...; all others are of database 0 */
     uint64_t connections;
@@ -41,7 +58,7 @@ struct kw_stats {
     uint64_t output_limit_closed;
     uint64_t logins_denied;
     uint64_t bytes_in, bytes_out;
-    uint64_t clients, blocked, tracking, inflight, parked; /* set only in a sum */
+    uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
     uint64_t links, link_bytes;
     uint64_t pool_bytes;
 };
@@ -52,9 +69,14 @@ void kw_stats_reset(struct kw_stats *stats);
 void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed);
 /* Counts how long it took, from parsed to replied. A command that may block waits because it was asked to. */
 static inline void kw_stats_time(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us) {
-    unsigned bits = 63U - (unsigned)__builtin_clzll(total_us << 1 | 1); /* that the number has */
-    if (KW_LIKELY(!(cmd->flags & KW_CMD_BLOCKING))) stats->times[bits]++;
+    unsigned family =
+        (unsigned)__builtin_ctz((cmd->acl_categories & KW_STATS_FAMILY_BITS) | 1U << KW_STATS_FAMILY_OTHER);
+    if (KW_LIKELY(!(cmd->flags & KW_CMD_BLOCKING))) kw_histogram_observe(&stats->times[family], total_us);
 }
+/* "string", "hash" ...; NULL for an index of `times` that is not used. */
+const char *kw_stats_family_name(unsigned family);
+/* The durations of all families together. */
+struct kw_histogram kw_stats_all_times(const struct kw_stats *stats);
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd);
 /* `reply` begins with "-NAME ". */
 void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len);

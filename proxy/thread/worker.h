@@ -23,6 +23,7 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
+#include "proxy/thread/hot_keys.h"
 #include "proxy/thread/move_latency.h"
 #include "proxy/thread/stats.h"
 
@@ -168,6 +169,7 @@ struct kw_worker {
     int suspect_slot; /* plus 1: a client waits for long for a lock there; 0: none. across/engine.c looks */
     struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
 
+    struct kw_hot_keys hot_keys;
     struct kw_stats stats;
     struct kw_slowlog *slowlog;
     struct kw_alert *alert;             /* borrowed; the process's */

@@ -13,6 +13,7 @@
 #include <uv.h>
 
 #include "base/buffer.h"
+#include "base/metrics/histogram.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/resp_reply.h"
@@ -87,6 +88,7 @@ struct kw_node {
     struct kw_rtt rtt; /* for read-from nearest */
     char last_error[96];
     struct kw_node_errors errors; /* not logged yet */
+    struct kw_histogram times;    /* from sent to answered, without commands that block */
 };
 
 /* What the user of a private link is told. Each function may be NULL. */

@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/status/status.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
 
@@ -48,6 +49,7 @@ static void on_tick(uv_timer_t *timer) {
     struct kw_api *api = timer->data;
     kw_pool_trim(api->pool);
     kw_trouble_tick();
+    kw_log_tick();
     kw_api_unslow(api);
     if (!api->replica) return;
     watch_leader(api);
@@ -57,6 +59,7 @@ static void on_tick(uv_timer_t *timer) {
     kw_api_scripts_tick(api);
     kw_api_families_tick(api);
     kw_api_counts_tick(api);
+    kw_api_reports_tick(api);
 }
 
 static void take_connection(uv_stream_t *listener, int status, bool tls) {
@@ -216,6 +219,7 @@ void kw_api_stop_serving(struct kw_api *api) {
 void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx) {
     api->closed = closed;
     api->closed_ctx = ctx;
+    kw_api_site_close(api);
     kw_api_stop_accepting(api);
     kw_api_stop_serving(api);
     kw_api_flush(api);

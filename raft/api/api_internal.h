@@ -231,6 +231,9 @@ struct kw_api {
     uint64_t family_asked_ms; /* when its proxy last asked for it */
     /* keyway_counts.c */
     struct kw_api_counts *counts; /* own; list */
+    /* status/ */
+    struct kw_site *site;           /* own; NULL: there is no metrics-port */
+    struct kw_api_reports *reports; /* own; NULL: nobody looks at a page */
 };
 
 /* ---- api.c */
@@ -344,6 +347,7 @@ void kw_api_syntax(struct kw_api_call *call);
 /* ---- watch.c */
 void kw_api_watch_applied(struct kw_api *api);
 void kw_api_watch_alive(struct kw_api *api);
+void kw_api_watch_ask_reports(struct kw_api *api); /* see status/reports.c */
 void kw_api_watch_stop(struct kw_api_session *session);
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
 void kw_api_watch_leader(struct kw_api_session *session); /* tells it who leads, now and after each change */
@@ -409,6 +413,9 @@ void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_l
 /* ---- lock.c, lock_show.c */
 /* As kw_api_outcome, in the words of LOCK. */
 void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code);
+/* Writes a lock as LOCK LIST has it: name, kind, holders, waiters, and the first holder. */
+void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const struct kw_arg *name,
+                     const struct kw_lock *lock);
 kw_api_handler kw_api_lock_acquire, kw_api_lock_renew, kw_api_lock_release, kw_api_lock_cancel, kw_api_lock_force;
 kw_api_handler kw_api_session_open, kw_api_session_keep, kw_api_session_close;
 kw_api_handler kw_api_lock_check, kw_api_lock_info, kw_api_lock_list, kw_api_session_list;
@@ -460,6 +467,8 @@ size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out);
 
 /* ---- connection.c, client.c, config.c, info.c */
 bool kw_api_same_secret(const char *secret, const struct kw_arg *given);
+/* Whether AUTH accepts these. */
+bool kw_api_knows(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
 kw_api_handler kw_api_ping, kw_api_echo, kw_api_hello, kw_api_auth, kw_api_quit, kw_api_reset, kw_api_select,
     kw_api_shutdown;
 kw_api_handler kw_api_client_id, kw_api_client_setname, kw_api_client_getname, kw_api_client_setinfo,

@@ -9,6 +9,7 @@
 
 #include "base/base.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/status/status.h"
 
 enum { NAME_MAX_LEN = 64, WORDS_MAX = 3, TAIL_MAX = 128 };
 
@@ -72,6 +73,7 @@ static const struct kw_api_row rows[] = {
     {"keyway|meta|transfer", -3, WRITE, KW_API_NO_ID, kw_api_meta_transfer, "[<id>]", "Hand the leadership to another metadata node."},
     {"keyway|nodes", 2, READ, 0, kw_api_nodes, "", "Return the Redis nodes with role, offset and lag."},
     {"keyway|ops", -2, READ, 0, kw_api_ops, "[ENDED]", "Return the operations that are running. ENDED: how the last slots moved."},
+    {"keyway|overview", 2, LOCAL, 0, kw_api_overview, "", "Return what a status page shows: STATUS, OPS, PROXIES and the locks with most waiters, as this node has them."},
     {"keyway|pace", 4, WRITE, KW_API_NO_ID, kw_api_pace, "<p99-us> <quiet-us>", "Say what the p99 of a proxy is while slots move, and what it was before: they may move more slowly."},
     {"keyway|pause", 3, WRITE, 0, kw_api_halt, "move", "Move no further slots until KEYWAY RESUME."},
     {"keyway|proxies", 2, READ, 0, kw_api_proxies, "", "Return the proxies that are registered."},
@@ -81,6 +83,8 @@ static const struct kw_api_row rows[] = {
     {"keyway|proxy|flushed", 5, WRITE, KW_API_NO_ID, kw_api_proxy_flushed, "<id> <version>", "Say that a proxy has forgotten its scripts."},
     {"keyway|proxy|register", -8, WRITE, 0, kw_api_proxy_register, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy, and show that it lives."},
     {"keyway|proxy|remove", 4, WRITE, 0, kw_api_proxy_remove, "<id>", "Remove a proxy."},
+    {"keyway|proxy|report", 5, LOCAL, 0, kw_api_proxy_report, "<id> <bytes>", "Hand in a proxy's traffic, slow commands and hot keys, for the status page."},
+    {"keyway|proxy|reports", 3, LOCAL, 0, kw_api_proxy_reports, "", "Return the last report of each proxy, and ask for new ones."},
     {"keyway|put", -5, WRITE, 0, kw_api_put, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record; return its version."},
     {"keyway|rebalance", -2, WRITE, 0, kw_api_rebalance, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Give every shard as many slots, or by its weight (1 if it is not said), and those after WITHOUT none. LARGE: also slots with keys that block a node for long."},
     {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "<database> <command>", "Carry out what a lock library has sent, on the lock prefix; for proxies."},

@@ -41,14 +41,19 @@ bool kw_api_same_secret(const char *secret, const struct kw_arg *given) {
     return differ == 0;
 }
 
+bool kw_api_knows(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
+    bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
+    if (kw_api_needs_secret(api)) {
+        const char *also = api->options.settings->secret_also;
+        bool other = also && also[0] && kw_api_same_secret(also, password);
+        ok = (kw_api_same_secret(api->options.settings->secret, password) || other) && ok;
+    }
+    return ok;
+}
+
 static bool login(struct kw_api_call *call, const struct kw_arg *user, const struct kw_arg *password) {
     static const char wrong[] = "WRONGPASS invalid username-password pair or user is disabled.";
-    bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
-    if (kw_api_needs_secret(call->api)) {
-        const char *also = call->api->options.settings->secret_also;
-        bool other = also && also[0] && kw_api_same_secret(also, password);
-        ok = (kw_api_same_secret(call->api->options.settings->secret, password) || other) && ok;
-    }
+    bool ok = kw_api_knows(call->api, user, password);
     if (ok) {
         call->session->authenticated = true;
     } else {

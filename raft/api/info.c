@@ -10,19 +10,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/metrics/process.h"
 #include "base/tls/tls.h"
 #include "raft/api/api_internal.h"
 
 typedef unsigned long long ull;
-
-static long resident_bytes(void) {
-    long pages = 0;
-    FILE *file = fopen("/proc/self/statm", "r");
-    if (!file) return 0;
-    if (fscanf(file, "%*s %ld", &pages) != 1) pages = 0;
-    fclose(file);
-    return pages * sysconf(_SC_PAGESIZE);
-}
 
 static void print_server(struct kw_api *api, struct kw_str *out) {
     struct utsname os;
@@ -40,6 +32,7 @@ static void print_server(struct kw_api *api, struct kw_str *out) {
                   os.sysname, os.release, os.machine, (int)getpid(), api->run_id,
                   api->options.settings->port ? api->options.settings->port : api->options.settings->tls.port,
                   (ull)kw_clock_wall_us(), (ull)up_s, (ull)(up_s / 86400), executable, path ? path : "", KW_VERSION);
+    kw_str_printf(out, "metrics_port:%lld\r\n", api->site ? api->options.settings->metrics.port : 0);
 }
 
 static void print_clients(struct kw_api *api, struct kw_str *out) {
@@ -56,9 +49,9 @@ static void print_clients(struct kw_api *api, struct kw_str *out) {
 
 static void print_memory(struct kw_api *api, struct kw_str *out) {
     kw_str_printf(out,
-                  "# Memory\r\nused_memory:%zu\r\nused_memory_rss:%ld\r\nstate_bytes:%zu\r\nbuffer_bytes:%zu\r\n"
+                  "# Memory\r\nused_memory:%zu\r\nused_memory_rss:%llu\r\nstate_bytes:%zu\r\nbuffer_bytes:%zu\r\n"
                   "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n",
-                  kw_alloc_used_bytes(), resident_bytes(), kw_meta_state_bytes(kw_api_state(api)),
+                  kw_alloc_used_bytes(), (ull)kw_resident_bytes(), kw_meta_state_bytes(kw_api_state(api)),
                   kw_pool_bytes(api->pool));
 }
 

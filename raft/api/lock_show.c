@@ -91,6 +91,20 @@ static void print_page(struct kw_api_call *call, uint64_t cursor, size_t rows, s
     kw_str_deinit(page);
 }
 
+void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const struct kw_arg *name,
+                     const struct kw_lock *lock) {
+    struct kw_claim holder;
+    kw_str_resp_array(out, 5);
+    kw_str_resp_bulk(out, name->data, name->len);
+    kw_str_resp_text(out, lock->holders ? kinds[lock->kind] : "free");
+    kw_str_resp_int(out, (long long)lock->holders);
+    kw_str_resp_int(out, (long long)lock->waiters);
+    if (lock->holders && kw_claim_read(kw_api_state(call->api), lock->first_holder, &holder))
+        kw_str_resp_bulk(out, holder.owner, holder.owner_len);
+    else
+        kw_str_resp_null(out, call->resp);
+}
+
 void kw_api_lock_list(struct kw_api_call *call) {
     struct kw_str page = {0};
     struct kw_arg name;
@@ -99,16 +113,7 @@ void kw_api_lock_list(struct kw_api_call *call) {
     long long count, rows = 0;
     if (!list_args(call, &cursor, &count)) return;
     for (; rows < count && kw_lock_next(kw_api_state(call->api), &cursor, &name, &lock); rows++) {
-        struct kw_claim holder;
-        kw_str_resp_array(&page, 5);
-        kw_str_resp_bulk(&page, name.data, name.len);
-        kw_str_resp_text(&page, lock.holders ? kinds[lock.kind] : "free");
-        kw_str_resp_int(&page, (long long)lock.holders);
-        kw_str_resp_int(&page, (long long)lock.waiters);
-        if (lock.holders && kw_claim_read(kw_api_state(call->api), lock.first_holder, &holder))
-            kw_str_resp_bulk(&page, holder.owner, holder.owner_len);
-        else
-            kw_str_resp_null(&page, call->resp);
+        kw_api_lock_row(call, &page, &name, &lock);
     }
     print_page(call, rows < count ? 0 : cursor, (size_t)rows, &page);
 }

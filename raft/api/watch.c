@@ -176,6 +176,15 @@ static void push_to_all(struct kw_api *api, void (*push)(struct kw_api_session *
     }
 }
 
+static void push_report(struct kw_api_session *session) {
+    bool missed = false; /* then it is asked the next time */
+    push_version(session, "report", 0, &missed);
+}
+
+void kw_api_watch_ask_reports(struct kw_api *api) {
+    push_to_all(api, push_report);
+}
+
 static void fence_applied(struct kw_api *api) {
     struct kw_failover_op op = {0};
     struct kw_ptable_item item;

@@ -326,6 +326,9 @@ static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
     case KW_META_PUSH_CONFIG:
         if (c->opts.on_config) c->opts.on_config(c->opts.ctx);
         break;
+    case KW_META_PUSH_REPORT:
+        if (c->opts.on_report) c->opts.on_report(c->opts.ctx);
+        break;
     case KW_META_PUSH_FLUSH:
         if (c->opts.on_flush) c->opts.on_flush(c->opts.ctx, push.number);
         break;

@@ -76,6 +76,8 @@ struct kw_meta_client_options {
     void (*on_config)(void *ctx); /* cluster-wide settings have changed, or may have; may be NULL */
     /* The scripts of clients were flushed, perhaps long ago: to be answered by PROXY FLUSHED. May be NULL. */
     void (*on_flush)(void *ctx, uint64_t version);
+    /* The service asks for KEYWAY PROXY REPORT. May be NULL. */
+    void (*on_report)(void *ctx);
     /* Slots begin to move, or (0) have moved. `name`: the same for moves that go the same way. May be NULL. */
     void (*on_move)(void *ctx, uint32_t name);
     void (*on_families)(void *ctx); /* the families, or a change of them, are new, or may be; may be NULL */

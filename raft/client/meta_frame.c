@@ -1,82 +1,26 @@
-/*
- * A cursor moves from element to element; the children of an aggregate follow
- * it. Skipping counts elements and needs no stack. Only the conversion to RESP2
- * allocates, for its output.
- */
+/* See meta_frame.h. Only the conversion to RESP2 allocates, for its output. */
 #include "raft/client/meta_frame.h"
 
 #include <string.h>
 
 #include "base/error.h"
-
-/* One element: a string with its payload, a line, or the header of an aggregate. */
-struct item {
-    char type;
-    bool null;
-    uint64_t count;   /* elements that follow as its children */
-    struct kw_arg at; /* payload of a string, text of a line */
-};
-
-struct cursor {
-    const char *at, *end;
-};
-
-static bool is_string(char type) {
-    return type == '$' || type == '=' || type == '!';
-}
-
-static bool is_aggregate(char type) {
-    return type == '*' || type == '%' || type == '~' || type == '>' || type == '|';
-}
-
-static bool next(struct cursor *c, struct item *item) {
-    const char *lf = c->at < c->end ? memchr(c->at, '\n', (size_t)(c->end - c->at)) : NULL;
-    if (!lf || lf - c->at < 2 || lf[-1] != '\r') return false;
-    *item = (struct item){.type = c->at[0], .at = {c->at + 1, (size_t)(lf - c->at) - 2}};
-    c->at = lf + 1;
-    if (item->type == '_') item->null = true;
-    if (!is_string(item->type) && !is_aggregate(item->type)) return true;
-    if (item->at.len == 2 && memcmp(item->at.data, "-1", 2) == 0) {
-        item->null = true;
-        return true;
-    }
-    size_t number = kw_digits(item->at.data, item->at.data + item->at.len);
-    if (number == SIZE_MAX) return false;
-    if (is_aggregate(item->type)) {
-        item->count = item->type == '%' || item->type == '|' ? 2 * (uint64_t)number : number;
-        return true;
-    }
-    if ((size_t)(c->end - c->at) < 2 || number > (size_t)(c->end - c->at) - 2) return false;
-    item->at = (struct kw_arg){c->at, number};
-    c->at += number + 2;
-    return true;
-}
-
-/* Steps over `count` elements with all that is in them. */
-static bool skip(struct cursor *c, uint64_t count) {
-    struct item item;
-    for (; count > 0; count--) {
-        if (!next(c, &item)) return false;
-        count += item.count + (item.type == '|'); /* attributes stand before their element */
-    }
-    return true;
-}
+#include "base/resp_cursor.h"
 
 static bool arg_is(const struct kw_arg *arg, const char *text) {
     return arg->len == strlen(text) && memcmp(arg->data, text, arg->len) == 0;
 }
 
-static bool next_text(struct cursor *c, struct kw_arg *out) {
-    struct item item;
-    if (!next(c, &item) || item.null || (item.type != '$' && item.type != '+')) return false;
+static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
+    struct kw_resp_item item;
+    if (!kw_resp_next(c, &item) || item.null || (item.type != '$' && item.type != '+')) return false;
     *out = item.at;
     return true;
 }
 
 /* An integer, or a string of digits. */
-static bool next_number(struct cursor *c, uint64_t *out) {
-    struct item item;
-    if (!next(c, &item) || item.null || (item.type != ':' && item.type != '$')) return false;
+static bool next_number(struct kw_resp_cursor *c, uint64_t *out) {
+    struct kw_resp_item item;
+    if (!kw_resp_next(c, &item) || item.null || (item.type != ':' && item.type != '$')) return false;
     size_t number = kw_digits(item.at.data, item.at.data + item.at.len);
     *out = number;
     return number != SIZE_MAX;
@@ -84,7 +28,7 @@ static bool next_number(struct cursor *c, uint64_t *out) {
 
 /* ---- pushes ---- */
 
-static int parse_map(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
+static int parse_map(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
     struct kw_arg how;
     if (fields < 3 || !next_number(c, &out->number) || !next_text(c, &how) || !next_text(c, &out->bytes)) {
         return KW_EPROTOCOL;
@@ -99,7 +43,7 @@ static int parse_map(struct kw_meta_push *out, struct cursor *c, uint64_t fields
     return 0;
 }
 
-static int parse_alive(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
+static int parse_alive(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
     if (fields < 3 || !next_number(c, &out->number) || !next_number(c, &out->leader_id) ||
         !next_text(c, &out->leader) || (fields > 3 && !next_number(c, &out->term))) {
         return KW_EPROTOCOL;
@@ -108,33 +52,36 @@ static int parse_alive(struct kw_meta_push *out, struct cursor *c, uint64_t fiel
     return 0;
 }
 
-static int parse_fence(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct cursor *c, uint64_t fields) {
+static int parse_fence(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct kw_resp_cursor *c,
+                       uint64_t fields) {
     if (fields < 2 || !next_number(c, &out->number) || !next_text(c, &out->bytes)) return KW_EPROTOCOL;
     out->kind = kind;
     return 0;
 }
 
-static int parse_lock(struct kw_meta_push *out, struct cursor *c, uint64_t fields) {
+static int parse_lock(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
     if (fields < 2 || !next_text(c, &out->bytes) || !next_text(c, &out->text)) return KW_EPROTOCOL;
     out->kind = KW_META_PUSH_LOCK;
     return 0;
 }
 
-static int parse_number(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct cursor *c, uint64_t fields) {
+static int parse_number(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct kw_resp_cursor *c,
+                        uint64_t fields) {
     if (fields < 1 || !next_number(c, &out->number)) return KW_EPROTOCOL;
     out->kind = kind;
     return 0;
 }
 
 int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) {
-    struct cursor c = {frame, frame + len};
-    struct item head;
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item head;
     struct kw_arg subject, what;
     *out = (struct kw_meta_push){.kind = KW_META_PUSH_OTHER};
-    if (!next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
+    if (!kw_resp_next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
     if (!arg_is(&subject, "keyway")) return 0;
     if (head.count < 2 || !next_text(&c, &what)) return KW_EPROTOCOL;
     if (arg_is(&what, "map")) return parse_map(out, &c, head.count - 2);
+    if (arg_is(&what, "report")) out->kind = KW_META_PUSH_REPORT;
     if (arg_is(&what, "config")) out->kind = KW_META_PUSH_CONFIG;
     if (arg_is(&what, "families")) out->kind = KW_META_PUSH_FAMILIES;
     if (arg_is(&what, "alive")) return parse_alive(out, &c, head.count - 2);
@@ -149,27 +96,29 @@ int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) 
 /* ---- replies ---- */
 
 /* Puts the cursor before the value of `name` in a map whose header was read; false: it has none. */
-static bool find_field(struct cursor *c, const struct item *map, const char *name) {
+static bool find_field(struct kw_resp_cursor *c, const struct kw_resp_item *map, const char *name) {
     if (map->type != '%') return false;
     for (uint64_t i = 0; i < map->count; i += 2) {
-        struct item key;
-        if (!next(c, &key) || key.count > 0) return false;
+        struct kw_resp_item key;
+        if (!kw_resp_next(c, &key) || key.count > 0) return false;
         if ((key.type == '$' || key.type == '+') && arg_is(&key.at, name)) return true;
-        if (!skip(c, 1)) return false;
+        if (!kw_resp_skip(c, 1)) return false;
     }
     return false;
 }
 
 void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx) {
-    struct cursor c = {frame, frame + len};
-    struct item status, members, member;
-    if (!next(&c, &status) || !find_field(&c, &status, "members") || !next(&c, &members) || members.type != '*') return;
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item status, members, member;
+    if (!kw_resp_next(&c, &status) || !find_field(&c, &status, "members") || !kw_resp_next(&c, &members) ||
+        members.type != '*')
+        return;
     for (uint64_t i = 0; i < members.count; i++) {
-        struct cursor inside = c;
+        struct kw_resp_cursor inside = c;
         struct kw_arg address;
-        if (!next(&inside, &member)) return;
+        if (!kw_resp_next(&inside, &member)) return;
         if (find_field(&inside, &member, "address") && next_text(&inside, &address)) fn(ctx, address.data, address.len);
-        if (!skip(&c, 1)) return;
+        if (!kw_resp_skip(&c, 1)) return;
     }
 }
 
@@ -197,9 +146,9 @@ static void put_line(struct kw_str *out, char type, const struct kw_arg *text) {
     kw_str_append(out, "\r\n", 2);
 }
 
-static int put_resp2(struct kw_str *out, struct cursor *c, const struct item *item) {
+static int put_resp2(struct kw_str *out, struct kw_resp_cursor *c, const struct kw_resp_item *item) {
     switch (item->type) {
-    case '|': return skip(c, item->count) ? 0 : KW_EPROTOCOL;
+    case '|': return kw_resp_skip(c, item->count) ? 0 : KW_EPROTOCOL;
     case '*':
     case '%':
     case '~':
@@ -231,10 +180,10 @@ static int put_resp2(struct kw_str *out, struct cursor *c, const struct item *it
 }
 
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len) {
-    struct cursor c = {frame, frame + len};
-    struct item item;
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item item;
     while (c.at < c.end) {
-        if (!next(&c, &item) || put_resp2(out, &c, &item) != 0) return KW_EPROTOCOL;
+        if (!kw_resp_next(&c, &item) || put_resp2(out, &c, &item) != 0) return KW_EPROTOCOL;
     }
     return 0;
 }

@@ -25,6 +25,7 @@ enum kw_meta_push_kind {
     KW_META_PUSH_FENCE,    /* `bytes` is the id of a Redis node that nothing may be sent to, or empty */
     KW_META_PUSH_LEAVING,  /* the same, but as planned: see topology.h */
     KW_META_PUSH_LOCK,     /* `text` is what has become of the lock `bytes` */
+    KW_META_PUSH_REPORT,   /* somebody looks at a status page of the service */
     KW_META_PUSH_OTHER,    /* of another subject: to be passed over */
 };
 

@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/error.h"
 #include "cluster/topology/control_link.h"
 #include "raft/store/replica.h"
 
@@ -67,6 +68,11 @@ void kw_reporter_follow(struct kw_reporter *reporter) {
     };
     reporter->link = kw_control_link_new(reporter->loop, &options);
     reporter->open++;
+}
+
+int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
+                    const char **argv) {
+    return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
 }
 
 static void on_reply(void *ctx KW_UNUSED, const struct redisReply *reply KW_UNUSED) {

@@ -8,6 +8,7 @@
 #include <uv.h>
 
 #include "base/str.h"
+#include "cluster/topology/control_link.h"
 
 struct kw_reporter;
 struct kw_replica;
@@ -18,6 +19,8 @@ struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica,
 void kw_reporter_follow(struct kw_reporter *reporter);
 /* Sends the vote (votes.h). It is lost where no leader can be reached. */
 void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
+/* Sends the leader any other command. Returns as kw_control_link_command does. */
+int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv);
 /* `closed` runs from the loop, when all memory is freed. */
 void kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx);
 

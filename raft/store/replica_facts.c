@@ -69,6 +69,7 @@ void kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out) 
         .submitted = replica->submitted,
         .rejected = replica->rejected,
         .entries = replica->entries,
+        .commit_times = replica->commit_times,
         .reads = replica->reads_total,
         .barriers = replica->barriers,
         .rounds = replica->rounds_total,

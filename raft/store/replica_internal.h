@@ -61,6 +61,7 @@ struct kw_batch {
     struct kw_batch_waiter *waiters; /* own */
     struct kw_reads reads;           /* confirmed by this entry */
     uint64_t term;                   /* in which it was sent */
+    uint64_t begun_us;               /* when its first record came */
 };
 
 struct kw_batch_list {
@@ -187,6 +188,7 @@ struct kw_replica {
     uint64_t disk_free;
     uint64_t turn_start_us, turn_idle_us, turn_cpu_us, turn_longest_us, turn_longest_cpu_us;
     uint64_t submitted, rejected, entries, reads_total, barriers, rounds_total, snapshots, elections;
+    struct kw_histogram commit_times;
 };
 
 /* replica.c */

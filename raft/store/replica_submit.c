@@ -70,6 +70,7 @@ struct kw_batch *kw_replica_batch_at(const struct kw_replica *replica, uint64_t 
 static struct kw_batch *batch_new(struct kw_replica *replica) {
     struct kw_batch *batch = kw_calloc(1, sizeof(*batch));
     batch->replica = replica;
+    batch->begun_us = kw_clock_us();
     kw_entry_begin(&batch->entry, kw_clock_wall_us() / 1000);
     list_push(&replica->queue, batch);
     return batch;
@@ -118,7 +119,10 @@ static void on_applied(struct raft_apply *apply, int status, void *result) {
     struct kw_replica *replica = batch->replica;
     list_remove(&replica->sent, batch);
     KW_ASSERT(status != 0 || replica->failed || result == batch);
-    if (status == 0) replica->settled_term = batch->term;
+    if (status == 0) {
+        replica->settled_term = batch->term;
+        kw_histogram_observe(&replica->commit_times, kw_clock_us() - batch->begun_us);
+    }
     int code = replica->closing ? KW_ECLOSED : KW_EINDOUBT;
     batch_give(batch, status == 0 && !replica->failed ? 0 : code);
 }

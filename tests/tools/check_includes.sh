@@ -9,9 +9,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 rooms='
 base
 base/tls
-base/net
+base/net base/metrics
+base/http
 cluster
-cluster/catalog cluster/topology
+cluster/catalog cluster/topology cluster/status
 cluster/names
 cluster/failover cluster/moves
 lua
@@ -28,7 +29,7 @@ proxy/across
 proxy/session
 proxy/pubsub proxy/tracking proxy/meta
 proxy/names
-proxy/commands
+proxy/commands proxy/status
 proxy
 '
 cli='base base/tls base/net cluster cluster/catalog cluster/topology cluster/names cluster/moves lua'

@@ -1,0 +1,252 @@
+/*
+ * An exchange reads a head, waits for its response, writes it, and reads on until the client closes: closing with
+ * unread input is a reset, which may destroy the response.
+ *
+ * A client that is too slow at any of this is closed at the deadline. When all places are taken, a new connection
+ * replaces the oldest one that is not being served, so that silent connections cannot lock out a health check.
+ */
+#include "base/http/server.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/bind.h"
+#include "base/net/stream.h"
+#include "base/str.h"
+
+enum { EXCHANGES_MAX = 32, BACKLOG = 128, DEADLINE_MS = 10 * 1000, SWEEP_MS = 1000 };
+
+enum state { READING, WAITING, WRITING, LINGERING };
+
+struct kw_http_exchange {
+    struct kw_stream stream;
+    struct kw_http_server *server;
+    struct kw_http_exchange *next;
+    enum state state;
+    bool closed; /* its stream is; only a response that is due keeps it */
+    uint64_t deadline_ms;
+    struct kw_http_request request;
+    struct kw_outq out;
+    size_t len;
+    char head[KW_HTTP_HEAD_MAX];
+};
+
+struct kw_http_server {
+    struct kw_http_options options;
+    uv_tcp_t listeners[KW_BIND_MAX];
+    unsigned listener_count;
+    uv_timer_t sweep;                   /* runs while there are exchanges */
+    struct kw_pool *pool;               /* own */
+    struct kw_http_exchange *exchanges; /* own; newest first */
+    unsigned refs;                      /* handles and exchanges */
+};
+
+static const struct status_row {
+    enum kw_http_status status;
+    const char *name, *headers;
+} statuses[] = {
+    {KW_HTTP_OK, "OK", ""},
+    {KW_HTTP_BAD_REQUEST, "Bad Request", ""},
+    {KW_HTTP_UNAUTHORIZED, "Unauthorized", "WWW-Authenticate: Basic realm=\"Keyway\", charset=\"UTF-8\"\r\n"},
+    {KW_HTTP_FORBIDDEN, "Forbidden", ""},
+    {KW_HTTP_NOT_FOUND, "Not Found", ""},
+    {KW_HTTP_BAD_METHOD, "Method Not Allowed", "Allow: GET, HEAD\r\n"},
+    {KW_HTTP_TOO_LARGE, "Request Header Fields Too Large", ""},
+    {KW_HTTP_UNAVAILABLE, "Service Unavailable", ""},
+};
+
+static const struct status_row *status_row(enum kw_http_status status) {
+    size_t i = 0;
+    while (i + 1 < KW_ARRAY_LEN(statuses) && statuses[i].status != status) i++;
+    return &statuses[i];
+}
+
+/* ---- the end of an exchange ---- */
+
+static struct kw_http_exchange *exchange_of(struct kw_stream *stream) {
+    return KW_CONTAINER_OF(stream, struct kw_http_exchange, stream);
+}
+
+static void server_unref(struct kw_http_server *server) {
+    if (--server->refs > 0) return;
+    kw_pool_free(server->pool);
+    kw_free(server);
+}
+
+static void exchange_free(struct kw_http_exchange *exchange) {
+    struct kw_http_server *server = exchange->server;
+    struct kw_http_exchange **at = &server->exchanges;
+    while (*at != exchange) at = &(*at)->next;
+    *at = exchange->next;
+    kw_outq_clear(&exchange->out, server->pool);
+    explicit_bzero(exchange->head, exchange->len); /* it may hold a password */
+    kw_free(exchange);
+    server_unref(server);
+}
+
+static void on_closed(struct kw_stream *stream) {
+    struct kw_http_exchange *exchange = exchange_of(stream);
+    exchange->closed = true;
+    if (exchange->state != WAITING) exchange_free(exchange);
+}
+
+static void hang_up(struct kw_http_exchange *exchange) {
+    if (!kw_stream_is_closing(&exchange->stream)) kw_stream_close(&exchange->stream);
+}
+
+static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
+    hang_up(exchange_of(stream));
+}
+
+static void on_sweep(uv_timer_t *timer) {
+    struct kw_http_server *server = timer->data;
+    if (!server->exchanges) uv_timer_stop(timer);
+    for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) {
+        if (uv_now(timer->loop) >= exchange->deadline_ms) hang_up(exchange);
+    }
+}
+
+/* ---- the response ---- */
+
+static void flush(struct kw_stream *stream, int err) {
+    struct kw_http_exchange *exchange = exchange_of(stream);
+    if (!err) err = kw_stream_flush(stream, &exchange->out, exchange->server->pool);
+    if (!err && stream->writing) return;
+    if (err || stream->tls) {
+        hang_up(exchange); /* TLS ends with an alert, which only closing sends */
+    } else {
+        exchange->state = LINGERING;
+        shutdown(kw_stream_fd(stream), SHUT_WR);
+        kw_stream_read(stream, true);
+    }
+}
+
+static bool queue(struct kw_http_exchange *exchange, const char *bytes, size_t len) {
+    return len == 0 || kw_outq_copy_try(&exchange->out, exchange->server->pool, bytes, len, len);
+}
+
+void kw_http_respond(struct kw_http_exchange *exchange, enum kw_http_status status, const char *type, const char *body,
+                     size_t len) {
+    KW_ASSERT(exchange->state == WAITING);
+    exchange->state = WRITING;
+    if (kw_stream_is_closing(&exchange->stream)) {
+        if (exchange->closed) exchange_free(exchange);
+        return;
+    }
+    const struct status_row *row = status_row(status);
+    struct kw_str head = {0};
+    kw_str_printf(&head, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %zu\r\nConnection: close\r\n%s%s\r\n",
+                  (int)status, row->name, type, len, row->headers, exchange->server->options.headers);
+    bool queued = queue(exchange, head.data, head.len) && (exchange->request.head_only || queue(exchange, body, len));
+    kw_str_deinit(&head);
+    flush(&exchange->stream, queued ? 0 : UV_ENOMEM);
+}
+
+void kw_http_respond_text(struct kw_http_exchange *exchange, enum kw_http_status status, const char *line) {
+    struct kw_str body = {0};
+    kw_str_printf(&body, "%s\n", line ? line : status_row(status)->name);
+    kw_http_respond(exchange, status, "text/plain; charset=utf-8", body.data, body.len);
+    kw_str_deinit(&body);
+}
+
+/* ---- the request ---- */
+
+static char *room(struct kw_stream *stream, size_t *size) {
+    struct kw_http_exchange *exchange = exchange_of(stream);
+    size_t used = exchange->state == READING ? exchange->len : 0;
+    *size = sizeof(exchange->head) - used;
+    return exchange->head + used;
+}
+
+static void on_read(struct kw_stream *stream, size_t len) {
+    struct kw_http_exchange *exchange = exchange_of(stream);
+    const struct kw_http_options *options = &exchange->server->options;
+    if (exchange->state != READING) return;
+    exchange->len += len;
+    enum kw_http_status status = kw_http_parse(&exchange->request, exchange->head, exchange->len);
+    if (status == KW_HTTP_INCOMPLETE) return;
+    exchange->state = WAITING;
+    kw_stream_read(stream, false);
+    if (status == KW_HTTP_OK) {
+        options->on_request(options->ctx, exchange, &exchange->request);
+    } else {
+        kw_http_respond_text(exchange, status, NULL);
+    }
+}
+
+struct sockaddr_storage kw_http_peer(const struct kw_http_exchange *exchange) {
+    return kw_stream_peer(&exchange->stream);
+}
+
+/* ---- listening ---- */
+
+/* Closes one exchange if there are too many. That is the newest itself when all others are being served. */
+static void make_room(struct kw_http_server *server) {
+    struct kw_http_exchange *oldest_idle = NULL;
+    unsigned count = 0;
+    for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) {
+        if (exchange->state != WAITING && kw_stream_is_closing(&exchange->stream)) continue;
+        count++;
+        if (exchange->state == READING || exchange->state == LINGERING) oldest_idle = exchange;
+    }
+    if (count > EXCHANGES_MAX && oldest_idle) hang_up(oldest_idle);
+}
+
+static void on_connection(uv_stream_t *listener, int err) {
+    static const struct kw_stream_user user = {
+        .room = room, .on_read = on_read, .on_end = on_end, .on_flushed = flush, .on_closed = on_closed};
+    struct kw_http_server *server = listener->data;
+    if (err) return; /* no descriptor is left: libuv has turned the client away */
+    struct kw_http_exchange *exchange = kw_calloc(1, sizeof(*exchange));
+    exchange->server = server;
+    exchange->deadline_ms = uv_now(listener->loop) + DEADLINE_MS;
+    exchange->next = server->exchanges;
+    server->exchanges = exchange;
+    server->refs++;
+    kw_stream_init(&exchange->stream, listener->loop, &user);
+    if (uv_accept(listener, (uv_stream_t *)&exchange->stream.tcp) ||
+        (server->options.tls && kw_stream_secure(&exchange->stream, KW_TLS_SERVER, NULL))) {
+        hang_up(exchange);
+        return;
+    }
+    kw_stream_read(&exchange->stream, true);
+    make_room(server);
+    if (!uv_is_active((uv_handle_t *)&server->sweep)) uv_timer_start(&server->sweep, on_sweep, SWEEP_MS, SWEEP_MS);
+}
+
+int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_http_options *options, char *why,
+                 size_t why_size) {
+    int fds[KW_BIND_MAX];
+    int count = kw_bind_open(fds, options->bind, options->port, BACKLOG, why, why_size);
+    if (count < 0) return count;
+    struct kw_http_server *server = kw_calloc(1, sizeof(*server));
+    server->options = *options;
+    server->pool = kw_pool_new();
+    server->listener_count = (unsigned)count;
+    server->refs = server->listener_count + 1;
+    uv_timer_init(loop, &server->sweep);
+    server->sweep.data = server;
+    for (int i = 0; i < count; i++) {
+        uv_tcp_t *tcp = &server->listeners[i];
+        uv_tcp_init(loop, tcp);
+        tcp->data = server;
+        int err = uv_tcp_open(tcp, fds[i]);
+        if (!err) err = uv_listen((uv_stream_t *)tcp, BACKLOG, on_connection);
+        KW_ASSERT(err == 0); /* the socket listens already */
+    }
+    *out = server;
+    return 0;
+}
+
+static void on_handle_closed(uv_handle_t *handle) {
+    server_unref(handle->data);
+}
+
+void kw_http_close(struct kw_http_server *server) {
+    for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) hang_up(exchange);
+    for (unsigned i = 0; i < server->listener_count; i++) {
+        uv_close((uv_handle_t *)&server->listeners[i], on_handle_closed);
+    }
+    uv_close((uv_handle_t *)&server->sweep, on_handle_closed);
+}

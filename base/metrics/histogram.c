@@ -1,0 +1,31 @@
+/* See histogram.h. */
+#include "base/metrics/histogram.h"
+
+void kw_histogram_add(struct kw_histogram *sum, const struct kw_histogram *more) {
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) sum->counts[i] += more->counts[i];
+    sum->sum_us += more->sum_us;
+}
+
+void kw_histogram_subtract(struct kw_histogram *histogram, const struct kw_histogram *earlier) {
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
+        if (histogram->counts[i] >= earlier->counts[i]) histogram->counts[i] -= earlier->counts[i];
+    }
+    if (histogram->sum_us >= earlier->sum_us) histogram->sum_us -= earlier->sum_us;
+}
+
+uint64_t kw_histogram_count(const struct kw_histogram *histogram) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) count += histogram->counts[i];
+    return count;
+}
+
+uint64_t kw_histogram_quantile_us(const struct kw_histogram *histogram, double quantile) {
+    double rank = quantile * (double)kw_histogram_count(histogram);
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
+        double here = (double)histogram->counts[i];
+        uint64_t lower_us = (UINT64_C(1) << i) / 2; /* also the width of the bucket */
+        if (here > 0 && rank <= here) return lower_us + (uint64_t)((double)lower_us * rank / here);
+        rank -= here;
+    }
+    return 0;
+}

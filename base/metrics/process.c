@@ -1,0 +1,69 @@
+/* See process.h. The names process_... are those of Prometheus's own client libraries. */
+#include "base/metrics/process.h"
+
+#include <stdio.h>
+#include <sys/resource.h>
+#include <sys/time.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/log.h"
+#include "base/tls/tls.h"
+
+uint64_t kw_resident_bytes(void) {
+    long pages = 0;
+    FILE *file = fopen("/proc/self/statm", "re");
+    if (!file) return 0;
+    if (fscanf(file, "%*s %ld", &pages) != 1) pages = 0;
+    fclose(file);
+    return (uint64_t)(pages * sysconf(_SC_PAGESIZE));
+}
+
+static void expose_tls(struct kw_exposition *e) {
+    static const char *const outcomes[KW_TLS_OUTCOMES] = {
+        [KW_TLS_FULL] = "full", [KW_TLS_RESUMED] = "resumed", [KW_TLS_FAILED] = "failed"};
+    struct kw_tls_facts tls = kw_tls_facts();
+    const struct {
+        const char *name;
+        const uint64_t *handshakes;
+        int64_t expires_s;
+    } roles[] = {{"server", tls.accepted, tls.server_expires_s}, {"client", tls.opened, tls.client_expires_s}};
+    kw_expose_family(e, "keyway_tls_handshakes_total", KW_COUNTER, "TLS handshakes: full, resumed or failed.");
+    for (size_t i = 0; tls.on && i < KW_ARRAY_LEN(roles); i++) {
+        for (size_t outcome = 0; outcome < KW_TLS_OUTCOMES; outcome++) {
+            kw_expose_label(e, "role", roles[i].name);
+            kw_expose_label(e, "outcome", outcomes[outcome]);
+            kw_expose_value(e, roles[i].handshakes[outcome]);
+        }
+    }
+    kw_expose_family(e, "keyway_tls_certificate_expiry_timestamp_seconds", KW_GAUGE,
+                     "When the own certificate expires.");
+    for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) {
+        if (roles[i].expires_s <= 0) continue;
+        kw_expose_label(e, "role", roles[i].name);
+        kw_expose_value(e, (uint64_t)roles[i].expires_s);
+    }
+}
+
+void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s) {
+    struct rusage usage = {0};
+    struct timeval cpu;
+    getrusage(RUSAGE_SELF, &usage);
+    timeradd(&usage.ru_utime, &usage.ru_stime, &cpu);
+    struct kw_log_counts log = kw_log_counts();
+    const struct kw_metric rows[] = {
+        {"process_start_time_seconds", KW_GAUGE, started_s, "When the process was started, since the Unix epoch."},
+        {"process_resident_memory_bytes", KW_GAUGE, kw_resident_bytes(), "Resident memory."},
+        {"keyway_allocated_bytes", KW_GAUGE, kw_alloc_used_bytes(), "Heap memory in use."},
+        {"keyway_log_warnings_total", KW_COUNTER, log.warnings, "Warnings in the log."},
+        {"keyway_log_dropped_lines_total", KW_COUNTER, log.dropped, "Log lines over the rate limit, or not writable."},
+    };
+    kw_expose_family(e, "keyway_build_info", KW_GAUGE, "Always 1; the labels name the program and its version.");
+    kw_expose_label(e, "program", program);
+    kw_expose_label(e, "version", KW_VERSION);
+    kw_expose_value(e, 1);
+    kw_expose_family(e, "process_cpu_seconds_total", KW_COUNTER, "Processor time, user and system.");
+    kw_expose_seconds(e, (uint64_t)cpu.tv_sec * 1000000 + (uint64_t)cpu.tv_usec);
+    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    expose_tls(e);
+}

@@ -1,0 +1,102 @@
+// The slot ring and the line charts, in SVG.
+import { SLOTS } from "./model.js";
+import { clock, html, svg, swatch, whole } from "./view.js";
+
+// ---- the ring: slot 0 is at the top
+
+const RADIUS = { moving: 74, owners: 92, hot: 114 };
+
+function onRing(slot, radius) {
+  const angle = (2 * Math.PI * slot) / SLOTS;
+  return [radius * Math.sin(angle), -radius * Math.cos(angle)].map((value) => value.toFixed(2));
+}
+
+// Each range is two arcs, because one cannot be a whole circle.
+function arcs(ranges, radius) {
+  const arcTo = (slot) => `A${radius},${radius} 0 0 1 ${onRing(slot, radius)}`;
+  return ranges.map(([first, last]) => {
+    const gap = last - first > 200 ? 24 : 0;
+    return `M${onRing(first + gap, radius)}${arcTo((first + last + 1) / 2)}${arcTo(last + 1 - gap)}`;
+  }).join("");
+}
+
+export function ring({ shards, served, hotSlots, operations }) {
+  const owned = ({ ranges, color, number, primary }) =>
+    svg("path", { d: arcs(ranges, RADIUS.owners), style: { color: primary.up ? color : "var(--bad)" } },
+      svg("title", {}, `Shard ${number}: ${ranges.slice(0, 20).map((range) => range.join("–")).join(", ")}`));
+  const moving = ({ ranges, to }) =>
+    svg("path", { class: "moving", d: arcs(ranges, RADIUS.moving), style: { color: to?.shard?.color } },
+      svg("title", {}, `Moving to ${to?.address}`));
+  const hot = ({ slot, share }) => {
+    const [cx, cy] = onRing(slot, RADIUS.hot);
+    return svg("circle", { cx, cy, r: 1.5 + 6 * Math.sqrt(share) }, svg("title", {}, `Hot slot ${slot}`));
+  };
+  return svg("svg", { class: "ring", viewBox: "-125 -125 250 250", role: "img", "aria-label": "Slots by shard" },
+    shards.map(owned),
+    operations.flatMap(({ legs }) => legs).map(moving),
+    hotSlots.map(hot),
+    svg("text", { class: "total", y: 2 }, whole(served)),
+    svg("text", { y: 20 }, served === SLOTS ? "slots, all served" : `of ${whole(SLOTS)} slots served`),
+    hotSlots.length > 0 && svg("text", { x: 98, y: 120 }, "● hot slot"));
+}
+
+// ---- lines
+
+const HEIGHT = 160;
+const MARGIN = { left: 50, right: 6, top: 12, bottom: 20 };
+
+// The top of an axis: a round number whose half is round, too.
+function ceiling(value) {
+  const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
+  return power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= value);
+}
+
+// Runs of points that have a value: a time without commands has no latency.
+function runs(points, field) {
+  const found = [[]];
+  for (const point of points) {
+    if (point[field] >= 0) found.at(-1).push(point);
+    else found.push([]);
+  }
+  return found.filter((run) => run.length);
+}
+
+function axes({ x, y, top, span, now, width, format }) {
+  const every = { 300: 60, 900: 180, 3600: 600 }[span] * (width < 480 ? 2 : 1);
+  const ages = Array.from({ length: span / every + 1 }, (_, i) => (now % every) + i * every);
+  return [
+    [0, top / 2, top].map((value) => [
+      svg("path", { class: "grid", d: `M${x(span)},${y(value)}H${x(0)}` }),
+      svg("text", { x: x(span) - 8, y: y(value) + 4, "text-anchor": "end" }, value ? format(value) : "0"),
+    ]),
+    ages.filter((age) => age <= span && x(age) < width - 16).map((age) =>
+      svg("text", { x: x(age), y: HEIGHT - 3, "text-anchor": "middle" }, clock(now - age).slice(0, 5))),
+  ];
+}
+
+// `series`: [field of a point, label, colour]; the first is shaded, and another is drawn only if it leaves zero.
+// The caption has the values at `pointer`, in pixels from the left edge, or else the newest.
+export function lines({ history, now }, { span, width, pointer }, format, ...series) {
+  const points = history.filter(({ age }) => age <= span);
+  const top = ceiling(Math.max(...series.flatMap(([field]) => points.map((point) => point[field] ?? 0))));
+  const x = (age) => width - MARGIN.right - (age / span) * (width - MARGIN.left - MARGIN.right);
+  const y = (value) => HEIGHT - MARGIN.bottom - (value / top) * (HEIGHT - MARGIN.top - MARGIN.bottom);
+  const distance = (point) => Math.abs(x(point.age) - (pointer ?? width));
+  const chosen = points.reduce((best, point) => (distance(point) < distance(best) ? point : best), points[0]);
+  const pointed = chosen && pointer !== null;
+  const draw = ([field, , color], i) => runs(points, field).map((run) => {
+    const d = `M${run.map((point) => [x(point.age).toFixed(1), y(point[field]).toFixed(1)]).join("L")}h0`;
+    return svg("g", { style: { color } },
+      i === 0 && svg("path", { class: "area", d: `${d}V${y(0)}H${x(run[0].age)}Z` }),
+      svg("path", { class: "line", d }));
+  });
+  return html("figure", {},
+    html("figcaption", {},
+      series.map(([field, label, color]) =>
+        html("span", {}, swatch(color), `${label} `, html("b", {}, format(chosen?.[field])))),
+      pointed && html("time", {}, clock(now - chosen.age))),
+    svg("svg", { viewBox: `0 0 ${width} ${HEIGHT}`, role: "img", "aria-label": `${series[0][1]} over time` },
+      axes({ x, y, top, span, now, width, format }),
+      series.filter(([field], i) => i === 0 || points.some((point) => point[field] > 0)).map(draw).reverse(),
+      pointed && svg("path", { class: "cursor", d: `M${x(chosen.age)},${y(0)}V${y(top)}` })));
+}

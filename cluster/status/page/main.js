@@ -1,0 +1,84 @@
+// Fetches status.json every two seconds while the page is visible, and redraws the panels that have changed.
+import { readModel } from "./model.js";
+import * as panels from "./panels.js";
+import { clock, counted, duration, html } from "./view.js";
+
+const POLL_MS = 2000;
+const FIRST_POLLS_MS = [500, 500, 500]; // a metadata node asks the proxies only once somebody looks
+const TIMEOUT_MS = 5000;
+const SOURCE = new URL("status.json", location.origin + location.pathname); // fetch refuses a URL with a password
+
+const find = (selector) => document.querySelector(selector);
+const spanButtons = [...document.querySelectorAll("#spans button")];
+const charts = find("#traffic > div");
+let model = null;
+let chosenSpan = null;
+let pointer = null;
+
+// Until somebody chooses, the shortest span that holds the whole history.
+function chartView() {
+  const spans = spanButtons.map((button) => Number(button.value));
+  const span = chosenSpan ?? spans.find((seconds) => seconds >= (model.history.at(-1)?.age ?? 0)) ?? spans.at(-1);
+  spanButtons.forEach((button, i) => button.setAttribute("aria-pressed", spans[i] === span));
+  return { span, pointer, width: charts.clientWidth };
+}
+
+// A panel stands still while text in it is selected, so that a key can be copied.
+function draw(id) {
+  const shown = find(`#${id} > div`);
+  const selection = getSelection();
+  if (!model || (!selection.isCollapsed && shown.contains(selection.anchorNode))) return;
+  const fresh = html("div", {}, panels[id](model, chartView()));
+  if (!fresh.isEqualNode(shown)) shown.replaceChildren(...fresh.childNodes);
+}
+
+function showVerdict(tone, text) {
+  const verdict = find("#verdict");
+  verdict.className = tone;
+  if (verdict.textContent !== text) verdict.textContent = text; // or a screen reader repeats it
+  document.title = `${text} · Keyway`;
+}
+
+function drawAll() {
+  const who = model.atProxy ? `Proxy ${model.reports[0].address}` : `Metadata node ${model.service.status.id}, all proxies`;
+  const tone = model.problems[0]?.[0] ?? "good";
+  find("#who").textContent = `${who} · version ${model.version} · up ${duration(model.now - model.started)}`;
+  showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: "Degraded" }[tone]);
+  Object.keys(panels).forEach(draw);
+}
+
+async function refresh() {
+  const response = await fetch(SOURCE, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
+  const status = response?.ok && await response.json().catch(() => null);
+  find("main").classList.toggle("stale", !status);
+  if (status) {
+    model = readModel(status);
+    drawAll();
+  } else {
+    showVerdict("bad", (response?.ok === false ? response.statusText : "No answer") + (model ? ` since ${clock(model.now)}` : ""));
+  }
+}
+
+async function poll() {
+  try {
+    if (!document.hidden || !model) await refresh();
+  } finally {
+    setTimeout(poll, FIRST_POLLS_MS.shift() ?? POLL_MS);
+  }
+}
+
+function point(x) {
+  pointer = x;
+  draw("traffic");
+}
+
+for (const button of spanButtons) {
+  button.addEventListener("click", () => {
+    chosenSpan = Number(button.value);
+    draw("traffic");
+  });
+}
+charts.addEventListener("pointermove", (event) => point(event.clientX - charts.getBoundingClientRect().left));
+charts.addEventListener("pointerleave", () => point(null));
+addEventListener("resize", () => draw("traffic"));
+poll();

@@ -1,0 +1,167 @@
+// One function for each section of index.html, named by its id: from the model to the section's content.
+import { lines, ring } from "./charts.js";
+import { SLOTS, byAddress, isAbsent, readHistory, sum } from "./model.js";
+import {
+  amount, bar, bytes, counted, duration, empty, html, hue, literal, micros, note, percent, state, swatch, table, whole,
+} from "./view.js";
+
+const PROXY_SILENT_MS = 12000; // proxies register every five seconds
+
+const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
+const noService = (model) =>
+  empty(model.service === null ? "The metadata service does not answer." : "This proxy runs without the metadata service.");
+
+// Warnings of the metadata service have `commands` in backquotes.
+export const problems = (model) => model.problems.map(([tone, text]) =>
+  html("p", { class: `card state ${tone}` }, html("span", {}, text.split("`").map((part, i) => (i % 2 ? literal(part) : part)))));
+
+export function figures(model) {
+  const now = model.history[0] ?? {};
+  const up = model.nodes.filter((node) => node.up).length;
+  return [
+    ["Commands/s", amount(now.commands)],
+    ["p99 latency", micros(now.p99)],
+    ["Errors/s", amount(now.errors), now.errors > now.commands / 100],
+    ["Clients", whole(sum(model.reports, (report) => report.clients))],
+    ["Nodes up", `${up} of ${model.nodes.length}`, up < model.nodes.length],
+    model.atProxy
+      ? ["Shard memory", bytes(sum(model.shards, ({ primary }) => Math.max(primary.memory, 0)))]
+      : ["Proxies", whole(model.service.proxies.length)],
+  ].map(([label, value, alarming]) =>
+    html("p", { class: "card" }, html("small", {}, label), html("strong", { class: alarming ? "bad" : "" }, value)));
+}
+
+export function slots(model) {
+  if (!model.shards.length) return empty("No cluster is known.");
+  return [ring(model), table(model.shards,
+    ["Shard", "", shardMark],
+    ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} down`))],
+    ["Slots", "number", ({ primary }) => whole(primary.slots)],
+    ["Share", "number", ({ primary }) => percent(primary.slots / SLOTS)])];
+}
+
+export const traffic = (model, chart) => [
+  lines(model, chart, amount, ["commands", "Commands/s", hue(0)], ["errors", "Errors/s", "var(--bad)"]),
+  lines(model, chart, micros, ["p99", model.reports.length > 1 ? "p99, slowest proxy" : "p99", hue(2)], ["p50", "Median", hue(1)]),
+];
+
+function nodeState(node) {
+  if (!node.up) return state("bad", node.failed ? "failed" : "down");
+  if (node.reachable < 0) return state("muted", "unknown");
+  return node.linked === 0 ? state("warn", "no link") : state("good", "up");
+}
+
+export function nodes(model) {
+  if (!model.nodes.length) return empty("No cluster is known.");
+  return table(model.nodes,
+    ["Shard", "", (node) => node.role === "primary" && shardMark(node.shard)],
+    ["Node", "", (node) => html("span", { class: node.role, title: node.id }, node.address)],
+    ["Role", "wide", (node) => node.role],
+    ["State", "", nodeState],
+    model.atProxy && ["Memory", "number wide", (node) => bytes(node.memory)],
+    ["Lag", "number", (node) => node.role === "replica" && bytes(node.lag)]);
+}
+
+// [title, share that is done, line below the bar]
+function progress({ kind, step, facts }) {
+  if (kind === "failover") {
+    const fences = step === "fence";
+    return [`Failover (${facts.reason})`, fences ? 1 / 3 : 2 / 3, fences ? "Proxies leave the old primary" : "A replica is promoted"];
+  }
+  if (kind !== "move") return [kind, 0, step];
+  const [total, moved, left, keys] = [facts.total, facts.moved, facts.left, facts.keys].map(Number);
+  const title = facts.cancelled ? "Slot move, ending" : facts.paused ? "Slot move, paused" : "Moving slots";
+  const done = `${whole(moved)} of ${counted(total, "slot")}, ${counted(keys + Number(facts.now ?? 0), "key")}`;
+  return [title, (moved + left) / total, left ? `${done}; ${whole(left)} left in place` : done];
+}
+
+export function operations(model) {
+  if (!model.service) return noService(model);
+  if (!model.operations.length) return empty("No failover and no slot move is running.");
+  const end = (node) => [node?.shard && swatch(node.shard.color), node?.address ?? "…"];
+  return model.operations.map((operation) => {
+    const [title, share, text] = progress(operation);
+    return html("div", { class: "operation" },
+      html("h3", {}, title, html("span", {}, percent(share))),
+      bar(share, hue(0)),
+      html("p", { class: "muted" }, text),
+      operation.legs.map(({ from, to }) => html("p", {}, end(from), " → ", end(to))),
+      operation.remarks.map((remark) => html("p", { class: "warn" }, remark)));
+  });
+}
+
+function hot(rows, name, barClasses) {
+  if (!rows.length) return empty("None stands out.");
+  return table(rows, name,
+    ["Shard", "", (row) => shardMark(row.shard)],
+    ["", barClasses, (row) => bar(row.share / rows[0].share, row.shard?.color)],
+    ["Share", "number", (row) => percent(row.share)],
+    ["Uses/s", "number", (row) => amount(row.rate)]);
+}
+
+export const hotKeys = (model) => hot(model.hotKeys,
+  ["Key", "fill", (row) => [row.database > 0 && html("small", {}, `db ${row.database} `), literal(row.key)]], "wide");
+export const hotSlots = (model) => hot(model.hotSlots, ["Slot", "", (row) => row.slot], "fill");
+
+export function slow(model) {
+  if (!model.slow.length) return empty("The slow log is empty.");
+  return table(model.slow,
+    ["Command", "fill", (entry) => literal(entry.arguments.join(" "))],
+    ["Client", "clip wide", ({ client: [address, name] }) => (name ? literal(name) : address)],
+    ["Took", "number", (entry) => micros(entry.microseconds)],
+    ["At node", "number wide", (entry) => micros(entry["node-microseconds"])],
+    ["Ago", "number", (entry) => duration(model.now - entry.timestamp)]);
+}
+
+export function locks(model) {
+  if (!model.service) return noService(model);
+  const { count, library_keys: libraryKeys, first } = model.service.locks;
+  if (count + libraryKeys === 0) return empty("No lock is held or waited for.");
+  const rows = first.map(([name, kind, holders, waiters, owner]) => ({ name, kind, holders, waiters, owner }));
+  return [
+    count > 0 && table(rows,
+      ["Lock", "fill", (lock) => literal(lock.name)],
+      ["Kind", "wide", (lock) => lock.kind],
+      ["Held by", "clip", (lock) => [literal(lock.owner ?? "–"), lock.holders > 1 && ` +${lock.holders - 1}`]],
+      ["Waiting", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, whole(lock.waiters)) : 0)]),
+    note(`${counted(count, "lock")} in all`, libraryKeys > 0 && `, and ${counted(libraryKeys, "key")} of lock libraries`),
+  ];
+}
+
+export function proxies(model) {
+  const rows = (model.service?.proxies ?? model.reports)
+    .map((proxy) => ({ ...proxy, report: model.reports.find(({ id }) => id === proxy.id) }))
+    .sort(byAddress);
+  if (!rows.length) return empty("No proxy is registered.");
+  const health = ({ report, idle_ms: idle }) => {
+    if (idle > PROXY_SILENT_MS) return state("bad", "silent");
+    return report || idle >= 0 ? state("good", "up") : state("muted", "unknown");
+  };
+  return table(rows,
+    ["Address", "fill", (row) => [row.address, model.atProxy && row.report && html("small", {}, " this one")]],
+    ["State", "", health],
+    ["Version", "wide", (row) => row.version],
+    ["Workers", "number wide", (row) => row.workers],
+    !model.atProxy && ["Clients", "number wide", (row) => whole(row.report?.clients)],
+    !model.atProxy && ["Commands/s", "number", (row) => amount(row.report && readHistory([row.report])[0]?.commands)]);
+}
+
+export function service(model) {
+  if (!model.service) return noService(model);
+  const { status } = model.service;
+  const leads = status.role === "leader";
+  const role = (member) => {
+    if (member.id === status.leader) return state("good", "leader");
+    if (isAbsent(member, status)) return state("bad", "down");
+    return state(leads || member.id === status.id ? "good" : "", member.voter ? "follower" : "joining");
+  };
+  const behind = (member) => member.id !== status.id && whole(Math.max(status.applied_index - member.match_index, 0));
+  return [
+    table(status.members,
+      ["Id", "", (member) => member.id],
+      ["Address", "fill", (member) => member.address],
+      ["Role", "", role],
+      leads && ["Behind", "number", behind]),
+    note(`Term ${status.term}, entry ${whole(status.applied_index)}, as node ${status.id} sees it`),
+  ];
+}

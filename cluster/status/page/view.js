@@ -1,0 +1,58 @@
+// Elements and numbers as the page shows them. Data only ever becomes a text node or the value of an attribute.
+
+function fill(node, { style, ...attributes }, children) {
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+  Object.assign(node.style, style);
+  node.append(...children.flat(Infinity).filter((child) => child || child === 0));
+  return node;
+}
+
+export const html = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
+export const svg = (tag, attributes, ...children) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+export const hue = (index) => `var(--hue-${index % 8})`;
+export const swatch = (color) => html("span", { class: "swatch", style: { color } });
+export const state = (tone, text) => html("span", { class: `state ${tone}` }, text);
+export const empty = (text) => html("p", { class: "empty" }, text);
+export const note = (...text) => html("p", { class: "note muted" }, text);
+export const bar = (share, color) =>
+  html("span", { class: "bar", style: { color } }, html("span", { style: { width: `${100 * share}%` } }));
+
+// Text that a client has chosen. Characters that are invisible, or that reorder their neighbours, are spelled out.
+export function literal(text) {
+  const shown = text.replace(/[\p{Cc}\p{Cf}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+  return html("code", { title: shown }, shown);
+}
+
+// A column is [title, classes, cell of a row]; false leaves it out.
+export function table(rows, ...columns) {
+  const shown = columns.filter(Boolean);
+  const line = (row) => html("tr", {}, shown.map(([, classes, cell]) => html("td", { class: classes }, cell(row))));
+  const titles = shown.map(([title, classes]) => html("th", { class: classes, scope: "col" }, title));
+  return html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, rows.map(line)));
+}
+
+// ---- numbers; one that is not known is undefined, NaN or negative
+
+const UNKNOWN = "–";
+
+const scaled = (base, units) => (value) => {
+  if (!(value >= 0)) return UNKNOWN;
+  let unit = 0;
+  for (; value >= 999.5 && unit < units.length - 1; unit++) value /= base;
+  return Number(value.toPrecision(3)) + units[unit];
+};
+
+export const amount = scaled(1000, ["", "k", "M", "G"]);
+export const micros = scaled(1000, [" µs", " ms", " s"]);
+export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
+export const whole = (value) => (value >= 0 ? value.toLocaleString("en") : UNKNOWN);
+export const percent = (share) => `${(100 * share).toFixed(share < 0.1 ? 1 : 0)} %`;
+export const counted = (count, noun) => `${whole(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const clock = (seconds) => new Date(1000 * seconds).toTimeString().slice(0, 8);
+
+export function duration(seconds) {
+  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([each]) => seconds >= 2 * each) ?? [1, "s"];
+  return `${Math.max(0, Math.floor(seconds / size))} ${unit}`;
+}

@@ -1,0 +1,27 @@
+/* See census.h. */
+#include "proxy/session/census.h"
+
+#include "proxy/request/watch.h"
+#include "proxy/session/session.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
+    kw_stats_add(sum, &worker->stats);
+    sum->clients += worker->session_count;
+    sum->pool_bytes += kw_pool_bytes(worker->pool);
+    for (struct kw_session *s = worker->sessions; s; s = s->next) {
+        sum->inflight += s->pipeline.inflight;
+        sum->parked += s->pipeline.parked;
+        sum->blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
+        sum->tracking += s->pipeline.tracking;
+        sum->subscribed += s->subscribed;
+        sum->watching += kw_watch_holds(&s->pipeline);
+    }
+    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (const struct kw_link *link = node->all; link; link = link->next) {
+            sum->links++;
+            sum->link_bytes += link->out.bytes;
+        }
+    }
+}

@@ -1,0 +1,10 @@
+/* The metrics of a proxy. docs/monitoring.md lists them. Main thread. */
+#ifndef KW_PROXY_STATUS_METRICS_H
+#define KW_PROXY_STATUS_METRICS_H
+
+#include "base/metrics/exposition.h"
+#include "proxy/status/snapshot.h"
+
+void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot);
+
+#endif

@@ -1,0 +1,86 @@
+/* The metrics of a metadata node. docs/monitoring.md lists them. */
+#include <string.h>
+
+#include "base/resp_cursor.h"
+#include "cluster/moves/operation.h"
+#include "raft/api/status/status.h"
+
+static uint64_t records(const struct kw_api *api, enum kw_meta_table table) {
+    return kw_ptable_count(kw_meta_state_table(kw_api_state(api), table));
+}
+
+static uint64_t warnings(const struct kw_api *api) {
+    struct kw_str list = {0};
+    struct kw_resp_item head = {0};
+    kw_api_warnings(api, &list);
+    kw_resp_next(&(struct kw_resp_cursor){list.data, list.data + list.len}, &head);
+    kw_str_deinit(&list);
+    return head.count;
+}
+
+static uint64_t slots_to_move(const struct kw_api *api) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    struct kw_move_op op;
+    if (!kw_ptable_get(table, KW_MOVE_KEY, strlen(KW_MOVE_KEY), &item) || !kw_api_op_runs(&item)) return 0;
+    if (!kw_move_op_parse(&op, item.value, item.value_len)) return 0;
+    uint64_t slots = op.total - op.moved - op.left;
+    kw_move_op_deinit(&op);
+    return slots;
+}
+
+static uint64_t nodes_down(const struct kw_api *api, const struct kw_map *map) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
+        count += probe && (probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE);
+    }
+    return count;
+}
+
+static uint64_t members_connected(const struct kw_replica_facts *facts) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < facts->member_count; i++) count += facts->members[i].level > 0;
+    return count;
+}
+
+void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
+    const struct kw_meta_state *state = kw_api_state(api);
+    const struct kw_map *map = kw_meta_state_map(state);
+    struct kw_replica_facts facts;
+    kw_replica_facts(api->replica, &facts);
+    /* clang-format off */
+    const struct kw_metric rows[] = {
+        {"keyway_meta_is_leader", KW_GAUGE, facts.role == KW_ROLE_LEADER, "1 at the leader."},
+        {"keyway_meta_has_leader", KW_GAUGE, facts.leader_id != 0, "1 while this node knows a leader."},
+        {"keyway_meta_term", KW_GAUGE, facts.term, "The Raft term; it grows with each election."},
+        {"keyway_meta_members", KW_GAUGE, facts.member_count, "Nodes of the service."},
+        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&facts), "Those connected with this node, itself included; only the leader needs all."},
+        {"keyway_meta_commit_index", KW_GAUGE, facts.commit_index, "The last log entry known to be committed."},
+        {"keyway_meta_applied_index", KW_GAUGE, facts.applied_index, "The last log entry applied here."},
+        {"keyway_meta_writes_total", KW_COUNTER, facts.submitted, "Records submitted to the log."},
+        {"keyway_meta_writes_rejected_total", KW_COUNTER, facts.rejected, "Records that were not accepted."},
+        {"keyway_meta_writes_pending", KW_GAUGE, facts.queue_records, "Records not yet committed."},
+        {"keyway_meta_reads_total", KW_COUNTER, facts.reads, "Linearizable reads."},
+        {"keyway_meta_snapshots_total", KW_COUNTER, facts.snapshots, "Snapshots taken."},
+        {"keyway_meta_state_bytes", KW_GAUGE, kw_meta_state_bytes(state), "Size of the replicated state."},
+        {"keyway_meta_disk_free_bytes", KW_GAUGE, facts.disk_free_bytes, "Free space for the data folder."},
+        {"keyway_meta_connected_clients", KW_GAUGE, api->session_count, "Clients connected, proxies included."},
+        {"keyway_meta_requests_total", KW_COUNTER, api->commands, "Commands received."},
+        {"keyway_meta_error_replies_total", KW_COUNTER, api->errors, "Replies that were errors."},
+        {"keyway_meta_locks", KW_GAUGE, records(api, KW_META_LOCKS), "Locks held or waited for."},
+        {"keyway_meta_lock_claims", KW_GAUGE, records(api, KW_META_CLAIMS), "Holders and waiters of all locks."},
+        {"keyway_meta_proxies", KW_GAUGE, records(api, KW_META_PROXIES), "Proxies registered."},
+        {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the cluster map."},
+        {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the map."},
+        {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that do not answer this node."},
+        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(state), "Failovers and slot moves under way."},
+        {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots that the running move has yet to move."},
+        {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Warnings that keyway-cli status shows."},
+    };
+    /* clang-format on */
+    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
+                     "From the first record of a log entry until a majority has it on disk.");
+    kw_expose_histogram(e, &facts.commit_times);
+}
