@@ -135,17 +135,14 @@ static void shards_count(struct kw_cli_fleet *fleet) {
     kw_free(fleet->primaries);
     fleet->primaries = kw_calloc(fleet->count + 1, sizeof(*fleet->primaries));
     fleet->shard_count = 0;
-    for (unsigned i = 0; i < fleet->count; i++) fleet->nodes[i].shard = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = topology->owner[slot];
-        if (owner < 0 || fleet->nodes[owner].shard > 0) continue;
-        fleet->primaries[fleet->shard_count++] = (unsigned)owner;
-        fleet->nodes[owner].shard = fleet->shard_count;
-    }
+    unsigned *shards = kw_topology_number_shards(topology);
     for (unsigned i = 0; i < fleet->count; i++) {
-        int primary = topology->nodes[i].primary_index;
-        if (!topology->nodes[i].primary && primary >= 0) fleet->nodes[i].shard = fleet->nodes[primary].shard;
+        fleet->nodes[i].shard = shards[i];
+        if (topology->nodes[i].slot_count == 0) continue;
+        fleet->primaries[shards[i] - 1] = i;
+        fleet->shard_count++;
     }
+    kw_free(shards);
 }
 
 /* Has the nodes of `topology`, which it takes over: those that it had keep their links, others are connected. */

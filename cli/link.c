@@ -4,10 +4,12 @@
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <uv.h>
 
 #include "base/alloc.h"
 #include "cli/tls.h"
+#include "cluster/topology/seeds.h"
 
 /* By descriptor. Behind a relay the socket cannot be asked any more, and hiredis 0.14 has no field for its user. */
 static struct sockaddr_storage *addresses;
@@ -73,6 +75,16 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
     if (good) return link;
     redisFree(link);
     return NULL;
+}
+
+redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
+    enum { TIMEOUT_MS = 2000 };
+    struct kw_seed *at = NULL;
+    if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
+    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"),
+                                             TIMEOUT_MS, error, error_size);
+    kw_free(at);
+    return link;
 }
 
 redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {

@@ -26,6 +26,9 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 /* The address that the link was connected to. Its family is 0 if that is not known. */
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
+/* The same for a proxy at "host:port", with the password in KEYWAY_REQUIREPASS. */
+redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size);
+
 /*
  * Sends a command (hiredis's format) and waits. Returns the reply, which may
  * be an error reply and which the caller frees with freeReplyObject; NULL

@@ -29,6 +29,7 @@
 
 enum { PROXY_TIMEOUT_MS = 3000, NODE_TIMEOUT_MS = 1000, POLL_MS = 50, PROBES_MAX = 100000 };
 enum { CLUSTER_PORT_OFFSET = 100 }; /* from the ordinary port to that for cluster clients, where it is free */
+enum { METRICS_PORT = 9379 };       /* the proxy's default */
 
 static void addresses_print(struct kw_str *out, const char *directive, const struct kw_cli_local_state *state,
                             bool metas) {
@@ -41,6 +42,14 @@ static void addresses_print(struct kw_str *out, const char *directive, const str
     kw_str_append_text(out, "\n");
 }
 
+/* For a second cluster on the machine. 0: none is free. */
+static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
+    for (uint16_t port = kw_port_find_any(); port != 0; port++) {
+        if (port != state->proxy_port && port != state->cluster_port && kw_port_free(port)) return port;
+    }
+    return 0;
+}
+
 /* With metadata nodes the shards stay in the configuration: what to fall back to when none of those answers. */
 static int conf_write(const struct kw_cli_local_state *state) {
     struct kw_str text = {0};
@@ -48,6 +57,7 @@ static int conf_write(const struct kw_cli_local_state *state) {
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port);
     addresses_print(&text, "cluster-nodes", state, false);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
+    if (!kw_port_free(METRICS_PORT)) kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
     int rc = 0;
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];

@@ -20,13 +20,15 @@
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "cli/info.h"
 #include "cli/library.h"
 #include "cli/link.h"
 #include "cli/local.h"
 #include "cli/port.h"
+#include "cli/reply.h"
 #include "cli/report.h"
 
-enum { LIBRARY_TIMEOUT_MS = 5000 };
+enum { PROXY_TIMEOUT_MS = 5000 };
 
 /* mkdir -p. Returns 0 or KW_EIO with errno set. */
 static int dir_make(const char *dir) {
@@ -67,6 +69,15 @@ static void ports_print(const char *title, const uint16_t *ports, unsigned count
     (void)fputc('\n', stdout);
 }
 
+static void page_print(const struct kw_cli_local_state *state) {
+    redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
+    redisReply *info = proxy != NULL ? kw_cli_link_command(proxy, "INFO keyway") : NULL;
+    long long port = kw_cli_info_number(kw_cli_reply_text(info), "metrics_port");
+    if (port > 0) (void)printf("  status    http://127.0.0.1:%lld/\n", port);
+    if (info != NULL) freeReplyObject(info);
+    if (proxy != NULL) redisFree(proxy);
+}
+
 static void result_print(const struct kw_cli_local_state *state, const struct started *started) {
     uint16_t nodes[KW_CLI_LOCAL_NODES_MAX] = {0};
     uint16_t metas[KW_CLI_LOCAL_META_MAX] = {0};
@@ -88,6 +99,7 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
                  state->replicas == 1 ? "replica" : "replicas");
     ports_print("nodes", nodes, state->node_count);
     if (state->meta_count > 0) ports_print("metadata", metas, state->meta_count);
+    page_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
 }
 
@@ -106,7 +118,7 @@ static int parts_start(struct kw_cli_local_state *state, struct started *started
 /* The cluster is of use without it, so a failure is only told. */
 static void library_load(const struct kw_cli_local_state *state) {
     char why[512] = "no connection to the proxy";
-    redisContext *proxy = kw_cli_link_open(state->proxy_port, LIBRARY_TIMEOUT_MS);
+    redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
     if (proxy == NULL || !kw_cli_library_load(proxy, why, sizeof(why)))
         kw_report_error("the library of functions is not loaded: %s", why);
     if (proxy != NULL) redisFree(proxy);

@@ -2,8 +2,8 @@
  * `keyway-cli bigkeys` and `keyway-cli hotkeys`: the first of all keys, by size or by use.
  *
  * Happy path: go over the keys of all shards at once (keys.h), ask each for one number, keep the highest; then ask
- * those few for the rest. Ctrl-C tells what was found so far. Which keys are used most only servers know that count it,
- * which takes an LFU policy: without one it is said how to come by it.
+ * those few for the rest. Ctrl-C tells what was found so far. Which keys are used most the proxies know from
+ * their samples (hot.h). Where they have none, the nodes are asked, which count only under an LFU policy.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/hot.h"
 #include "cli/info.h"
 #include "cli/json.h"
 #include "cli/keys.h"
@@ -22,7 +23,7 @@
 #include "cli/report.h"
 #include "cli/screen.h"
 
-enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE, OPT_SAMPLE, OPT_REPLICAS };
+enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE, OPT_SAMPLE, OPT_REPLICAS, OPT_LFU, OPT_PROXY };
 enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
 
 static const struct kw_cli_option options[] = {
@@ -30,6 +31,8 @@ static const struct kw_cli_option options[] = {
     {"share", "P", "percent of a node's time that this may take (default 10)", OPT_SHARE, 0},
     {"sample", "N", "look at so many keys of each shard (default: all)", OPT_SAMPLE, 0},
     {"replicas", NULL, "ask replicas: where proxies read from them (hotkeys)", OPT_REPLICAS, HOT},
+    {"lfu", NULL, "ask the nodes, whatever the proxies know (hotkeys)", OPT_LFU, HOT},
+    KW_CLI_PROXY_OPTION(OPT_PROXY, HOT),
     KW_CLI_FLEET_OPTIONS,
 };
 
@@ -37,7 +40,7 @@ struct ranked {
     char *name; /* own */
     size_t len;
     unsigned node;    /* index in the fleet */
-    long long number; /* bytes, or the server's counter of uses */
+    long long number; /* bytes, uses a second, or the server's counter of uses */
     char type[16];
     long long elements, ttl_ms; /* -1: none */
 };
@@ -47,7 +50,9 @@ struct ranks {
     unsigned which;       /* BIG or HOT */
     struct ranked *first; /* own; the highest first, `top` at most */
     uint64_t count, top, share, sample;
-    bool replicas;
+    bool replicas, lfu;
+    const char *proxy; /* borrowed; NULL: all */
+    unsigned proxies;  /* whose samples are shown; 0: the nodes were asked */
     unsigned long long keys, seen;
     uint64_t begun_ms, told_ms;
     bool terminal;
@@ -64,9 +69,10 @@ static int help(unsigned which) {
               "\n"
             : "usage: keyway-cli hotkeys [HOST:PORT] [OPTION ...]\n"
               "\n"
-              "Shows the keys that are used most, by the counters that the Redis nodes keep under a policy such as\n"
-              "`maxmemory-policy allkeys-lfu`; without one it says how to get there. USE is a logarithm, from 0 to\n"
-              "255. HOST:PORT is any Redis node, for when there is no metadata service.\n"
+              "Shows the keys that were used most in the last minute, by the samples that the proxies take. Where\n"
+              "they have none it goes over the counters that the Redis nodes keep under a policy such as\n"
+              "`maxmemory-policy allkeys-lfu`; USE is a logarithm then, from 0 to 255. HOST:PORT is any Redis node,\n"
+              "for when there is no metadata service.\n"
               "\n",
         stdout);
     kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
@@ -75,21 +81,23 @@ static int help(unsigned which) {
 
 /* ---- going over the keys */
 
-static void see(void *ctx, const struct kw_cli_key *key) {
-    struct ranks *ranks = ctx;
-    long long number = kw_cli_reply_int(key->answers[0], -1);
+static void rank(struct ranks *ranks, const char *name, size_t len, unsigned node, long long number) {
     if (number < 0 || (ranks->count == ranks->top && number <= ranks->first[ranks->top - 1].number)) return;
     uint64_t at = ranks->count < ranks->top ? ranks->count++ : ranks->top - 1;
     kw_free(ranks->first[at].name);
     for (; at > 0 && ranks->first[at - 1].number < number; at--) ranks->first[at] = ranks->first[at - 1];
     ranks->first[at] = (struct ranked){
-        .name = kw_strndup(key->name->str, key->name->len),
-        .len = key->name->len,
-        .node = key->node,
+        .name = kw_strndup(name, len),
+        .len = len,
+        .node = node,
         .number = number,
         .elements = -1,
         .ttl_ms = -1,
     };
+}
+
+static void see(void *ctx, const struct kw_cli_key *key) {
+    rank(ctx, key->name->str, key->name->len, key->node, kw_cli_reply_int(key->answers[0], -1));
 }
 
 static void progress(void *ctx, unsigned long long seen) {
@@ -163,7 +171,8 @@ static void ttl_cell(struct kw_cli_grid *grid, long long ttl_ms) {
 }
 
 static void print(const struct ranks *ranks, unsigned width, struct kw_str *out) {
-    const char *titles[] = {ranks->which == BIG ? ">SIZE" : ">USE", "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"};
+    const char *use = ranks->proxies > 0 ? ">USES/S" : ">USE";
+    const char *titles[] = {ranks->which == BIG ? ">SIZE" : use, "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"};
     char size[KW_CLI_AMOUNT_SIZE];
     struct kw_cli_grid grid;
     kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
@@ -184,11 +193,17 @@ static void print(const struct ranks *ranks, unsigned width, struct kw_str *out)
     }
     if (ranks->count > 0) kw_cli_grid_print(&grid, width, out);
     kw_cli_grid_deinit(&grid);
-    kw_str_printf(out, "%sLooked at %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
+    if (ranks->proxies > 0)
+        kw_str_printf(out, "%s in the samples of %u %s, over the last minute.\n",
+                      ranks->count > 0 ? "\nAs seen" : "No key stands out", ranks->proxies,
+                      ranks->proxies == 1 ? "proxy" : "proxies");
+    else
+        kw_str_printf(out, "%sLooked at %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
 }
 
 static void json(const struct ranks *ranks, struct kw_str *out) {
-    kw_str_printf(out, "{\"keys\": %llu, \"seen\": %llu, \"first\": [", ranks->keys, ranks->seen);
+    kw_str_printf(out, "{\"keys\": %llu, \"seen\": %llu, \"proxies\": %u, \"first\": [", ranks->keys, ranks->seen,
+                  ranks->proxies);
     for (uint64_t i = 0; i < ranks->count; i++) {
         const struct ranked *key = &ranks->first[i];
         const redisReply name = {.type = REDIS_REPLY_STRING, .str = key->name, .len = key->len};
@@ -228,10 +243,7 @@ static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count
                            : "They have no maxmemory, so that nothing is evicted");
     (void)fprintf(stderr, "      redis-cli -h %s -p %u CONFIG SET maxmemory-policy volatile-lfu%s\n", at->host,
                   at->port, count > 1 ? "   # and at the others" : "");
-    (void)fprintf(
-        stderr,
-        "Look again some minutes later. Until then `keyway-cli slots` shows which slots take most time (Valkey 8),\n"
-        "and SLOWLOG at a proxy the slow commands. MONITOR would tell all, and slow down the node for everybody.\n");
+    (void)fprintf(stderr, "Look again some minutes later. Proxies need no such policy: name one with --proxy.\n");
 }
 
 /* Leaves only those that do. */
@@ -249,10 +261,24 @@ static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
         if (others++ == 0) other = ranks->fleet.primaries[i];
         evicts = evicts || kw_cli_info_number(info, "maxmemory") > 0;
     }
-    if (others > 0) lfu_explain(ranks, other, others, evicts);
+    if (others > 0 && (count > 0 || ranks->proxies == 0)) lfu_explain(ranks, other, others, evicts);
     kw_cli_fleet_free(&ranks->fleet, replies);
     kw_free((void *)replies);
     return count;
+}
+
+/* ---- what the proxies know */
+
+static void samples_take(struct ranks *ranks) {
+    struct kw_cli_hot hot;
+    kw_cli_hot_ask(&hot, &ranks->fleet, ranks->proxy, "HOTKEYS", (unsigned)ranks->top);
+    ranks->proxies = hot.proxies;
+    for (size_t i = 0; i < hot.count; i++) {
+        const struct kw_cli_hot_row *row = &hot.rows[i];
+        int owner = ranks->fleet.topology->owner[row->slot];
+        if (owner >= 0) rank(ranks, row->name, row->len, (unsigned)owner, row->per_second);
+    }
+    kw_cli_hot_deinit(&hot);
 }
 
 /* ---- all together */
@@ -275,12 +301,17 @@ static int look(struct ranks *ranks) {
     ranks->first = kw_calloc(ranks->top, sizeof(*ranks->first));
     ranks->begun_ms = kw_clock_ms();
     kw_cli_fleet_choose(&ranks->fleet, ranks->which == BIG || ranks->replicas, nodes);
-    unsigned count = ranks->which == BIG ? ranks->fleet.shard_count : lfu_choose(ranks, nodes);
+    unsigned count = ranks->fleet.shard_count; /* of the nodes whose keys are gone over */
+    if (ranks->which == HOT) {
+        if (!ranks->lfu && !ranks->replicas) samples_take(ranks);
+        count = ranks->count > 0 ? 0 : lfu_choose(ranks, nodes);
+    }
     if (count > 0) {
+        ranks->proxies = 0;
         keys_count(ranks, nodes, count);
         walk(ranks, nodes, count);
-        code = tell(ranks);
     }
+    if (count > 0 || ranks->proxies > 0) code = tell(ranks);
     kw_free(nodes);
     return code;
 }
@@ -296,6 +327,8 @@ static bool option_take(struct ranks *ranks, struct kw_cli_fleet_target *target,
     case OPT_TOP: return kw_cli_args_number("--top", value, 1, TOP_MAX, &ranks->top);
     case OPT_SHARE: return kw_cli_args_number("--share", value, 1, 100, &ranks->share);
     case OPT_SAMPLE: return kw_cli_args_number("--sample", value, 1, UINT32_MAX, &ranks->sample);
+    case OPT_PROXY: ranks->proxy = value; return true;
+    case OPT_LFU: ranks->lfu = true; return true;
     case OPT_REPLICAS: ranks->replicas = true; return true;
     default: return kw_cli_fleet_target_take(target, id, value);
     }

@@ -14,6 +14,7 @@
 #include "cli/command.h"
 #include "cli/fleet.h"
 #include "cli/grid.h"
+#include "cli/hot.h"
 #include "cli/info.h"
 #include "cli/json.h"
 #include "cli/keys.h"
@@ -21,7 +22,7 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 
-enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
+enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_PROXY, DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
 enum {
     HOT_KEYS = 1000,       /* a slot with fewer is nothing to speak of */
     HOT_PERCENT = 10,      /* of its shard's keys */
@@ -30,6 +31,7 @@ enum {
 
 static const struct kw_cli_option options[] = {
     {"top", "N", "how many of the fullest slots (default 10)", OPT_TOP, 0},
+    KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
     KW_CLI_FLEET_OPTIONS,
 };
 
@@ -51,6 +53,8 @@ struct map {
     struct shard *shards; /* own */
     unsigned long long keys;
     uint64_t top;
+    const char *proxy; /* borrowed; NULL: all */
+    struct kw_cli_hot hot;
     bool counts; /* some server does */
 };
 
@@ -60,6 +64,7 @@ static int help(void) {
                 "Shows which shard has which slots, with its share of the keys and of the memory, and the slots that\n"
                 "have most keys, each with one of them. A slot cannot be divided: its keys share a hash tag, most\n"
                 "likely. On Valkey 8 with `cluster-slot-stats-enabled yes` also the slots that take most time.\n"
+                "The slots that are used most are known from the samples that the proxies take.\n"
                 "HOST:PORT is any Redis node, for when there is no metadata service.\n"
                 "\n",
                 stdout);
@@ -245,6 +250,26 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
     }
 }
 
+static unsigned shard_of(const struct map *map, unsigned slot) {
+    int owner = map->fleet.topology->owner[slot];
+    return owner >= 0 ? map->fleet.nodes[owner].shard : 0;
+}
+
+static void used_print(const struct map *map, unsigned width, struct kw_str *out) {
+    static const char *const titles[] = {">SLOT", "SHARD", ">USES/S"};
+    struct kw_cli_grid grid;
+    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    for (size_t i = 0; i < map->hot.count; i++) {
+        const struct kw_cli_hot_row *row = &map->hot.rows[i];
+        kw_cli_grid_number(&grid, row->slot);
+        kw_cli_grid_number(&grid, shard_of(map, row->slot));
+        kw_cli_grid_number(&grid, row->per_second);
+    }
+    kw_str_append_text(out, "\nSLOTS THAT ARE USED MOST (last minute; their keys: `keyway-cli hotkeys`)\n");
+    kw_cli_grid_print(&grid, width, out);
+    kw_cli_grid_deinit(&grid);
+}
+
 static void print(struct map *map, struct kw_str *out) {
     unsigned columns;
     unsigned rows;
@@ -255,6 +280,7 @@ static void print(struct map *map, struct kw_str *out) {
     kw_str_append_text(out, "\nSLOTS WITH MOST KEYS\n");
     top_print(map, false, columns, out);
     skew_print(map, false, out);
+    if (map->hot.count > 0) used_print(map, columns, out);
     if (!map->counts) return;
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_time);
     names_ask(map);
@@ -294,6 +320,12 @@ static void json(const struct map *map, struct kw_str *out) {
         if (i > 0) kw_str_append_text(out, ", ");
         slot_json(map, &map->slots[i], out);
     }
+    kw_str_append_text(out, "], \"used\": [");
+    for (size_t i = 0; i < map->hot.count; i++) {
+        const struct kw_cli_hot_row *row = &map->hot.rows[i];
+        kw_str_printf(out, "%s{\"slot\": %u, \"shard\": %u, \"per_second\": %lld}", i > 0 ? ", " : "", row->slot,
+                      shard_of(map, row->slot), row->per_second);
+    }
     kw_str_append_text(out, "]}\n");
 }
 
@@ -309,10 +341,8 @@ static int look(struct map *map) {
     map->shards = kw_calloc(map->fleet.shard_count + 1, sizeof(*map->shards));
     for (unsigned i = 0; i < map->fleet.shard_count; i++)
         map->shards[i].primary = map->fleet.nodes[map->fleet.primaries[i]].at;
-    for (unsigned i = 0; i < KW_SLOT_COUNT; i++) {
-        int owner = map->fleet.topology->owner[i];
-        map->slots[i] = (struct slot){.slot = i, .shard = owner >= 0 ? map->fleet.nodes[owner].shard : 0};
-    }
+    for (unsigned i = 0; i < KW_SLOT_COUNT; i++) map->slots[i] = (struct slot){.slot = i, .shard = shard_of(map, i)};
+    kw_cli_hot_ask(&map->hot, &map->fleet, map->proxy, "HOTSLOTS", (unsigned)map->top);
     keys_count(map);
     nodes_ask(map);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
@@ -330,6 +360,7 @@ static void map_free(struct map *map) {
     for (unsigned i = 0; map->slots != NULL && i < KW_SLOT_COUNT; i++) kw_free(map->slots[i].name);
     kw_free(map->slots);
     kw_free(map->shards);
+    kw_cli_hot_deinit(&map->hot);
     kw_cli_fleet_close(&map->fleet);
 }
 
@@ -341,6 +372,10 @@ int kw_cli_command_slots(int argc, char **argv) {
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == OPT_PROXY) {
+            map.proxy = args.value;
+            continue;
+        }
         bool good = id == OPT_TOP ? kw_cli_args_number("--top", args.value, 1, KW_SLOT_COUNT, &map.top)
                                   : kw_cli_fleet_target_take(&target, id, args.value);
         if (!good) return KW_EXIT_USAGE;

@@ -24,9 +24,7 @@ enum { OPT_ONCE = KW_CLI_FLEET_OPT_LAST + 1, OPT_INTERVAL, OPT_PROXY, DEFAULT_IN
 static const struct kw_cli_option options[] = {
     {"once", NULL, "one look, then end", OPT_ONCE, 0},
     {"interval", "N", "seconds from one look to the next (default 1)", OPT_INTERVAL, 0},
-    {"proxy", "HOST:PORT",
-     "a proxy (default: all that the metadata service knows); its\npassword: KEYWAY_REQUIREPASS in the environment",
-     OPT_PROXY, 0},
+    KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
     KW_CLI_FLEET_OPTIONS,
 };
 

@@ -17,7 +17,7 @@
 #include "cli/top.h"
 #include "cluster/catalog/command.h"
 
-enum { PROXY_MS = 2000, REOPEN_MS = 10000 };
+enum { REOPEN_MS = 10000 };
 
 /* ---- counters */
 
@@ -219,13 +219,8 @@ static struct kw_top_source *source_of(struct kw_top *top, const char *address) 
 }
 
 static void proxy_connect(struct kw_top *top, const char *address) {
-    char why[128];
-    struct kw_seed *at = NULL;
-    struct kw_top_source *source = source_of(top, address);
-    if (source->proxy.link != NULL || kw_seeds_parse(&at, address, why, sizeof(why)) < 1) return;
-    source->proxy.link = kw_cli_link_open_at(KW_TLS_PROXIES, at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"),
-                                             PROXY_MS, source->proxy.error, sizeof(source->proxy.error));
-    kw_free(at);
+    struct kw_cli_fleet_node *proxy = &source_of(top, address)->proxy;
+    if (proxy->link == NULL) proxy->link = kw_cli_link_open_proxy(address, proxy->error, sizeof(proxy->error));
 }
 
 static void proxies_find(struct kw_top *top) {
