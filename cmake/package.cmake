@@ -4,6 +4,9 @@ set(KEYWAY_PACKAGE_FILES ${PROJECT_SOURCE_DIR}/cmake/package)
 install(TARGETS keyway-proxy RUNTIME DESTINATION bin COMPONENT keyway-proxy)
 install(TARGETS keyway-meta RUNTIME DESTINATION bin COMPONENT keyway-meta)
 install(TARGETS keyway-cli RUNTIME DESTINATION bin COMPONENT keyway-cli)
+foreach(name keyway-proxy keyway-meta)
+  install(DIRECTORY ${KEYWAY_PACKAGE_FILES}/monitoring/ DESTINATION share/${name} COMPONENT ${name})
+endforeach()
 # The program writes its own completion, so that both are of one version.
 install(CODE [[
   set(folder "$ENV{DESTDIR}${CMAKE_INSTALL_PREFIX}/share/bash-completion/completions")
