@@ -10,6 +10,8 @@ packages_run=(gcc libc6-dev cmake ninja-build ccache pkg-config libuv1-dev libhi
 packages_test=(clang clang-format clang-tidy libclang-rt-dev libcmocka-dev libnghttp2-dev netcat-openbsd openssl python3 python3-redis python3-flask python3-flask-session nodejs npm
     python3-django-redis python3-kombu python3-rq python3-celery ruby-sidekiq php-cli php-redis php-symfony-lock php-symfony-redis-messenger php-illuminate-cache php-illuminate-redis
     shellcheck strace valgrind lua-check)
+# What reads metrics-port.
+packages_test+=(prometheus prometheus-redis-exporter python3-prometheus-client chromium iproute2)
 # What `./dev bench` compares with.
 packages_bench=(haproxy nutcracker etcd-server)
 # What `./dev package` makes the manual pages with.
@@ -132,7 +134,7 @@ packages_policy_set() {
 #!/bin/sh
 # Put here by Keyway's ./dev while it installs packages; goes again right after.
 for word in "\$@"; do
-    case \$word in redis* | valkey* | haproxy* | nutcracker* | etcd*) exit 101 ;; esac
+    case \$word in redis* | valkey* | haproxy* | nutcracker* | etcd* | prometheus*) exit 101 ;; esac
 done
 [ -x $policy_saved ] && exec $policy_saved "\$@"
 exit 0
@@ -151,7 +153,7 @@ packages_policy_restore() {
 packages_install() {
     local service
     local fresh=()
-    for service in redis-server valkey-server "${packages_bench[@]}"; do
+    for service in redis-server valkey-server prometheus prometheus-redis-exporter "${packages_bench[@]}"; do
         [ -n "$(packages_missing "$service")" ] && fresh+=("$service")
     done
     packages_policy_set

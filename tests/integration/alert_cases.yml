@@ -1,0 +1,39 @@
+# For `promtool test rules`: no alert fires in a healthy hour, and each one does when everything has gone wrong.
+rule_files: [../../cmake/package/monitoring/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up', values: 1x60 0x90}
+      - {series: 'keyway_build_info', values: 1x60}
+      - {series: 'keyway_slots_served', values: 16384x60 8192x90}
+      - {series: 'keyway_requests_total', values: 0+1000x150}
+      - {series: 'keyway_errors_total{code="WRONGTYPE"}', values: 0+500x150}
+      - {series: 'keyway_errors_total{code="TIMEOUT"}', values: 0x60 0+50x90}
+      - {series: 'keyway_node_up', values: 1x60 0x90}
+      - {series: 'keyway_node_replication_up', values: 1x60 0x90}
+      - {series: 'keyway_node_replication_lag_bytes', values: 500x60 50000000x90}
+      - {series: 'keyway_node_memory_bytes', values: 95x150}
+      - {series: 'keyway_node_max_memory_bytes', values: 0x60 100x90}
+      - {series: 'keyway_node_request_duration_seconds_bucket{le="0.001"}', values: 0+10x60 600x90}
+      - {series: 'keyway_node_request_duration_seconds_bucket{le="1"}', values: 0+10x150}
+      - {series: 'keyway_node_request_duration_seconds_bucket{le="+Inf"}', values: 0+10x150}
+      - {series: 'keyway_meta_commit_duration_seconds_bucket{le="0.001"}', values: 0+10x60 600x90}
+      - {series: 'keyway_meta_commit_duration_seconds_bucket{le="1"}', values: 0+10x150}
+      - {series: 'keyway_meta_commit_duration_seconds_bucket{le="+Inf"}', values: 0+10x150}
+      - {series: 'keyway_worker_cpu_seconds_total', values: 0x60 0+59x90}
+      - {series: 'keyway_connected_clients', values: 10x60 99x90}
+      - {series: 'keyway_max_clients', values: 100x150}
+      - {series: 'keyway_auth_failures_total', values: 0x60 0+100x90}
+      - {series: 'keyway_metadata_up', values: 1x60 0x90}
+      - {series: 'keyway_meta_has_leader', values: 1x60 0x90}
+      - {series: 'keyway_meta_is_leader', values: 1x150}
+      - {series: 'keyway_meta_members', values: 3x150}
+      - {series: 'keyway_meta_members_connected', values: 3x60 2x90}
+      - {series: 'keyway_meta_term', values: 0x60 0+1x90}
+      - {series: 'keyway_meta_disk_free_bytes', values: 9000000000x60 1000x90}
+      - {series: 'keyway_meta_warnings', values: 0x60 1x90}
+      - {series: 'keyway_meta_slots_to_move', values: 100-1x60 40x90}
+      - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
+    promql_expr_test:
+      - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 20}]}

@@ -1,0 +1,72 @@
+#!/usr/bin/python3
+"""
+screenshots.py FOLDER [SECONDS]: starts a cluster, gives it traffic, locks and a slot move for so long (default 300), and
+takes pictures of the status page: desktop and phone, light and dark, healthy and with a dead shard. readme.png is
+docs/status-page.png.
+"""
+
+import math
+import os
+import random
+import sys
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "integration"))
+
+import harness
+import meta_harness
+import web
+
+
+def command():
+    rank = int(random.paretovariate(0.5))
+    return random.choice([("GET", "product:%d" % rank), ("HINCRBY", "cart:%d" % (4200 + rank), "items", 1),
+                          ("SET", "session:%d" % random.randrange(50000), "x" * 100), ("ZINCRBY", "board:%d" % rank, 1, "ann")])
+
+
+def traffic(proxy, seconds):
+    clients, end = [proxy.client() for _ in range(24)], time.monotonic() + seconds
+    while (now := time.monotonic()) < end:
+        random.choice(clients).pipeline([command() for _ in range(int(30 + 10 * math.sin(now / 35) + 4 * math.sin(now / 9)))])
+        time.sleep(0.01)
+    return clients
+
+
+def main(folder, seconds="300"):
+    cluster, meta = harness.Cluster(3, 1, config={"appendonly": "yes"}), meta_harness.MetaCluster(3, start=False)
+    for node in meta.nodes:
+        node.directives |= {"metrics-port": harness.free_port()}
+    meta.start()
+    meta.wait_leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+    port, settings = harness.free_port(), {"meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
+    proxy, other = (harness.Proxy(cluster, {**settings, "metrics-port": p}) for p in (port, 0))
+    traffic(other, 1)
+    browser = web.Browser()
+    clients = traffic(proxy, float(seconds))
+    for i, c in enumerate(clients[:7]):
+        c.cmd("LOCK", "ACQUIRE", ("invoice:2041", "cron:reports", "deploy")[i * i % 7 % 3], "OWNER", "worker-%d" % i, "PX", 600000, "WAIT", 600000)
+    c = clients[-1]
+    c.ok("EVAL", "for i = 1, 5e6 do end", 1, "board:1")
+    c.ok("KEYWAY", "RESHARD", 2000, "FROM", cluster.primary_of(0).addr, "TO", cluster.primary_of(1).addr)
+    harness.wait_until(lambda: b"moved=0" not in c.ok("KEYWAY", "OPS")[0][-1])
+    c.ok("KEYWAY", "PAUSE", "move")
+
+    def shoot(name, url="http://127.0.0.1:%d/" % port, height=None, **view):
+        browser.open(url, **view)
+        browser.wait_text("#hotKeys", "Share")
+        browser.screenshot(os.path.join(folder, name + ".png"), height)
+        assert not browser.complaints(), browser.complaints()
+
+    shoot("readme", width=1200, height=910)
+    for scheme in ("light", "dark"):
+        shoot("desktop-" + scheme, scheme=scheme)
+        shoot("phone-" + scheme, scheme=scheme, width=390)
+    primary = cluster.primary_of(2)
+    for node in cluster.replicas_of(primary) + [primary]:
+        node.kill()
+    shoot("meta-degraded", "http://default:%s@127.0.0.1:%d/" % (meta_harness.SECRET, meta.followers()[0].directives["metrics-port"]), scheme="dark")
+    browser.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
