@@ -52,6 +52,9 @@ int kw_stream_open(struct kw_stream *stream, int fd);
 int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host);
 bool kw_stream_in_handshake(const struct kw_stream *stream);
 
+/* Appends the common name of the peer's verified certificate, as UTF-8. False: it has none, or several. */
+bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out);
+
 /* kw_stream_open for a socket that was dialled, with TLS if that is set for such peers. Starts reading. */
 int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host);
 

@@ -33,6 +33,7 @@ struct kw_stream_tls {
     struct kw_stream *stream; /* borrowed until it is closed */
     SSL *ssl;                 /* own */
     int fd;
+    struct sockaddr_storage peer; /* for the log: after a reset the kernel does not tell */
     uv_timer_t timer;
     struct kw_str early;      /* own; written before the handshake was done */
     struct kw_str why;        /* own; the failure of TLS, if `end` is UV_EPROTO */
@@ -130,8 +131,7 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     kw_tls_count(accepted, KW_TLS_FAILED);
     if (!accepted) return;
     char name[INET6_ADDRSTRLEN + 16];
-    struct sockaddr_storage peer = kw_stream_peer(tls->stream);
-    kw_address_print((struct sockaddr *)&peer, name, sizeof(name));
+    kw_address_print((struct sockaddr *)&tls->peer, name, sizeof(name));
     kw_log_limited(&limit, KW_LOG_WARNING, "connection from %s closed in its handshake: %s. See docs/tls.md", name,
                    tls->why.data);
 }
@@ -300,6 +300,7 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
     tls->stream = stream;
     tls->ssl = ssl;
     tls->fd = kw_stream_fd(stream);
+    tls->peer = kw_stream_peer(stream);
     BIO_set_data(bio, tls);
     SSL_set_bio(ssl, bio, bio);
     uv_timer_init(stream->tcp.loop, &tls->timer);
@@ -310,6 +311,21 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
 
 bool kw_stream_in_handshake(const struct kw_stream *stream) {
     return stream->tls && !stream->tls->secured;
+}
+
+bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out) {
+    const X509 *cert = stream->tls ? SSL_get0_peer_certificate(stream->tls->ssl) : NULL;
+    if (!cert || SSL_get_verify_result(stream->tls->ssl) != X509_V_OK) return false;
+    const X509_NAME *subject = X509_get_subject_name(cert);
+    int at = X509_NAME_get_index_by_NID(subject, NID_commonName, -1);
+    if (at < 0 || X509_NAME_get_index_by_NID(subject, NID_commonName, at) >= 0) return false;
+    unsigned char *text = NULL;
+    int len = ASN1_STRING_to_UTF8(&text, X509_NAME_ENTRY_get_data(X509_NAME_get_entry(subject, at)));
+    bool good = len > 0 && !memchr(text, '\0', (size_t)len);
+    if (good) kw_str_append(out, text, (size_t)len);
+    OPENSSL_free(text);
+    ERR_clear_error();
+    return good;
 }
 
 void kw_stream_notify_close(struct kw_stream *stream) {

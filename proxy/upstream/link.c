@@ -58,6 +58,20 @@ static void on_closed(struct kw_stream *stream) {
     kw_free(link);
 }
 
+static void start_connect(struct kw_link *link);
+
+static void set_connect_deadline(struct kw_link *link) {
+    link->connect_deadline_us =
+        kw_worker_now_us(link->worker) + kw_server_limits(link->worker->server)->connect_timeout_us;
+}
+
+static void pass_turn_on(struct kw_link *link) {
+    struct kw_link *next = kw_handshakes_leave(link);
+    if (!next) return;
+    set_connect_deadline(next);
+    start_connect(next);
+}
+
 void kw_link_close(struct kw_link *link, const char *why) {
     if (link->closing) return;
     link->closing = true;
@@ -70,6 +84,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_NOTICE, "node %s: %s", node->addr, why);
     }
+    pass_turn_on(link);
     kw_upstream_forget(link);
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
@@ -129,6 +144,7 @@ static void on_connected(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
     link->connected = true;
+    pass_turn_on(link);
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.served = kw_stream_peer(&link->stream); /* for when its name cannot be resolved any more */
@@ -230,9 +246,9 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
     link->node = node;
     link->kind = kind;
     link->resp = 2;
-    link->connect_deadline_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->connect_timeout_us;
+    set_connect_deadline(link);
     kw_stream_init(&link->stream, &worker->loop, &stream_user);
-    start_connect(link);
+    if (kw_handshakes_enter(link)) start_connect(link);
     link->next = node->all;
     if (node->all) node->all->prev = link;
     node->all = link;

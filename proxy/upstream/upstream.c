@@ -16,6 +16,7 @@
 #include "proxy/upstream/script_kill.h"
 
 enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_ROOM_US = 50 * 1000 };
+enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* there a new link costs a handshake */
 
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
@@ -216,7 +217,7 @@ void kw_link_put_private(struct kw_link *link) {
     if (link->closing || !node) return;
     link->owner = NULL;
     link->owner_ref = NULL;
-    if (is_used(link) || node->idle_private_count >= PRIVATE_IDLE_MAX) {
+    if (is_used(link) || node->idle_private_count >= (link->stream.tls ? PRIVATE_IDLE_MAX_TLS : PRIVATE_IDLE_MAX)) {
         kw_link_close(link, "not needed any more");
         return;
     }
@@ -271,7 +272,8 @@ static void check_held(struct kw_link *link, uint64_t now_us) {
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (!link->connected) {
-        if (now_us >= link->connect_deadline_us) kw_link_close(link, "connect timed out");
+        bool late = now_us >= link->connect_deadline_us && !kw_handshakes_advance(link, now_us);
+        if (late) kw_link_close(link, "connect timed out");
         return;
     }
     if (link->login) kw_login_tick(link);

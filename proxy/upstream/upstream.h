@@ -21,6 +21,7 @@
 #include "lua/sent_scripts.h"
 #include "proxy/thread/request.h"
 #include "proxy/upstream/confirm.h"
+#include "proxy/upstream/handshakes.h"
 #include "proxy/upstream/login.h"
 #include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
@@ -85,6 +86,7 @@ struct kw_node {
     enum kw_client_user client_user;
     unsigned credentials; /* of struct kw_limits, when client_user was learned */
     uint64_t connect_not_before_us;
+    struct kw_handshakes handshakes;
     struct kw_rtt rtt; /* for read-from nearest */
     char last_error[96];
     struct kw_node_errors errors; /* not logged yet */
@@ -130,6 +132,7 @@ struct kw_link {
     uint64_t node_client_id;           /* CLIENT ID of this connection at its node; 0: not known (yet) */
     uint32_t run;                      /* names the node's process; 0: not known (yet). See node_run.h */
     uint64_t connect_deadline_us;
+    struct kw_handshake_turn turn;
     uint64_t last_read_us;
     uint64_t resumed_us; /* when reading went on after a pause; 0: it was never paused */
     uint64_t idle_since_us;

@@ -50,6 +50,26 @@ class TlsEverywhere(harness.ProxyTest):
         self.assertEqual(blocked.read(), [b"jobs", b"job"])
         self.assertIsInstance(c("LOCK", "ACQUIRE", "door", "OWNER", "ann", "PX", 1000), int)
 
+    def test_blocked_clients_do_not_flood_a_node_with_handshakes(self):
+        cluster = harness.Cluster(1, machines=[MACHINE])
+        self.addCleanup(cluster.stop)
+        proxy = self.start_proxy({"workers": 1, "tls-cluster": "yes", "connect-timeout": 60000, **ADMIN.directives()}, cluster)
+        node, (c, *clients) = cluster.nodes[0], [proxy.client() for _ in range(61)]
+        wait_until(lambda: c.ok("SET", "warm", "up") and all(client("PING") for client in clients))
+        before = len(os.listdir("/proc/%d/fd" % proxy.pid))
+        node.freeze()
+        for client in clients:
+            self.addCleanup(client.close)
+            client.cmd("BLPOP", "jobs", 0)
+        wait_until(lambda: c("CLIENT", "LIST").count(b"cmd=blpop") == 60)
+        self.assertLess(len(os.listdir("/proc/%d/fd" % proxy.pid)) - before, 10)
+        for client in clients[::2]:
+            client.close()
+        node.thaw()
+        with c:
+            c.ok("RPUSH", "jobs", *["job"] * 60)
+        self.assertEqual([client.read() for client in clients[1::2]], [[b"jobs", b"job"]] * 30)
+
     def test_cli_looks_at_everything(self):
         wait_until(lambda: self.address in self.at_meta("status", good=None))
         for words in (["doctor"], ["top", "--once"], ["slots"], ["bigkeys"], ["meta", "list"], ["lock", "list"]):
