@@ -10,6 +10,12 @@ bool kw_arg_is(const struct kw_arg *arg, const char *word) {
     return arg->data && arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
 }
 
+bool kw_arg_is_option(const struct kw_arg *arg, const char *word) {
+    size_t len = strlen(word);
+    if (!arg->data || arg->len < len || (arg->len > len && arg->data[len])) return false;
+    return strncasecmp(arg->data, word, len) == 0;
+}
+
 bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     char text[32];
     if (arg->len == 0 || arg->len >= sizeof(text)) return false;

@@ -30,6 +30,8 @@ static inline size_t kw_digits(const char *at, const char *end) {
 
 /* Whether the argument is `word`, ignoring case. */
 bool kw_arg_is(const struct kw_arg *arg, const char *word);
+/* The same as a server compares the options of a command: whatever follows a NUL does not count. */
+bool kw_arg_is_option(const struct kw_arg *arg, const char *word);
 /* Parses the argument as an integer, by Redis's rules. False when it is not one. */
 bool kw_arg_int(const struct kw_arg *arg, long long *out);
 

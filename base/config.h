@@ -40,7 +40,8 @@ enum kw_config_flag {
     KW_CONFIG_MUTABLE = 1,  /* CONFIG SET may change it; otherwise it is set only at start */
     KW_CONFIG_VOLATILE = 2, /* call `apply` even for an unchanged value, which may name a file that has changed */
     KW_CONFIG_OCTAL = 4,    /* an INT in octal (file modes) */
-    KW_CONFIG_MASKED = 8    /* a LIST or TABLE with secrets: treated like SECRET */
+    KW_CONFIG_MASKED = 8,   /* a LIST or TABLE with secrets: treated like SECRET */
+    KW_CONFIG_UNIQUE = 16   /* a TABLE in which a second entry with the same first word is an error */
 };
 
 struct kw_config_row {
@@ -217,6 +218,19 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
  */
 int kw_config_rewrite_text(struct kw_config *cfg, const char *path, const char *old, size_t old_len, char **out,
                            size_t *out_len, struct kw_config_error *err);
+
+/*
+ * Gives a TABLE that is set only at start the entries that CONFIG REWRITE shall write: one a line, with single blanks
+ * between words that have none.
+ */
+void kw_config_table_replace(struct kw_config *cfg, const char *name, const char *lines);
+
+/* ---- other files that belong to the configuration ---- */
+
+/* Reads a whole open file, at most KW_CONFIG_FILE_MAX bytes. *data is own. `name` is for the error text. */
+int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err);
+/* Replaces a file as kw_config_rewrite does with one that has secrets. */
+int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err);
 
 /* ---- pages from the table: config_help.c ---- */
 

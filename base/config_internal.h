@@ -152,7 +152,5 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
 int kw_config_load_text_at(struct kw_config *cfg, const char *source, const char *path, const char *text, size_t len,
                            struct kw_config_error *err);
 int kw_config_load_stdin(struct kw_config *cfg, struct kw_config_error *err);
-/* Reads a whole open file, at most KW_CONFIG_FILE_MAX bytes. *data is own. `name` is for the error text. */
-int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err);
 
 #endif

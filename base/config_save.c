@@ -157,3 +157,15 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
     free(real); /* realpath() allocates with malloc() */
     return rc;
 }
+
+int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err) {
+    struct stat like;
+    if (len > KW_CONFIG_FILE_MAX) {
+        kw_config_fail(err, "'%.200s' would be too large to be read again", path);
+        return KW_ELIMIT;
+    }
+    char *real = realpath(path, NULL);
+    int rc = save(real ? real : path, stat(path, &like) == 0 ? &like : NULL, true, data, len, err);
+    free(real);
+    return rc;
+}

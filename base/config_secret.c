@@ -28,7 +28,7 @@ int kw_config_load_environment(struct kw_config *cfg, struct kw_config_error *er
     for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
         char variable[NAME_BYTES];
-        if (!kw_config_is_secret(row)) continue;
+        if (!kw_config_is_secret(row) || row->type == KW_CONFIG_TABLE) continue; /* KEYWAY_USER may mean anything */
         variable_of(row, variable);
         char *value = getenv(variable);
         if (!value || !value[0]) continue;

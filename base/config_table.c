@@ -103,6 +103,10 @@ static int merge(const struct kw_config_row *row, const char *table, const char 
     const char *line, *cursor = table, *end = table + strlen(table);
     size_t len, entry_len = strlen(entry), entries = 0;
     bool placed = false;
+    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(table, entry, entry_len, &len)) {
+        snprintf(why, why_size, "Duplicate %s found: it can be defined only once", row->name);
+        return KW_EINVALID;
+    }
     while (kw_config_line_next(&cursor, end, &line, &len)) {
         bool replaces = same_key(line, len, entry, entry_len);
         if (!placed && (replaces || goes_before(row, entry, entry_len, line, len))) {
@@ -214,4 +218,19 @@ int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct
         kw_config_words_deinit(&words);
     }
     return rc;
+}
+
+void kw_config_table_replace(struct kw_config *cfg, const char *name, const char *lines) {
+    const struct kw_config_row *row = kw_config_find(cfg, name, strlen(name));
+    struct kw_config_text text = {0};
+    while (*lines) {
+        size_t len = strcspn(lines, " \n");
+        kw_config_text_word(&text, lines, len);
+        lines += len;
+        if (*lines && *++lines) kw_config_text_append(&text, lines - 1, 1);
+    }
+    struct kw_config_value value = {.text = kw_config_text_take(&text)};
+    KW_ASSERT(row && value.text);
+    kw_config_value_swap(cfg, row, &value);
+    kw_config_value_deinit(row, &value);
 }

@@ -4,6 +4,8 @@ kw_library(kw_lua DEPENDS kw_cluster)
 file(GLOB library CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/library/*.lua)
 kw_embed(kw_lua kw_library_text lua/library.h ${library})
 
+kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.lua)
+
 # The steps of work over several slots: each file as a string, see across/texts.h.
 file(GLOB steps CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/across/*.lua)
 foreach(step ${steps})

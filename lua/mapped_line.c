@@ -20,6 +20,7 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/names/rules.h"
+#include "lua/shebang.h"
 #include "lua/tokens.h"
 
 enum { CLASS_BYTES = 4, WORDS_MAX = 64 };
@@ -286,16 +287,9 @@ static void add_line(const char *text, size_t len, const char *names, struct kw_
     }
 }
 
-/* Where the script begins behind "#!lua". */
-static size_t behind_shebang(const char *text, size_t len) {
-    if (len < 2 || memcmp(text, "#!", 2) != 0) return 0;
-    const char *line_end = memchr(text, '\n', len);
-    return line_end ? (size_t)(line_end - text) + 1 : len;
-}
-
 enum kw_script_fit kw_script_add_line(const char *text, size_t len, const char *names, struct kw_str *out,
                                       const char **why) {
-    size_t from = behind_shebang(text, len);
+    size_t from = kw_script_behind_shebang(text, len);
     *why = forbidden_in(text + from, len - from);
     if (*why) return KW_SCRIPT_REFUSED;
     if (is_plain(text + from, len - from, names != NULL)) return KW_SCRIPT_PLAIN;
@@ -307,7 +301,7 @@ enum kw_script_fit kw_script_add_line(const char *text, size_t len, const char *
 
 bool kw_script_find_line(const char *text, size_t len, size_t *at, size_t *line) {
     static const char ends[] = " end)(redis) ", server[] = "local server=redis ";
-    *at = behind_shebang(text, len);
+    *at = kw_script_behind_shebang(text, len);
     text += *at;
     len -= *at;
     const char *end = memmem(text, len, ends, sizeof(ends) - 1);

@@ -19,3 +19,9 @@ bool kw_script_declares_no_writes(const char *text, size_t len) {
     }
     return false;
 }
+
+size_t kw_script_behind_shebang(const char *text, size_t len) {
+    if (len < 2 || memcmp(text, "#!", 2) != 0) return 0;
+    const char *line_end = memchr(text, '\n', len);
+    return line_end ? (size_t)(line_end - text) + 1 : len;
+}

@@ -8,4 +8,7 @@
 /* Whether the script declares that it only reads. */
 bool kw_script_declares_no_writes(const char *text, size_t len);
 
+/* Where the script begins behind "#!lua". */
+size_t kw_script_behind_shebang(const char *text, size_t len);
+
 #endif

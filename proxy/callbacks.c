@@ -4,6 +4,7 @@
  * has to find its way back to the client. So a lower folder declares a table of
  * the functions that it needs, and this file fills the table.
  */
+#include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/run.h"
@@ -67,6 +68,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .own_link = own_link,
     .blocked_piece = kw_delivery_piece,
     .published = kw_publish_count,
+    .script_reply = kw_restricted_script_reply,
     .name = client_name,
     .address = client_address,
 };

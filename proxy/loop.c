@@ -13,8 +13,10 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "cluster/acl/users.h"
 #include "lua/mapper.h"
 #include "proxy/across/engine.h"
+#include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/family_stats.h"
 #include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
@@ -204,6 +206,7 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->home_slot = -1;
     worker->node_table_size = NODE_TABLE_FIRST;
     worker->node_table = kw_calloc(NODE_TABLE_FIRST, sizeof(struct kw_node *));
+    worker->users = kw_server_users(server);
     kw_request_parse_init(&worker->parse);
     int err = uv_loop_init(&worker->loop);
     if (err) return KW_EIO;
@@ -227,6 +230,8 @@ void kw_worker_join(struct kw_worker *worker) {
 }
 
 void kw_worker_deinit(struct kw_worker *worker) {
+    kw_restricted_scripts_free(worker);
+    kw_users_unref(worker->users);
     uv_mutex_destroy(&worker->mailbox_lock);
 }
 

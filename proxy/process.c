@@ -46,6 +46,7 @@
 #include "proxy/thread/history.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
+#include "proxy/users/keeper.h"
 
 enum { OPEN_LATE_MS = 500, FAMILIES_LATE_MS = 3000, TICK_MS = 1000 };
 
@@ -138,6 +139,13 @@ int kw_apply_cross_slot(void *process, char *why KW_UNUSED, size_t why_size KW_U
     return 0;
 }
 
+int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+    struct kw_process *of = process;
+    settings_changed(of);
+    kw_keeper_requirepass(of->server.keeper);
+    return 0;
+}
+
 int kw_apply_maxclients(void *process, char *why, size_t why_size) {
     struct kw_process *of = process;
     return kw_client_limit_set(&of->server.client_limit, of->settings, why, why_size);
@@ -166,6 +174,16 @@ static void on_families_known(void *ctx) {
     open_if_known(process);
 }
 
+/* Workers learn where the nodes are only when it is known who may use them. */
+static void share_topology(void *ctx) {
+    struct kw_process *process = ctx;
+    if (!process->topology || !kw_keeper_is_settled(process->server.keeper)) return;
+    for (unsigned i = 0; i < process->server.worker_count; i++)
+        kw_worker_post_topology(&process->server.workers[i], process->topology);
+    process->topology_known = true;
+    open_if_known(process);
+}
+
 static void on_topology(void *ctx, struct kw_topology *topology) {
     struct kw_process *process = ctx;
     if (process->stopping) return;
@@ -177,14 +195,18 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     const char *version = topology->server_version;
     kw_command_accept_newer(strcmp(topology->server_name, "redis") != 0 || strtod(version, NULL) > 7.05);
     kw_client_limit_nodes(&process->server.client_limit, process->settings, topology->node_count);
-    for (unsigned i = 0; i < process->server.worker_count; i++)
-        kw_worker_post_topology(&process->server.workers[i], topology);
     if (!process->settings->meta_nodes[0] && !process->fingerprint && topology->primary_count > 0) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
-    process->topology_known = true;
-    open_if_known(process);
+    kw_keeper_topology(process->server.keeper, topology);
+    share_topology(process);
+}
+
+static int learn_commands(void *ctx, const struct redisReply *reply) {
+    int learned = kw_command_learn_reply(reply);
+    kw_keeper_commands_learned(((struct kw_process *)ctx)->server.keeper);
+    return learned;
 }
 
 static void on_stranded(void *ctx) {
@@ -230,6 +252,7 @@ static bool may_accept(void *ctx, int fd) {
 
 static void on_open_late(uv_timer_t *timer) {
     struct kw_process *process = timer->data;
+    if (process->late) kw_keeper_stop_waiting(process->server.keeper);
     process->families_known |= process->late || !process->settings->meta_nodes[0];
     process->topology_known = process->late = true;
     if (!process->families_known) uv_timer_start(timer, on_open_late, FAMILIES_LATE_MS, 0);
@@ -259,6 +282,7 @@ static void on_all_joined(uv_async_t *handle) {
     on_wakeup(handle);
     if (!done || uv_is_closing((uv_handle_t *)handle)) return;
     kw_status_close(process->status);
+    kw_keeper_close(process->server.keeper);
     if (process->server.follow) {
         kw_follow_close(process->server.follow, on_follow_closed, process);
     } else {
@@ -393,7 +417,7 @@ static int start_discovery(struct kw_process *process) {
         .own_id = process->run_id,
         .on_stranded = on_stranded,
         .on_topology = on_topology,
-        .learn = kw_command_learn_reply,
+        .learn = learn_commands,
         .ctx = process,
     };
     int err = kw_discovery_new(&process->discovery, &process->loop, &options);
@@ -420,6 +444,7 @@ static int start_follow(struct kw_process *process) {
         .families = {kw_families_work_enter, on_families_known, process->families, process},
         .on_report = kw_status_report,
         .report_ctx = process->status,
+        .on_users = kw_keeper_refresh,
     };
     int err = kw_follow_start(&process->server.follow, &process->loop, &options);
     if (err) fprintf(stderr, "keyway-proxy: meta-nodes '%s': %s\n", settings->meta_nodes, kw_error_text(err));
@@ -469,6 +494,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->server.meta_nodes = settings->meta_nodes;
     process->server.meta_secret = settings->meta_secret;
     process->server.lock_prefix = settings->lock_prefix;
+    process->server.aclfile = settings->aclfile;
     process->settings = settings;
     process->server.scripts = kw_scripts_new();
     process->server.advice = kw_advice_new();
@@ -485,6 +511,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
     settings_changed(process);
     kw_config_bind(cfg, process);
+    process->server.keeper = kw_keeper_new(&process->loop, &process->server, settings, share_topology, process);
+    if (!process->server.keeper) return 1;
     if (open_listeners(process) || check_seeds(process)) return 1;
     if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
     kw_pidfile_write(settings->pidfile);
@@ -523,6 +551,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_receivers_free(process->server.receivers);
     kw_limits_free(atomic_load(&process->server.limits));
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);
+    kw_keeper_free(process->server.keeper);
     kw_families_work_free(process->families);
     kw_free(process->server.workers);
     uv_mutex_destroy(&process->server.mailbox_lock);

@@ -22,6 +22,7 @@ static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
+static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
 static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL};
 
 static int valid_nodes(const char *value, char *why, size_t why_size) {
@@ -124,10 +125,14 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("databases", databases, 0, "16", 1, 16, "databases", "Databases that clients may SELECT; 0 is spread over all shards, each other one lies whole on one shard, where every command may combine its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 that are spread over all shards like database 0: those that are only a cache; the same at all proxies, and set before the first key there", valid_spread, NULL),
     TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
-    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give; empty is none", NULL, kw_apply_limits),
+    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give, as the user default; empty is none", NULL, kw_apply_requirepass),
     TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "A second password that is accepted, while clients change from one to the other; empty is none", NULL, kw_apply_limits),
 #include "base/tls/settings_table.inc"
     INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "As cluster-port, for cluster clients that speak TLS; 0 is none", NULL),
+    TEXT("user", KW_CONFIG_TABLE, users, KW_CONFIG_MASKED | KW_CONFIG_UNIQUE, "", "A user, NAME and the rules of ACL SETUSER, see docs/users.md; with meta-nodes these count only while the service has no users", NULL, NULL),
+    TEXT("aclfile", KW_CONFIG_STRING, aclfile, 0, "", "File with such lines, in place of them; for ACL LOAD and ACL SAVE; empty is none", NULL, NULL),
+    ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Whether a new user has no channels, or all", NULL),
+    INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Length of ACL LOG", kw_apply_limits),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Class, hard limit, soft limit, soft seconds: a client with more unread is closed; 0 is no limit, as in Redis", NULL, kw_apply_limits},
     TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "What all clients together may make the proxy hold, a size or a share of the memory that the process may use; beyond it the client that holds most is closed; 0 is no limit", valid_share, kw_apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Bytes of requests that may be held for a client while they are received, or wait behind a command that blocks; beyond it is closed"),
@@ -201,7 +206,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
         .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .cluster_emulation = settings->cluster_emulation == KW_EMULATION_YES,
-        .needs_password = settings->requirepass[0] != '\0',
+        .acllog_max_len = (size_t)settings->acllog_max_len,
         .slowlog_slower_us = settings->slowlog_slower_us,
         .slowlog_max_len = (size_t)settings->slowlog_max_len,
         .script_slow_us = settings->script_slow_ms ? (uint64_t)settings->script_slow_ms * 1000 : UINT64_MAX,

@@ -57,6 +57,9 @@ struct kw_settings {
     char *databases_spread;
     char *families;
     char *requirepass, *requirepass_also;
+    char *users, *aclfile;
+    int acl_all_channels;
+    long long acllog_max_len;
     char *output_limits;
     char *clients_memory;
     long long query_buffer_limit;
@@ -103,7 +106,7 @@ struct kw_limits {
     bool cross_slot; /* commands over several slots are served in one step */
     bool mset_atomic;
     long long cross_slot_max_bytes;
-    bool needs_password;
+    size_t acllog_max_len;
     bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */
     struct kw_proxies proxies; /* own; empty: this proxy alone */
     /* Which of `proxies` do not answer, one bit each. The main thread changes this; all else here is immutable. */
@@ -126,6 +129,7 @@ extern const size_t kw_settings_row_count;
 /* What a changed setting brings about, in process.c; `process` is its struct kw_process. 0, or a code and why not. */
 int kw_apply_limits(void *process, char *why, size_t why_size);
 int kw_apply_cross_slot(void *process, char *why, size_t why_size);
+int kw_apply_requirepass(void *process, char *why, size_t why_size);
 int kw_apply_maxclients(void *process, char *why, size_t why_size);
 int kw_apply_log(void *process, char *why, size_t why_size);
 

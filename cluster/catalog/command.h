@@ -156,6 +156,21 @@ struct kw_key_spec {
     const char *notes; /* may be NULL */
 };
 
+/* Functions that find the keys where key specs do not suffice, like `getkeys_proc` in the servers. */
+enum kw_key_extractor {
+    KW_EXTRACT_NONE,
+    KW_EXTRACT_SORT,
+    KW_EXTRACT_SORT_RO,
+    KW_EXTRACT_MIGRATE,
+    KW_EXTRACT_GEORADIUS,
+    KW_EXTRACT_XREAD,
+    KW_EXTRACT_SET,
+    KW_EXTRACT_BITFIELD,
+    KW_EXTRACT_NUMKEYS_1,     /* NAME numkeys key... */
+    KW_EXTRACT_NUMKEYS_2,     /* NAME x numkeys key... */
+    KW_EXTRACT_STORE_NUMKEYS, /* NAME destination numkeys key... */
+};
+
 struct kw_command {
     const char *name; /* lower case; a subcommand is "config|get" */
     unsigned name_len;
@@ -167,7 +182,7 @@ struct kw_command {
     uint32_t acl_categories;           /* KW_ACL_ flags */
     int first_key, last_key, key_step; /* as in COMMAND */
     bool keys_simple;                  /* first_key, last_key and key_step give the positions of all keys */
-    uint8_t extractor;                 /* used only by command_keys.c */
+    uint8_t extractor;                 /* enum kw_key_extractor */
     enum kw_command_origin origin;
     const struct kw_key_spec *key_specs;
     unsigned key_spec_count;
@@ -245,6 +260,16 @@ int kw_command_keys(const struct kw_command *cmd, const struct kw_arg *argv, siz
  */
 int kw_command_keys_early(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, size_t have,
                           struct kw_key_positions *out);
+
+/*
+ * Finds keys in the order of the server, for COMMAND GETKEYS. Unlike kw_command_keys(), it returns 0 for any request
+ * without keys, be it valid or not. `flags` gets the KW_KEY_ flags of each key, and may be NULL.
+ */
+int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                              struct kw_key_positions *out, struct kw_key_positions *flags);
+
+/* Whether any form of the command has keys. COMMAND GETKEYS checks this first. */
+bool kw_command_has_keys(const struct kw_command *cmd);
 
 /* ---- Learning commands that the table does not have. Learning takes a lock; look-ups never wait. */
 

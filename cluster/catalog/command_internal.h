@@ -7,21 +7,6 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 
-/* Functions that find the keys where key specs do not suffice, like `getkeys_proc` in the servers. */
-enum kw_key_extractor {
-    KW_EXTRACT_NONE,
-    KW_EXTRACT_SORT,
-    KW_EXTRACT_SORT_RO,
-    KW_EXTRACT_MIGRATE,
-    KW_EXTRACT_GEORADIUS,
-    KW_EXTRACT_XREAD,
-    KW_EXTRACT_SET,
-    KW_EXTRACT_BITFIELD,
-    KW_EXTRACT_NUMKEYS_1,     /* NAME numkeys key... */
-    KW_EXTRACT_NUMKEYS_2,     /* NAME x numkeys key... */
-    KW_EXTRACT_STORE_NUMKEYS, /* NAME destination numkeys key... */
-};
-
 /* A name as two integers, in lower case. For names of up to 16 bytes they are equal exactly when the names are. */
 struct kw_name_words {
     uint64_t head; /* first 8 bytes, zero padded, little endian */
@@ -81,16 +66,6 @@ static inline const char *kw_command_own_name(const struct kw_command *cmd, size
 unsigned kw_command_learned_count(void);
 const struct kw_command *kw_command_learned_at(unsigned n);
 const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope);
-
-/*
- * Finds keys in the order of the server, for COMMAND GETKEYS. Unlike kw_command_keys(), it returns 0 for any request
- * without keys, be it valid or not. `flags` gets the KW_KEY_ flags of each key, and may be NULL.
- */
-int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                              struct kw_key_positions *out, struct kw_key_positions *flags);
-
-/* Whether any form of the command has keys. COMMAND GETKEYS checks this first. */
-bool kw_command_has_keys(const struct kw_command *cmd);
 
 /* ---- Parts of the replies to COMMAND (command_reply.c, command_docs.c). */
 

@@ -63,7 +63,7 @@ static const struct kw_arg *arg_at(struct scan *scan, long i) {
 
 static bool arg_is(struct scan *scan, long i, const char *word) {
     const struct kw_arg *arg = arg_at(scan, i);
-    return arg && arg->data && arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
+    return arg && kw_arg_is_option(arg, word);
 }
 
 /*

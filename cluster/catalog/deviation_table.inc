@@ -58,7 +58,7 @@ GENERAL("One proxy process",
         "CLIENT LIST, KILL, PAUSE and UNBLOCK, CLIENT TRACKING with REDIRECT, MONITOR, SLOWLOG and PUBSUB NUMPAT know the clients of this process, with all its workers, and not those of other proxies. Client ids are unique in one process. The counters of INFO that are no sums over the shards are of this process: clients, commands, errors, network.")
 GENERAL("Invalidations",
         "A client that tracks is also told to forget everything when something may have been missed: a link was lost, or a slot has a new owner. One that reads while FLUSHALL or FLUSHDB runs may be told so by each shard, not once in all.")
-GENERAL("Users", "There is one user, `default`, whose password is the setting `requirepass`. ACL shows it; what would change users is refused.")
+GENERAL("Users", "They are Keyway's own, not the nodes'. [Users](users.md) has what differs from Redis 7.0.")
 GENERAL("CLUSTER, ASKING, READONLY, READWRITE",
         "At the ordinary port they are refused as by a single Redis without cluster support. At the port for cluster clients (`cluster-port`) the proxies are shown as the nodes of a cluster, any of which serves any slot.")
 GENERAL("RESP2 and RESP3", "No differences: HELLO switches as in Redis, and the nodes themselves make the replies of either protocol.")
@@ -188,7 +188,7 @@ DEVIATION("script|flush", "The copies that proxies and the metadata service keep
 DEVIATION("script|kill", "Scripts that run at several shards are all ended.")
 
 /* ---- Connection. */
-DEVIATION("auth", "The only user is `default`; the password is the setting `requirepass`, not the nodes'.")
+DEVIATION("auth", "Users and passwords are Keyway's, not the nodes'. After a failure the next command of that connection is delayed.")
 DEVIATION("client|id", "Unique in one proxy process.")
 DEVIATION("client|info", "The fields are those of the servers' version; of buffers that are not kept per client they are 0. What waits for a client in the proxy tells KEYWAY CLIENTS.")
 DEVIATION("client|kill", "Clients of this process.")
@@ -202,8 +202,8 @@ DEVIATION("hello", "`id` is unique in one process; `role` is always `master`; `m
 DEVIATION("select", "Inside MULTI only the database that is selected already. At the `cluster-port` only 0, as in every cluster.")
 
 /* ---- Server. */
-DEVIATION("acl|dryrun", "For the user `default`, who may do everything.")
-DEVIATION("acl|log", "Always empty: nothing is denied to the one user, and failed logins are not kept.")
+DEVIATION("acl|setuser", "With a metadata service it holds for all proxies, and lasts. It also takes limits: see [Users](users.md).")
+DEVIATION("acl|log", "Each proxy has its own. A refusal that a script catches and does not return is not in it.")
 DEVIATION("client|help", "That of a node: it tells of CLIENT CAPA and NO-TOUCH too where the servers have them.")
 DEVIATION("config|get", "`cluster-enabled` is `yes` only where the client is shown a cluster (`cluster-port`), whatever the nodes say. A name that both have is Keyway's. A secret is shown as `(redacted)`, or empty where there is none.")
 DEVIATION("config|resetstat", "A node that is down is left out.")

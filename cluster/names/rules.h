@@ -35,4 +35,9 @@ static inline bool kw_name_rule_replies(enum kw_name_rule rule) {
     return rule == KW_NAMES_FIRST || rule == KW_NAMES_STREAMS || rule == KW_NAMES_TRANSACTION;
 }
 
+/* EVAL, EVALSHA, FCALL and their _RO forms. */
+static inline bool kw_name_rule_runs_script(enum kw_name_rule rule) {
+    return rule == KW_NAMES_SCRIPT || rule == KW_NAMES_FUNCTION;
+}
+
 #endif

@@ -50,7 +50,7 @@ struct kw_discovery_options {
      * Gets each node's reply to `COMMAND`, once for each time it is connected. A negative result is logged. NULL:
      * COMMAND is not sent.
      */
-    int (*learn)(const struct redisReply *reply);
+    int (*learn)(void *ctx, const struct redisReply *reply);
     void *ctx;
 };
 

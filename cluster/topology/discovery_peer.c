@@ -190,7 +190,7 @@ static void on_commands(void *ctx, const redisReply *reply) {
                peer->host, peer->port, reply->str);
         return;
     }
-    int rc = peer->d->opts.learn(reply);
+    int rc = peer->d->opts.learn(peer->d->opts.ctx, reply);
     if (rc < 0) {
         kw_log(KW_LOG_WARNING,
                "node %s:%u: its answer to COMMAND cannot be read: %s. Commands of its modules are not known then",

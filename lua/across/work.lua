@@ -161,7 +161,8 @@ function user.pcall(...) return run({...},select('#',...)) end
 function user.call(...) local r=run({...},select('#',...)) if type(r)=='table' and r.err then error(where(r)) end return r end
 function user.set_repl(x) repl=x redis.set_repl(x) end
 function user.acl_check_cmd(c) return type(c)=='string' and find(COMMANDS,'\n'..lower(c),1,true)~=nil end
-local before='local redis,server,KEYS,ARGV,_G,load,loadstring,__redis__err__handler,__server__err__handler=... '
+-- They are handed over once: a script whose `redis` is restricted further (rights.lua) must not find this one in `...`.
+local before='local redis,server,KEYS,ARGV,_G,load,loadstring,getfenv,setfenv,__redis__err__handler,__server__err__handler=(...)();'
 local explain=__redis__err__handler
 local last={} -- a transaction that calls one script again and again has its text the first time only
 local function script(text,sha,keys,args,only)
@@ -169,7 +170,9 @@ local function script(text,sha,keys,args,only)
   local f,why=last[1],last[2] text=last.text
   if not f then return {err='ERR Error compiling script (new function): '..why} end
   reads=only
-  local good,r=xpcall(function() return f(user,user,keys,args) end,explain)
+  local given
+  local function give() if not given then given=true return user,user,keys,args end end
+  local good,r=xpcall(function() return f(give) end,explain)
   redis.setresp(2) repl=redis.REPL_ALL loud() reads=false
   if good then if r==nil then return false end return r end
   local line=r.at or r.line

@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/digest.h"
 #include "base/resp_request.h"
+#include "cluster/acl/user.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/names/rules.h"
@@ -24,6 +25,7 @@
 #include "proxy/across/engine.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/script_texts.h"
+#include "proxy/commands/transaction.h"
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch.h"
@@ -46,7 +48,7 @@ static bool evicts(struct kw_worker *worker) {
 }
 
 static bool is_script(const struct kw_command *cmd) {
-    return kw_name_rule(cmd) == KW_NAMES_SCRIPT || kw_name_rule(cmd) == KW_NAMES_FUNCTION;
+    return kw_name_rule_runs_script(kw_name_rule(cmd));
 }
 
 static bool writes(const struct kw_command *cmd) {
@@ -148,6 +150,7 @@ struct job {
     struct kw_arg *keys; /* own */
     size_t key_cap;
     bool careful, writes;
+    bool restricted;            /* its script has a line in front, and must not get into a block that it could close */
     bool queued;                /* it is a transaction */
     char last[KW_SHA1_HEX + 1]; /* the script that it has called last: see work.lua */
 };
@@ -254,7 +257,8 @@ static void put_call(struct kw_worker *worker, struct job *job, const struct kw_
         put_script(job, harmless || !writes(cmd), &text, sha1, argc - 2);
         put_words(job, argv + 2, argc - 2);
         job->careful |= (reach & KW_REACH_ROAMS) != 0;
-        if (!job->queued && reach == KW_REACH_READ && at_one_shard(worker, job->keys, job->job.key_count)) {
+        if (!job->queued && !job->restricted && reach == KW_REACH_READ &&
+            at_one_shard(worker, job->keys, job->job.key_count)) {
             kw_direct_init(&job->job.direct, &text, sha1, argv + 3, job->job.key_count, argc - 3, !job->writes);
         }
     }
@@ -316,7 +320,7 @@ void kw_across_command(struct kw_session *session, const struct kw_command *cmd,
         return;
     }
     struct kw_request *req = request_for(session, cmd);
-    struct job job = {0};
+    struct job job = {.restricted = session->user->restricts_scripts};
     put_count(&job, 1);
     put_command(session->worker, &job, cmd, argv, argc);
     job.job.home = written_key(cmd, &job, argv);
@@ -375,22 +379,6 @@ struct exec {
     unsigned lists;
 };
 
-/* Goes through commands in RESP. `*words` is own, and those of the next one. Returns their number; 0: the end. */
-static size_t next_words(struct kw_arg *rest, struct kw_arg **words) {
-    struct kw_request_parse parse;
-    size_t count = 0;
-    kw_request_parse_init(&parse);
-    if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
-        *words = kw_realloc(*words, parse.argc * sizeof(**words));
-        for (; count < parse.argc; count++) {
-            (*words)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
-        }
-        *rest = (struct kw_arg){rest->data + parse.frame_len, rest->len - parse.frame_len};
-    }
-    kw_request_parse_deinit(&parse);
-    return count;
-}
-
 /* What was watched is compared first. */
 static void begin_exec(struct exec *exec) {
     const struct kw_frame *frame = &exec->req->frame;
@@ -399,14 +387,14 @@ static void begin_exec(struct exec *exec) {
     struct kw_arg *words = NULL;
     size_t count;
     put_count(&job, exec->lists + exec->req->skip_total - 1);
-    while ((count = next_words(&marks, &words))) {
+    while ((count = kw_next_words(&marks, &words))) {
         put_count(&job, 1 + count);
         put_text(&job, "=marks");
         put_words(&job, words, count);
         for (size_t i = 0; i < count; i += 2) add_key(&job, &words[i]);
     }
-    (void)next_words(&queued, &words); /* MULTI */
-    while ((count = next_words(&queued, &words))) {
+    (void)kw_next_words(&queued, &words); /* MULTI */
+    while ((count = kw_next_words(&queued, &words))) {
         put_command(exec->worker, &job, kw_command_resolve(words, count), words, count);
     }
     start(exec->worker, exec->req, &job, NULL);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/topology/server_profile.h"
 #include "proxy/commands/transaction.h"
@@ -142,8 +143,7 @@ static void put_cmd(struct kw_str *out, const struct kw_client_facts *facts) {
 }
 
 static void put_user(struct kw_str *out, const struct kw_client_facts *facts) {
-    (void)facts;
-    put_text(out, "default");
+    put_text(out, facts->session->user->name);
 }
 
 static void put_db(struct kw_str *out, const struct kw_client_facts *facts) {

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/acl/users.h"
 #include "cluster/topology/topology.h"
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/handlers.h"
@@ -173,7 +174,7 @@ static bool take_value(struct reader *reader, struct kw_client_condition *condit
         return fail(reader, "DB is not an integer or out of range");
     case USER:
         take_text(condition, word);
-        return (word->len == 7 && memcmp(word->data, "default", 7) == 0) || quote(reader, "No such user ", word);
+        return kw_users_find(reader->filter->users, word) || quote(reader, "No such user ", word);
     default: take_text(condition, word); return true;
     }
 }
@@ -295,7 +296,7 @@ static bool holds(enum kw_client_subject subject, const struct kw_client_conditi
     case KW_BY_DB: return want->number == 0;
     case KW_BY_CAPA: return want->text[0] == '\0'; /* CLIENT CAPA is refused, so no client has any */
     case KW_BY_IP: return is_from(session, want->text);
-    default: return true; /* there is only one user */
+    default: return same(session->user->name, want->text);
     }
 }
 

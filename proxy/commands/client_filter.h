@@ -45,6 +45,7 @@ struct kw_client_condition {
 struct kw_client_filter {
     struct kw_client_condition is[KW_CLIENT_SUBJECTS], is_not[KW_CLIENT_SUBJECTS];
     bool skip_me;
+    const struct kw_users *users; /* borrowed while the filter is parsed */
 };
 
 void kw_client_filter_deinit(struct kw_client_filter *filter);

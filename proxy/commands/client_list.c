@@ -135,6 +135,7 @@ static struct selection *selection_new(struct kw_command_call *call) {
     struct kw_topology *topology = call->session->worker->topology;
     struct selection *want = kw_calloc(1, sizeof(*want));
     want->me = call->session->pipeline.id;
+    want->filter.users = call->session->worker->users;
     want->topology = topology ? kw_topology_ref(topology) : NULL;
     return want;
 }

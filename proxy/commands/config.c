@@ -22,6 +22,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
+#include "proxy/users/keeper.h"
 
 enum { RESET_WAIT_US = 1000 * 1000 };
 
@@ -322,6 +323,7 @@ static void rewrite(struct kw_server *server, const struct kw_arg *argv, size_t 
     (void)argc;
     (void)resp;
     struct kw_config_error err;
+    kw_keeper_update_config(server->keeper);
     if (!kw_config_path(server->cfg)) {
         kw_str_resp_error(out, "ERR The server is running without a config file");
     } else if (kw_config_rewrite(server->cfg, NULL, &err)) {

@@ -3,12 +3,14 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "proxy/commands/acl/access.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/transaction.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
@@ -66,48 +68,22 @@ void kw_cmd_select(struct kw_command_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
-/* Compares in a time that does not depend on where the two differ. */
-static bool same_secret(const char *secret, const struct kw_arg *given) {
-    size_t len = strlen(secret);
-    unsigned char differ = len != given->len;
-    for (size_t i = 0; i < given->len; i++) {
-        differ |= (unsigned char)(given->data[i] ^ (len ? secret[i % len] : 0));
-    }
-    return differ == 0;
-}
-
-static bool login(struct kw_session *session, const struct kw_arg *user, const struct kw_arg *password,
-                  const char *object) {
-    const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    bool known = user->len == 7 && memcmp(user->data, "default", 7) == 0;
-    bool other = limits->password_also[0] && same_secret(limits->password_also, password);
-    if (!known || (limits->needs_password && !same_secret(limits->password, password) && !other)) {
-        kw_login_denied(session, user, object);
-        return false;
-    }
-    session->authenticated = true;
-    return true;
-}
-
-static const char wrong_password[] = "WRONGPASS invalid username-password pair or user is disabled.";
-
 void kw_cmd_auth(struct kw_command_call *call) {
-    const struct kw_limits *limits = kw_server_limits(call->session->worker->server);
+    static const struct kw_arg unnamed = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
+    const struct kw_users *users = call->session->worker->users;
+    const struct kw_user *usual = users->default_user;
     if (call->argc > 3) {
         kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
-    if (call->argc == 2 && !limits->needs_password) {
+    if (call->argc == 2 && usual->nopass && (usual->enabled || !users->provisional)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
         return;
     }
-    static const struct kw_arg only_user = {"default", 7};
-    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &only_user;
-    if (login(call->session, user, &call->argv[call->argc - 1], "AUTH")) {
+    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &unnamed;
+    if (kw_access_login(call->session, call->argv, user, &call->argv[call->argc - 1], call->out)) {
         kw_str_resp_simple(call->out, "OK");
-    } else {
-        kw_str_resp_error(call->out, "%s", wrong_password);
     }
 }
 
@@ -183,10 +159,7 @@ static bool hello_option(struct kw_command_call *call, size_t *i) {
     const struct kw_arg *word = &call->argv[*i];
     size_t more = call->argc - 1 - *i;
     if (kw_arg_is(word, "auth") && more >= 2) {
-        if (!login(call->session, word + 1, word + 2, "HELLO")) {
-            kw_str_resp_error(call->out, "%s", wrong_password);
-            return false;
-        }
+        if (!kw_access_login(call->session, call->argv, word + 1, word + 2, call->out)) return false;
         *i += 2;
     } else if (kw_arg_is(word, "setname") && more >= 1) {
         if (!valid_name(word + 1)) {
@@ -233,7 +206,7 @@ void kw_cmd_hello(struct kw_command_call *call) {
 
 void kw_cmd_reset(struct kw_command_call *call) {
     struct kw_session *session = call->session;
-    session->authenticated = !kw_server_limits(session->worker->server)->needs_password;
+    kw_session_login_default(session);
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
     kw_tracking_stop(session);

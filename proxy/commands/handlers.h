@@ -45,8 +45,8 @@ bool kw_cluster_is_shown(const struct kw_session *session);
  */
 bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
-/* acl_log.c: records a login with a wrong user or password. `object` is the command, "AUTH" or "HELLO"; static. */
-void kw_login_denied(struct kw_session *session, const struct kw_arg *user, const char *object);
+/* The error while the users are provisional. */
+#define KW_USERS_UNKNOWN "LOADING Keyway has not read the users from the metadata service yet"
 
 /* connection.c: whether the argument is the number of a database. If not, `error` is the reply. */
 bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,

@@ -124,6 +124,9 @@ static void set_counts(struct info *info) {
         {"total_error_replies", info->stats.error_replies},
         {"client_output_buffer_limit_disconnections", info->stats.output_limit_closed},
         {"acl_access_denied_auth", info->stats.logins_denied},
+        {"acl_access_denied_cmd", info->stats.commands_denied},
+        {"acl_access_denied_key", info->stats.keys_denied},
+        {"acl_access_denied_channel", info->stats.channels_denied},
         {"pubsub_channels", kw_receivers_count(receivers, KW_TOPIC_CHANNEL)},
         {"pubsub_patterns", kw_receivers_count(receivers, KW_TOPIC_PATTERN)},
         {"pubsubshard_channels", kw_receivers_count(receivers, KW_TOPIC_SHARD)},
@@ -194,15 +197,17 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         out,
         "%s# Keyway\r\nkeyway_version:%s\r\nworkers:%u\r\nproxy_used_memory:%zu\r\nproxy_max_rss:%ld\r\n"
         "buffer_pool_bytes:%llu\r\nrequests_in_flight:%llu\r\nrequests_waiting:%llu\r\nupstream_links:%llu\r\n"
-        "redirects_followed:%llu\r\nclient_output_limit_disconnections:%llu\r\nlogins_denied:%llu\r\ntopology_version:%"
+        "redirects_followed:%llu\r\nclient_output_limit_disconnections:%llu\r\nlogins_denied:%llu\r\nlimits_denied:%"
+        "llu\r\ntopology_version:%"
         "llu\r\n"
         "shards:%u\r\nshards_answering:%u\r\nslots_assigned:%u\r\n",
         out->len ? "\r\n" : "", KW_VERSION, info->server->worker_count, kw_alloc_used_bytes(), self.ru_maxrss * 1024,
         (unsigned long long)info->stats.pool_bytes, (unsigned long long)info->stats.inflight,
         (unsigned long long)info->stats.parked, (unsigned long long)info->stats.links,
         (unsigned long long)info->stats.redirects, (unsigned long long)info->stats.output_limit_closed,
-        (unsigned long long)info->stats.logins_denied, (unsigned long long)(topology ? topology->version : 0),
-        topology ? topology->primary_count : 0, info->answered, topology ? topology->owned_slots : 0);
+        (unsigned long long)info->stats.logins_denied, (unsigned long long)info->stats.limits_denied,
+        (unsigned long long)(topology ? topology->version : 0), topology ? topology->primary_count : 0, info->answered,
+        topology ? topology->owned_slots : 0);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->facts.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");

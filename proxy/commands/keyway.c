@@ -6,7 +6,6 @@
  */
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -21,7 +20,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
-enum { NAME_SHOWN_BYTES = 64, ID_BYTES = 16, EXTRA_ARGS = 3 };
+enum { NAME_SHOWN_BYTES = 64, EXTRA_ARGS = 3 };
 
 static kw_command_handler print_help, print_advice;
 
@@ -159,11 +158,8 @@ static void add_arg(struct question *question, const char *bytes, size_t len) {
 
 /* Appends ID and 32 hexadecimal digits. */
 static void add_request_id(struct question *question) {
-    unsigned char id[ID_BYTES];
-    char text[2 * ID_BYTES + 1];
-    ssize_t got = getrandom(id, sizeof(id), 0);
-    KW_ASSERT(got == (ssize_t)sizeof(id)); /* getrandom() never returns fewer bytes for so short a request */
-    for (size_t i = 0; i < sizeof(id); i++) snprintf(text + 2 * i, 3, "%02x", id[i]);
+    char text[KW_REQUEST_ID_TEXT];
+    kw_follow_request_id(text);
     add_arg(question, "ID", 2);
     add_arg(question, text, sizeof(text) - 1);
 }

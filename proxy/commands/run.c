@@ -1,6 +1,6 @@
 /*
  * Runs a complete command: finds it, plans it, and sends requests or a reply. The checks are in the order of Redis:
- * unknown command, arity, authentication, then those of the command itself.
+ * unknown command, arity, authentication, the user's rights, then those of the command itself.
  */
 #include "proxy/commands/run.h"
 
@@ -16,6 +16,8 @@
 #include "lua/reach.h"
 #include "lua/scripts.h"
 #include "proxy/across/engine.h"
+#include "proxy/commands/acl/access.h"
+#include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
@@ -34,6 +36,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/alert.h"
@@ -69,7 +72,8 @@ void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
 /* An invalid EXEC ends its transaction. The reply says so. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
     struct kw_str text = {0};
-    kw_str_append(&text, reply->data + 5, reply->len - 7); /* without "-ERR " and CRLF */
+    size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
+    kw_str_append(&text, reply->data + from, reply->len - from - 2);
     struct kw_str line = {0};
     kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %s", text.data);
     kw_transaction_discard(session);
@@ -83,7 +87,8 @@ static void reject(struct kw_session *session, const struct kw_command *cmd, con
     struct kw_worker *worker = session->worker;
     kw_stats_error(&worker->stats, reply->data, reply->len);
     if (cmd) kw_stats_rejected(&worker->stats, cmd);
-    if (cmd && cmd->traits & KW_TRAIT_EXEC && strncmp(reply->data, "-ERR ", 5) == 0) {
+    if (cmd && cmd->traits & KW_TRAIT_EXEC &&
+        (strncmp(reply->data, "-ERR ", 5) == 0 || strncmp(reply->data, "-NOPERM ", 8) == 0)) {
         reject_exec(session, reply);
         return;
     }
@@ -110,6 +115,21 @@ static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *p
 static bool is_http(const struct kw_arg *name) {
     return name->data && ((name->len == 4 && strncasecmp(name->data, "post", 4) == 0) ||
                           (name->len == 5 && strncasecmp(name->data, "host:", 5) == 0));
+}
+
+/*
+ * In RESP2 a reply cannot be distinguished from a message, so a subscriber may send only a few commands. True when the
+ * error has been sent, whose text is Redis's.
+ */
+static bool refuses_subscriber(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str *text = &session->worker->scratch;
+    if (session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED) return false;
+    kw_str_resp_error(text,
+                      "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+                      "allowed in this context",
+                      cmd->name);
+    reject(session, cmd, text);
+    return true;
 }
 
 /* Finds the command or subcommand. NULL when an error has been sent. */
@@ -148,23 +168,11 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
         reject(session, cmd, text);
         return NULL;
     }
-    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH))) {
-        kw_str_resp_error(text, "NOAUTH Authentication required.");
+    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) && !kw_access_is_open(session, text)) {
         reject(session, cmd, text);
         return NULL;
     }
-    if (KW_UNLIKELY(session->subscribed && !session->pipeline.resp3 && !(cmd->traits & KW_TRAIT_SUBSCRIBED))) {
-        /*
-         * In RESP2 a reply cannot be distinguished from a message, so a subscriber may send only a few commands. The
-         * text is Redis's.
-         */
-        kw_str_resp_error(text,
-                          "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
-                          "allowed in this context",
-                          cmd->name);
-        reject(session, cmd, text);
-        return NULL;
-    }
+    if (KW_UNLIKELY(session->subscribed) && !session->checked && refuses_subscriber(session, cmd)) return NULL;
     session->last_command = (uint16_t)(cmd->id + 1);
     return cmd;
 }
@@ -313,6 +321,7 @@ static bool see_large(struct kw_session *session, const struct kw_command *cmd, 
     const struct kw_request_parse *parse = frame->parse;
     /* A script may get a line in front. */
     bool all = session->pipeline.space && cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    all |= session->user->restricted; /* any argument may be a channel, or an option that needs more rights */
     /* It may have keys in several slots. */
     all |= kw_server_limits(session->worker->server)->cross_slot && !(cmd->keys_simple && cmd->last_key == 1);
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
@@ -548,6 +557,23 @@ static inline bool run_plan(struct kw_session *session, const struct kw_command 
     return run_renamed(session, cmd, frame, argc, queued);
 }
 
+/* Does the same, but a script gets the rights of its caller. */
+__attribute__((noinline)) static bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
+                                                     const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    struct kw_named_command call;
+    struct kw_str error = {0};
+    if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd)))
+        return run_plan(session, cmd, frame, argc, queued);
+    if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
+        reject(session, cmd, &error);
+        kw_str_deinit(&error);
+        return true;
+    }
+    bool taken = run_plan(session, call.cmd, &call.frame, call.argc, queued);
+    kw_named_command_end(&call);
+    return taken;
+}
+
 /* Does the same while there are monitors or a pause. */
 static bool run_alert(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                       size_t argc) {
@@ -564,7 +590,7 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
     const struct kw_request *last = session->pipeline.queue_tail;
     bool queued = false;
     kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
-    bool taken = run_plan(session, cmd, frame, argc, &queued);
+    bool taken = run_restricted(session, cmd, frame, argc, &queued);
     if (taken && !queued) {
         const struct kw_request *sent = session->pipeline.queue_tail;
         if (sent && sent != last) kw_monitor_show_queued(session, sent);
@@ -603,10 +629,32 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     worker->script_use = 0;
     enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
     if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
-    bool taken = run(session, cmd, frame, argc);
+    bool queued = false;
+    bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
+                 : KW_UNLIKELY(session->checked)           ? run_restricted(session, cmd, frame, argc, &queued)
+                                                           : run_plan(session, cmd, frame, argc, &queued);
     worker->script_use = 0; /* what Keyway serves by a script of its own has none */
     if (taken) kw_script_texts_taken(session);
     return taken;
+}
+
+/* Runs a command of a user who has not all rights, or has limits. False: it is to be given again. */
+__attribute__((noinline)) static bool run_checked(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    size_t bytes = frame->len;
+    for (unsigned i = 0; i < frame->big_count; i++) bytes += frame->bigs[i].data.bytes;
+    kw_str_clear(&worker->scratch);
+    if (!kw_access_allows(session, cmd, worker->argv, argc, &worker->scratch)) {
+        kw_script_texts_taken(session);
+        reject(session, cmd, &worker->scratch);
+        return true;
+    }
+    if (session->subscribed && refuses_subscriber(session, cmd)) return true;
+    if (!(cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc)) return false;
+    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
+    kw_session_spend(session, KW_QUOTA_BYTES, bytes);
+    return true;
 }
 
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame) {
@@ -626,8 +674,9 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
     if (KW_UNLIKELY(frame->big_count > 0) && !see_large(session, cmd, frame, &flattened)) {
         kw_session_close(session);
     } else {
-        taken = KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
-                                                          : run(session, cmd, frame, argc);
+        taken = KW_UNLIKELY(session->checked)               ? run_checked(session, cmd, frame, argc)
+                : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
+                                                            : run(session, cmd, frame, argc);
         if (!taken) {
             /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is given again. */
             session->reply_skip_next = session->pipeline.reply_skip;
@@ -650,6 +699,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
         !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
         kw_alert_word(worker->alert) & KW_ALERT_FAMILIES)
         return false;
+    if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, have)) return false;
     if (session->pipeline.space) {
         if (!kw_named_stream(session, cmd, intake)) return false;
         (void)fill_argv(worker, parse, intake->carry->data, have); /* there was room before */
@@ -678,6 +728,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     }
     kw_key_positions_deinit(&keys);
     if (!req) return false;
+    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
     intake->upload.request = req;
     if (KW_UNLIKELY(kw_alert_word(worker->alert))) {
         show_stream(session, cmd, parse);

@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/acl/user.h"
 #include "cluster/names/space.h"
 #include "lua/calls.h"
 #include "lua/functions.h"
@@ -338,12 +339,13 @@ static enum kw_script_turn turn_of_exists(struct kw_session *session, const stru
 }
 
 /*
- * The function may have to run as a script: with other names of keys, or over several slots. Returns how old the list
- * of libraries may be for that; 0: none is needed.
+ * The function may have to run as a script: with its caller's rights, with other names of keys, or over several slots.
+ * Returns how old the list of libraries may be for that; 0: none is needed.
  */
 static uint64_t code_within_us(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                                size_t argc) {
     const struct kw_space *space = kw_space_of(session->pipeline.space);
+    if (session->user->restricts_scripts) return FUNCTIONS_US;
     if (space && !kw_library_has(&argv[1])) {
         struct kw_family_found found;
         struct kw_str error = {0};

@@ -10,6 +10,7 @@
 #include "cluster/catalog/client_user.h"
 #include "cluster/names/rules.h"
 #include "lua/calls.h"
+#include "proxy/commands/acl/access.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/aside.h"
 #include "proxy/commands/handlers.h"
@@ -47,6 +48,7 @@ struct kw_transaction {
 
 bool kw_transaction_begin(struct kw_session *session) {
     if (session->transaction) return false;
+    session->rights_changed = false;
     session->transaction = kw_calloc(1, sizeof(*session->transaction));
     session->transaction->slot = kw_watch_slot(&session->pipeline);
     kw_str_append_text(&session->transaction->frames, "*1\r\n$5\r\nMULTI\r\n");
@@ -282,7 +284,8 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     req->skip_total = txn->count + 1;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
-    if (txn->asides) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
+    bool mended = txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
+    if (mended) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
     if (session->queued_write) kw_durable_mark(worker, req, txn->replicas);
@@ -301,6 +304,40 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     }
 }
 
+size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words) {
+    struct kw_request_parse parse;
+    size_t count = 0;
+    kw_request_parse_init(&parse);
+    if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
+        *words = kw_realloc(*words, parse.argc * sizeof(**words));
+        for (; count < parse.argc; count++) {
+            (*words)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
+        }
+        *rest = (struct kw_arg){rest->data + parse.frame_len, rest->len - parse.frame_len};
+    }
+    kw_request_parse_deinit(&parse);
+    return count;
+}
+
+/* As in Redis, what the user may not do any more fails in its place, and the rest runs. */
+static void check_again(struct kw_session *session) {
+    struct kw_str queued = session->transaction->frames, *frames = &session->transaction->frames, error = {0};
+    struct kw_arg rest = {queued.data, queued.len}, *words = NULL;
+    size_t count;
+    *frames = (struct kw_str){0};
+    for (const char *from = rest.data; (count = kw_next_words(&rest, &words)); from = rest.data) {
+        kw_str_clear(&error);
+        if (from == queued.data || kw_access_allows_queued(session, words, count, &error)) { /* the first is MULTI */
+            kw_str_append(frames, from, (size_t)(rest.data - from));
+        } else {
+            append_error(frames, &error);
+        }
+    }
+    kw_free(words);
+    kw_str_deinit(&error);
+    kw_str_deinit(&queued);
+}
+
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
@@ -314,6 +351,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     } else if (txn->count == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_has_marks(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
+        if (session->rights_changed) check_again(session);
         count_commands(session);
         if (kw_transaction_is_spread(session)) {
             if (txn->brings_scripts) {

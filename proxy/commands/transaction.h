@@ -47,4 +47,7 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
 bool kw_transaction_has_asides(const struct kw_session *session);
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd);
 
+/* Goes through commands in RESP. `*words` is own, and those of the next one. Returns their number; 0: the end. */
+size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words);
+
 #endif

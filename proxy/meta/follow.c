@@ -7,6 +7,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -52,6 +53,7 @@ struct kw_follow {
     bool ask_again;                      /* they have changed since that request */
     bool followed;                       /* some node was followed before */
     struct kw_families_follow *families; /* own */
+    void (*on_users)(struct kw_keeper *keeper);
     uv_mutex_t lock;
     struct kw_meta_client_facts facts; /* under the lock */
     void (*on_report)(void *ctx);
@@ -159,6 +161,13 @@ struct kw_families_follow *kw_follow_families(struct kw_follow *follow) {
     return follow->families;
 }
 
+/* ---- users ---- */
+
+static void on_users(void *ctx) {
+    struct kw_follow *follow = ctx;
+    follow->on_users(follow->server->keeper);
+}
+
 /* ---- cluster-wide settings ---- */
 
 static void ask_settings(struct kw_follow *follow);
@@ -262,6 +271,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         kw_log(follow->down || !follow->followed ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "metadata: follows %s%s",
                facts->node, follow->down ? "; the service is back" : "");
         follow->followed = true;
+        on_users(follow);
         kw_families_told(follow->families);
         follow->down = false;
         if (!follow->believed) believe(follow);
@@ -289,6 +299,13 @@ bool kw_follow_has_leader(const struct kw_follow *follow) {
 
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask) {
     return kw_meta_client_ask(follow->client, ask);
+}
+
+void kw_follow_request_id(char text[KW_REQUEST_ID_TEXT]) {
+    unsigned char id[KW_REQUEST_ID_TEXT / 2];
+    ssize_t got = getrandom(id, sizeof(id), 0);
+    KW_ASSERT(got == (ssize_t)sizeof(id)); /* getrandom() never returns fewer bytes for so short a request */
+    for (size_t i = 0; i < sizeof(id); i++) snprintf(text + 2 * i, 3, "%02x", id[i]);
 }
 
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out) {
@@ -322,6 +339,7 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
     follow->server = opts->server;
     follow->on_report = opts->on_report;
     follow->report_ctx = opts->report_ctx;
+    follow->on_users = opts->on_users;
     follow->id = kw_strdup(opts->id);
     follow->live = kw_live_new(opts->cfg);
     struct kw_meta_client_options options = {
@@ -337,6 +355,7 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         .on_flush = on_flush,
         .on_move = on_move,
         .on_families = on_families,
+        .on_users = on_users,
         .ctx = follow,
     };
     int err = kw_meta_client_new(&follow->client, loop, &options);

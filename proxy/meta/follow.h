@@ -15,6 +15,7 @@
 struct kw_follow;
 struct kw_discovery;
 struct kw_config;
+struct kw_keeper;
 struct kw_server;
 
 struct kw_follow_options {
@@ -28,6 +29,7 @@ struct kw_follow_options {
     struct kw_family_hooks families; /* how this process changes its families */
     void (*on_report)(void *ctx);    /* the service wants a report for its status page */
     void *report_ctx;
+    void (*on_users)(struct kw_keeper *keeper); /* the users may have changed; for server->keeper */
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
@@ -35,6 +37,10 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
 
 /* Sends a command. See kw_meta_client_ask. Main thread. */
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask);
+
+/* A new id for KEYWAY ID, with which a write may be sent twice. Any thread. */
+enum { KW_REQUEST_ID_TEXT = 33 };
+void kw_follow_request_id(char text[KW_REQUEST_ID_TEXT]);
 
 /* Reads the cluster-wide settings again, and tells the service those of this proxy that it lacks. Main thread. */
 void kw_follow_settings(struct kw_follow *follow);

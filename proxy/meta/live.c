@@ -222,17 +222,21 @@ static void take_all(struct kw_live *live, const redisReply *items, struct kw_st
     give_back_removed(live);
 }
 
-int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report) {
+redisReply *kw_live_parse_scan(const char *reply, size_t len) {
     redisReader *reader = redisReaderCreate();
     void *parsed = NULL;
-    int err = KW_EPROTOCOL;
-    if (!reader) return KW_ENOMEM;
-    if (redisReaderFeed(reader, reply, len) == REDIS_OK && redisReaderGetReply(reader, &parsed) == REDIS_OK &&
-        is_scan(parsed)) {
-        take_all(live, ((redisReply *)parsed)->element[1], report);
-        err = 0;
-    }
-    if (parsed) freeReplyObject(parsed);
+    if (!reader) return NULL;
+    if (redisReaderFeed(reader, reply, len) == REDIS_OK) (void)redisReaderGetReply(reader, &parsed);
     redisReaderFree(reader);
-    return err;
+    if (is_scan(parsed)) return parsed;
+    if (parsed) freeReplyObject(parsed);
+    return NULL;
+}
+
+int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report) {
+    redisReply *page = kw_live_parse_scan(reply, len);
+    if (!page) return KW_EPROTOCOL;
+    take_all(live, page->element[1], report);
+    freeReplyObject(page);
+    return 0;
 }

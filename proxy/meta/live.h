@@ -30,4 +30,7 @@ bool kw_live_has(const struct kw_live *live, const char *name);
 /* The value that this proxy has itself, own. NULL: it has none, or `nothing`, or the service has one. */
 char *kw_live_unsaid(struct kw_live *live, const char *name, const char *nothing);
 
+/* A RESP2 reply to KEYWAY SCAN: a cursor, and a list of key, value, version. Own; NULL: it has another form. */
+struct redisReply *kw_live_parse_scan(const char *reply, size_t len);
+
 #endif

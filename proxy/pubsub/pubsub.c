@@ -8,6 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
+#include "cluster/acl/check.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/complete.h"
@@ -125,6 +126,17 @@ static void member_free(struct kw_membership *member) {
     kw_free(member->own_name);
     kw_free(member);
     if (!topic->members) kw_topic_free(topic);
+}
+
+bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user) {
+    const struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
+    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
+        for (const struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));) {
+            struct kw_arg name = {node->key, node->len};
+            if (!kw_user_allows_channel(user, &name, kind == KW_TOPIC_PATTERN)) return false;
+        }
+    }
+    return true;
 }
 
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {

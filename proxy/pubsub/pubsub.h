@@ -24,6 +24,7 @@ struct kw_node;
 struct kw_pubsub;
 struct kw_request;
 struct kw_session;
+struct kw_user;
 struct kw_worker;
 
 struct kw_pubsub *kw_pubsub_new(struct kw_worker *worker);
@@ -53,6 +54,9 @@ void kw_pubsub_leave(struct kw_session *session);
 
 /* Whether a name of the session's is another one at the nodes by now, because families have changed. */
 bool kw_pubsub_is_renamed(const struct kw_session *session);
+
+/* Whether the user may have all subscriptions of the session. */
+bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user);
 
 /* How many names of that kind the session is subscribed to. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);

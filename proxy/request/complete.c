@@ -96,6 +96,7 @@ static void leave(struct kw_pipeline *pipeline, struct kw_request *req) {
     if (KW_LIKELY(!pipeline->rare)) {
         take_reply(pipeline, req);
     } else {
+        if (pipeline->rare->restricted_scripts) kw_pipeline_client.script_reply(pipeline, req);
         if (pipeline->rare->gathers) kw_outq_splice(pipeline->rare->gathers, &req->reply);
         take_reply(pipeline, req);
         kw_outq_splice(&pipeline->out, &pipeline->rare->pushes);

@@ -13,6 +13,7 @@
 #include "base/digest.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
+#include "lua/rights.h"
 #include "lua/scripts.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
@@ -73,6 +74,7 @@ static const struct kw_command *look_into_script(struct kw_worker *worker, const
 
 void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
     char error[LINE_BYTES], name[64] = "a command that";
+    if (kw_rights_is_error(text, len)) return; /* by the rights of its caller */
     if (len >= sizeof(error)) len = sizeof(error) - 1;
     memcpy(error, text, len);
     error[len] = '\0';

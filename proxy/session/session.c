@@ -23,6 +23,7 @@
 #include "proxy/session/delivery.h"
 #include "proxy/session/evict.h"
 #include "proxy/session/flow.h"
+#include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/linger.h"
 #include "proxy/thread/pipeline.h"
@@ -79,6 +80,7 @@ void kw_session_close(struct kw_session *session) {
     leave_lists(session);
     kw_release_all(&session->pipeline);
     kw_session_reader.closing(session);
+    kw_session_logout(session);
     if (session->pipeline.stalls_link) worker->recheck_paused = true;
     kw_stream_read(&session->stream, false);
     /* The handle is closed at the end of the turn: callers may still look at the session. */
@@ -231,7 +233,7 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
     session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
     session->pipeline.reply_avg = FIRST_REPLY_GUESS;
     session->created_s = session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
-    session->authenticated = !kw_server_limits(worker->server)->needs_password;
+    kw_session_login_default(session);
     session->next = worker->sessions;
     if (worker->sessions) worker->sessions->prev = session;
     worker->sessions = session;
@@ -266,6 +268,7 @@ static bool write_out(struct kw_session *session) {
     if (!session->stream.writing) session->wrote_s = now_s; /* the kernel has taken everything before this */
     int err = kw_stream_flush(&session->stream, &session->pipeline.out, worker->pool);
     worker->stats.bytes_out += before - session->pipeline.out.bytes;
+    if (KW_UNLIKELY(session->checked)) kw_session_spend_output(session, before - session->pipeline.out.bytes);
     if (!session->stream.writing) session->last_s = now_s;
     if (err) kw_session_close(session);
     return err == 0;

@@ -30,6 +30,7 @@ struct kw_session_rare {
     struct kw_tracker *tracker;       /* own; see tracking.h */
     struct kw_session *monitor_next;  /* of the worker's list; see monitor.h */
     unsigned denied;                  /* logins that failed on this connection */
+    size_t free_bytes;                /* of errors in the output that do not count against max-bytes */
     uint64_t slowed_until_us;         /* until when its next command waits, after a failed login */
     struct kw_request *unconfirmed;   /* own; see delivery.h */
     struct kw_lock_call *lock;        /* own; see commands/lock.c */
@@ -48,6 +49,7 @@ struct kw_session {
     struct kw_intake *intake;           /* own; NULL between frames */
     struct kw_session_rare *rare;       /* own; NULL mostly */
     struct kw_transaction *transaction; /* own; NULL outside of MULTI */
+    const struct kw_user *user;         /* borrowed until it is closed; see identity.h */
     uint32_t created_s, last_s;         /* monotonic seconds */
     uint32_t wrote_s;                   /* when the client last took bytes */
     uint32_t queued_seen;               /* bytes that the kernel had not taken yet at the last tick */
@@ -55,12 +57,14 @@ struct kw_session {
     uint32_t over_soft_s;               /* since when the output is over the soft limit; 0: it is not */
     uint16_t last_command;              /* its id + 1; 0: none yet */
     bool authenticated : 1;
-    bool paused : 1;       /* not reading */
-    bool wait_unpause : 1; /* the next command waits for the end of CLIENT PAUSE */
-    bool wait_script : 1;  /* the next command waits for the text of a script */
-    bool slowed : 1;       /* the next command waits a moment, after a failed login */
-    bool queued_write : 1; /* the transaction has a command that may write */
-    bool subscribed : 1;   /* to a channel or a pattern */
+    bool checked : 1;        /* its user has not all rights, or has limits: see commands/acl/access.h */
+    bool rights_changed : 1; /* since MULTI */
+    bool paused : 1;         /* not reading */
+    bool wait_unpause : 1;   /* the next command waits for the end of CLIENT PAUSE */
+    bool wait_script : 1;    /* the next command waits for the text of a script */
+    bool slowed : 1;         /* the next command waits a moment, after a failed login */
+    bool queued_write : 1;   /* the transaction has a command that may write */
+    bool subscribed : 1;     /* to a channel or a pattern */
     bool monitor : 1;
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool answered : 1;        /* all replies have left */

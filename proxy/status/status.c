@@ -4,7 +4,6 @@
  */
 #include "proxy/status/status.h"
 
-#include <openssl/crypto.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -76,15 +75,11 @@ static void wait_for(struct kw_status *status, unsigned parts, kw_site_gathered 
 
 static enum kw_site_verdict admit(void *ctx, enum kw_site_content content KW_UNUSED, const struct kw_arg *user,
                                   const struct kw_arg *password) {
-    const struct kw_limits *limits = kw_server_limits(((struct kw_status *)ctx)->next.server);
-    if (!limits->needs_password) return KW_SITE_ADMITTED;
-    if (!user || !kw_arg_is(user, "default")) return KW_SITE_UNKNOWN;
-    const char *secrets[] = {limits->password, limits->password_also};
-    for (size_t i = 0; i < KW_ARRAY_LEN(secrets); i++) {
-        size_t len = strlen(secrets[i]);
-        if (len && len == password->len && CRYPTO_memcmp(password->data, secrets[i], len) == 0) return KW_SITE_ADMITTED;
-    }
-    return KW_SITE_UNKNOWN;
+    static const struct kw_arg none = {"", 0};
+    struct kw_server *server = ((struct kw_status *)ctx)->next.server;
+    bool may = kw_server_permits(server, &none, &none, "info") == KW_PERMITTED ||
+               (user && kw_server_permits(server, user, password, "info") == KW_PERMITTED);
+    return may ? KW_SITE_ADMITTED : KW_SITE_UNKNOWN;
 }
 
 /* A shard that is down is down for all proxies. Taking them all out of service would fail the other shards, too. */

@@ -45,6 +45,7 @@ struct kw_pipeline_rare {
     struct kw_str watched; /* own; the keys that watch_link watches, in RESP */
     unsigned watched_count;
     struct kw_outq *gathers; /* borrowed; gets the replies in place of the client: see commands/aside.h */
+    bool restricted_scripts; /* the client has run some: see commands/acl/scripts.h */
 };
 
 struct kw_pipeline {
@@ -105,6 +106,8 @@ struct kw_pipeline_client {
      * would answer.
      */
     void (*published)(struct kw_link *link, struct kw_request *req);
+    /* req->reply is about to leave, for a client with `restricted_scripts`. */
+    void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* The client's name, borrowed, "" for none; and its address, 0 or an error of libuv. */
     const char *(*name)(const struct kw_pipeline *pipeline);
     int (*address)(const struct kw_pipeline *pipeline, struct sockaddr *addr, int *addr_size);

@@ -1,13 +1,37 @@
 /* See server.h. Threads give each other a flag, a number, or a message in the main thread's mailbox. */
 #include "proxy/thread/server.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/trouble.h"
+#include "cluster/acl/users.h"
 #include "proxy/thread/worker.h"
 
 uint64_t kw_server_next_client_id(struct kw_server *server) {
     return atomic_fetch_add(&server->next_client_id, 1);
+}
+
+struct kw_users *kw_server_users(struct kw_server *server) {
+    uv_mutex_lock(&server->users_lock);
+    struct kw_users *users = kw_users_ref(server->users);
+    uv_mutex_unlock(&server->users_lock);
+    return users;
+}
+
+enum kw_permit kw_server_permits(struct kw_server *server, const struct kw_arg *name, const struct kw_arg *password,
+                                 const char *command) {
+    const struct kw_command *cmd = kw_command_by_full_name(command, strlen(command));
+    struct kw_users *users = kw_server_users(server);
+    const struct kw_user *user = name->len ? kw_users_find(users, name) : users->default_user;
+    bool known = kw_user_accepts(user, password, kw_server_limits(server)->password_also), allowed = false;
+    KW_ASSERT(cmd);
+    for (size_t i = 0; known && i < user->selector_count; i++) {
+        allowed |= kw_selector_allows_command(&user->selectors[i], cmd, NULL);
+    }
+    kw_users_unref(users);
+    return allowed ? KW_PERMITTED : known ? KW_NOT_PERMITTED : KW_WRONG_LOGIN;
 }
 
 void kw_server_topology_doubt(struct kw_server *server) {
@@ -54,7 +78,7 @@ static void all_passed(struct kw_worker *worker, struct kw_message *message) {
 
 static void pass_one(struct kw_worker *worker, struct kw_message *message) {
     struct barrier *barrier = KW_CONTAINER_OF(message, struct barrier_part, message)->barrier;
-    if (worker && !barrier->test(worker)) atomic_store(&barrier->refused, true);
+    if (worker && barrier->test && !barrier->test(worker)) atomic_store(&barrier->refused, true);
     if (atomic_fetch_sub(&barrier->left, 1) == 1) kw_server_post(barrier->server, &barrier->back);
 }
 

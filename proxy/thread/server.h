@@ -47,6 +47,10 @@ struct kw_server {
     const char *meta_nodes, *meta_secret; /* borrowed; "": none */
     const char *lock_prefix;              /* borrowed; "": none */
     struct kw_config *cfg;                /* borrowed; main thread */
+    const char *aclfile;                  /* borrowed; "": none */
+    struct kw_keeper *keeper;             /* own; main thread; see users/keeper.h */
+    struct kw_users *users;               /* own reference; other threads than the main one use kw_server_users */
+    uv_mutex_t users_lock;
     struct kw_client_limit client_limit;
     struct kw_server_facts facts;
     const char *address; /* host:port by which clients reach the proxy; borrowed */
@@ -67,6 +71,18 @@ struct kw_server {
 static inline const struct kw_limits *kw_server_limits(const struct kw_server *server) {
     return atomic_load_explicit(&server->limits, memory_order_acquire);
 }
+
+/* The newest users. Own reference. */
+struct kw_users *kw_server_users(struct kw_server *server);
+
+enum kw_permit { KW_PERMITTED, KW_WRONG_LOGIN, KW_NOT_PERMITTED };
+
+/*
+ * For those who come by another way than a session: whether the user may log in with the password, and run `command`,
+ * a full name such as "info" or "slowlog|get". An empty name is the default user. Nothing is counted or logged.
+ */
+enum kw_permit kw_server_permits(struct kw_server *server, const struct kw_arg *name, const struct kw_arg *password,
+                                 const char *command);
 
 /* To be called when something hints at a changed topology (a redirect, a lost link): the nodes are asked soon. */
 void kw_server_topology_doubt(struct kw_server *server);
@@ -90,7 +106,7 @@ bool kw_server_has_room(struct kw_server *server, int any);
 
 /*
  * Runs `done` on the main thread when every worker has handled all messages that were posted to it before. `good`: each
- * said yes when `test` asked it then, on its own thread. Main thread.
+ * said yes when `test` asked it then, on its own thread; `test` may be NULL. Main thread.
  */
 void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
                        void (*done)(void *ctx, bool good), void *ctx);

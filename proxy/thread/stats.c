@@ -95,6 +95,10 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
     sum->redirects += from->redirects;
     sum->output_limit_closed += from->output_limit_closed;
     sum->logins_denied += from->logins_denied;
+    sum->commands_denied += from->commands_denied;
+    sum->keys_denied += from->keys_denied;
+    sum->channels_denied += from->channels_denied;
+    sum->limits_denied += from->limits_denied;
     sum->bytes_in += from->bytes_in;
     sum->bytes_out += from->bytes_out;
     sum->clients += from->clients;

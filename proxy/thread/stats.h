@@ -57,6 +57,8 @@ struct kw_stats {
     uint64_t redirects;
     uint64_t output_limit_closed;
     uint64_t logins_denied;
+    uint64_t commands_denied, keys_denied, channels_denied; /* by the rules of a user */
+    uint64_t limits_denied;                                 /* commands and logins of users over a limit */
     uint64_t bytes_in, bytes_out;
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
     uint64_t links, link_bytes;

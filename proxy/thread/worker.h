@@ -170,6 +170,9 @@ struct kw_worker {
     struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
 
     struct kw_hot_keys hot_keys;
+    struct kw_users *users;                          /* own reference; see users/publish.h */
+    struct kw_restricted_script *restricted_scripts; /* own array; NULL: none was run; see commands/acl/scripts.h */
+
     struct kw_stats stats;
     struct kw_slowlog *slowlog;
     struct kw_alert *alert;             /* borrowed; the process's */

@@ -78,6 +78,7 @@ struct kw_api_watch {
     bool fence_due;
     bool flush_due;
     bool families_due;
+    bool users_due;
     bool move_due;
 };
 
@@ -224,6 +225,8 @@ struct kw_api {
     /* keyway_moves.c */
     uint64_t move_version; /* of the record of slots that move; 0: none */
     uint32_t move;         /* names the move that watchers were last told of; 0: none */
+    uint64_t users_newest; /* version of the users that watchers were last told of */
+
     /* keyway_families.c */
     uint64_t families_newest; /* version of the families, or of a change, that watchers were last told of */
     size_t families_count;

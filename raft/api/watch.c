@@ -162,6 +162,11 @@ static void push_families(struct kw_api_session *session) {
     push_version(session, "families", session->api->families_newest, &session->watch.families_due);
 }
 
+/* The users are new. A proxy also asks for them whenever it connects. */
+static void push_users(struct kw_api_session *session) {
+    push_version(session, "users", session->api->users_newest, &session->watch.users_due);
+}
+
 /* Slots begin to move, or have moved: a SCAN has to know. */
 static void push_move(struct kw_api_session *session) {
     push_version(session, "move", session->api->move, &session->watch.move_due);
@@ -231,6 +236,14 @@ static void families_applied(struct kw_api *api) {
     push_to_all(api, push_families);
 }
 
+static void users_applied(struct kw_api *api) {
+    uint64_t newest = kw_ptable_newest(kw_meta_state_table(kw_api_state(api), KW_META_USERS));
+    if (newest == api->users_newest) return;
+    api->users_newest = newest;
+    tell_followers(api);
+    push_to_all(api, push_users);
+}
+
 static void move_applied(struct kw_api *api) {
     uint32_t before = api->move;
     kw_api_move_read(api);
@@ -256,6 +269,7 @@ void kw_api_watch_applied(struct kw_api *api) {
     config_applied(api);
     flush_applied(api);
     families_applied(api);
+    users_applied(api);
     map_applied(api);
     move_applied(api);
     fence_applied(api);
@@ -269,6 +283,7 @@ void kw_api_watch_resume(struct kw_api_session *session) {
     if (session->watch.fence_due && !session->closing) push_fence(session);
     if (session->watch.flush_due && !session->closing) push_flush(session);
     if (session->watch.families_due && !session->closing) push_families(session);
+    if (session->watch.users_due && !session->closing) push_users(session);
     if (session->watch.move_due && !session->closing) push_move(session);
 }
 

@@ -335,6 +335,9 @@ static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
     case KW_META_PUSH_FAMILIES:
         if (c->opts.on_families) c->opts.on_families(c->opts.ctx);
         break;
+    case KW_META_PUSH_USERS:
+        if (c->opts.on_users) c->opts.on_users(c->opts.ctx);
+        break;
     case KW_META_PUSH_MOVE:
         if (c->opts.on_move) c->opts.on_move(c->opts.ctx, (uint32_t)push.number);
         break;

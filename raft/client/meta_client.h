@@ -81,6 +81,7 @@ struct kw_meta_client_options {
     /* Slots begin to move, or (0) have moved. `name`: the same for moves that go the same way. May be NULL. */
     void (*on_move)(void *ctx, uint32_t name);
     void (*on_families)(void *ctx); /* the families, or a change of them, are new, or may be; may be NULL */
+    void (*on_users)(void *ctx);    /* the users have changed while this link was up; may be NULL */
     void *ctx;
 };
 

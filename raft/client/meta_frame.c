@@ -84,6 +84,7 @@ int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) 
     if (arg_is(&what, "report")) out->kind = KW_META_PUSH_REPORT;
     if (arg_is(&what, "config")) out->kind = KW_META_PUSH_CONFIG;
     if (arg_is(&what, "families")) out->kind = KW_META_PUSH_FAMILIES;
+    if (arg_is(&what, "users")) out->kind = KW_META_PUSH_USERS;
     if (arg_is(&what, "alive")) return parse_alive(out, &c, head.count - 2);
     if (arg_is(&what, "lock")) return parse_lock(out, &c, head.count - 2);
     if (arg_is(&what, "flush")) return parse_number(out, KW_META_PUSH_FLUSH, &c, head.count - 2);

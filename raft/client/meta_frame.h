@@ -21,6 +21,7 @@ enum kw_meta_push_kind {
     KW_META_PUSH_CONFIG,   /* cluster-wide settings have changed */
     KW_META_PUSH_FLUSH,    /* the scripts of clients were flushed; `number` is the version of that */
     KW_META_PUSH_FAMILIES, /* the families, or a change of them, are new */
+    KW_META_PUSH_USERS,    /* the users are new */
     KW_META_PUSH_MOVE,     /* slots begin to move, or have moved; `number` names the move, 0: none */
     KW_META_PUSH_FENCE,    /* `bytes` is the id of a Redis node that nothing may be sent to, or empty */
     KW_META_PUSH_LEAVING,  /* the same, but as planned: see topology.h */

@@ -7,10 +7,10 @@
 #include "base/base.h"
 
 static const uint32_t first_version[] = {
-    [1] = 0,
-    [2] = 0x000100, /* the records GROUP and LEVEL, snapshots that know their level */
+    [1] = 0,        [2] = 0x000100, /* the records GROUP and LEVEL, snapshots that know their level */
     [3] = 0x000100, /* locks: the record LOCK, the table claims; locks and sessions are written by it alone */
     [4] = 0x000100, /* recipes: the record RECIPE, and its tables */
+    [5] = 0x000100, /* the table users */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 

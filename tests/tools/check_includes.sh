@@ -13,7 +13,7 @@ base/net base/metrics
 base/http
 cluster
 cluster/catalog cluster/topology cluster/status
-cluster/names
+cluster/names cluster/acl
 cluster/failover cluster/moves
 lua
 raft/state
@@ -28,7 +28,7 @@ proxy/request
 proxy/across
 proxy/session
 proxy/pubsub proxy/tracking proxy/meta
-proxy/names
+proxy/names proxy/users
 proxy/commands proxy/status
 proxy
 '

@@ -28,7 +28,7 @@ struct probe {
 
 static unsigned learned_replies;
 
-static int learn(const struct redisReply *reply) {
+static int learn(void *ctx KW_UNUSED, const struct redisReply *reply) {
     learned_replies++;
     return kw_command_learn_reply(reply);
 }

@@ -72,7 +72,7 @@ OWN = {
     "lock|acquire": own_lock(-5, "Takes a lock, or several together; returns the fencing token, or nil."),
     "lock|cancel": own_lock(-5, "Ends an owner's wait for a lock."),
     "lock|check": own_lock(5, "Returns the token by which an owner holds a lock, or nil."),
-    "lock|force": own_lock(-3, "Takes a lock away from all who hold it."),
+    "lock|force": {**own_lock(-3, "Takes a lock away from all who hold it."), "cats": {"admin", "slow", "dangerous"}},
     "lock|help": own_lock(2, "Returns helpful text about the subcommands."),
     "lock|info": own_lock(3, "Returns who holds a lock and who waits for it."),
     "lock|list": own_lock(-2, "Walks through the locks."),

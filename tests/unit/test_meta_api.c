@@ -282,7 +282,7 @@ static void test_tables_and_what_fits(void **state KW_UNUSED) {
     assert_false(kw_api_table_find(&out, &wrong, &table));
     assert_string_equal(out.data,
                         "-ERR there is no table 'lock'; there are: config scripts families proxies operations "
-                        "sessions locks claims recipe-keys recipe-scripts recipe-answers\r\n");
+                        "sessions locks claims recipe-keys recipe-scripts recipe-answers users\r\n");
     kw_str_deinit(&out);
 }
 

@@ -555,6 +555,10 @@ static void snapshot_4_bytes(struct kw_str *out) {
     snapshot_at(out, 4);
 }
 
+static void snapshot_5_bytes(struct kw_str *out) {
+    snapshot_at(out, 5);
+}
+
 /* The record of a type that has a sample; what its fields point to is in `scratch`. */
 static struct kw_record record_of(enum kw_record_type type, struct kw_str *scratch) {
     struct kw_record record = {.type = type, .request_id = "and an id for it"};
@@ -626,9 +630,9 @@ static const struct {
     const char *file;
     void (*write)(struct kw_str *out);
 } other_samples[] = {
-    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},
-    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
-    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes},
+    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},        {"snapshot-1", snapshot_bytes},
+    {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
+    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes}, {"snapshot-5", snapshot_5_bytes},
 };
 
 static void sample_bytes(struct kw_str *out, enum kw_record_type type) {

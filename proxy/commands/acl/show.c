@@ -1,13 +1,12 @@
-/*
- * ACL for a server with one user, `default`, who may do everything. That user's password is the directive requirepass.
- * serve_table.inc refuses the subcommands that would change users.
- */
+/* The subcommands of ACL that change nothing. They are answered from the worker's own set of users. */
 #include <errno.h>
 #include <string.h>
 #include <sys/random.h>
 
 #include "base/base.h"
-#include "base/digest.h"
+#include "cluster/acl/category.h"
+#include "cluster/acl/check.h"
+#include "cluster/acl/users.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
@@ -19,10 +18,6 @@ static int shown(size_t len) {
     return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
 }
 
-static bool is_default(const struct kw_arg *name) {
-    return name->len == 7 && memcmp(name->data, "default", 7) == 0;
-}
-
 /* Writes Redis's error for too many arguments, for subcommands whose arity allows them. */
 void kw_acl_too_many(struct kw_command_call *call) {
     const struct kw_arg *word = &call->argv[1];
@@ -30,96 +25,75 @@ void kw_acl_too_many(struct kw_command_call *call) {
                       shown(word->len), word->data);
 }
 
+/* ---- Users */
+
 void kw_cmd_acl_whoami(struct kw_command_call *call) {
-    kw_str_resp_text(call->out, "default");
+    kw_str_resp_text(call->out, call->session->user->name);
 }
 
 void kw_cmd_acl_users(struct kw_command_call *call) {
-    kw_str_resp_array(call->out, 1);
-    kw_str_resp_text(call->out, "default");
+    const struct kw_users *users = call->session->worker->users;
+    kw_str_resp_array(call->out, users->count);
+    for (size_t i = 0; i < users->count; i++) kw_str_resp_text(call->out, users->list[i]->name);
 }
 
-/* ---- The one user */
-
-/* The SHA-256 of the password, as Redis shows it. False when there is no password. */
-static bool password_digest(const struct kw_command_call *call, char hex[KW_SHA256_HEX + 1]) {
-    const struct kw_limits *limits = kw_server_limits(call->session->worker->server);
-    if (!limits->needs_password) return false;
-    kw_sha256_hex(limits->password, strlen(limits->password), hex);
-    return true;
-}
-
-static bool has_databases(const struct kw_command_call *call) {
-    return kw_topology_generation(call->session->worker->topology) >= KW_VALKEY_9_0;
-}
-
-/* Whether the servers show the flag sanitize-payload: those between Redis 7.0 and Valkey 9 do. */
-static bool sanitizes(const struct kw_command_call *call) {
-    return kw_command_accepts_newer() && !has_databases(call);
+static enum kw_acl_form form_of(const struct kw_command_call *call) {
+    if (kw_topology_generation(call->session->worker->topology) >= KW_VALKEY_9_0) return KW_FORM_VALKEY_9;
+    return kw_command_accepts_newer() ? KW_FORM_REDIS_7_2 : KW_FORM_REDIS_7_0;
 }
 
 void kw_cmd_acl_list(struct kw_command_call *call) {
-    char hex[KW_SHA256_HEX + 1];
+    const struct kw_users *users = call->session->worker->users;
     struct kw_str line = {0};
-    bool has_password = password_digest(call, hex);
-    kw_str_printf(&line, "user default on %s%s%s ~* &* +@all", has_password ? "#" : "nopass", has_password ? hex : "",
-                  sanitizes(call) ? " sanitize-payload" : "");
-    kw_str_resp_array(call->out, 1);
-    kw_str_resp_bulk(call->out, line.data, line.len);
+    kw_str_resp_array(call->out, users->count);
+    for (size_t i = 0; i < users->count; i++) {
+        kw_str_clear(&line);
+        kw_str_append_text(&line, "user ");
+        kw_user_describe(users->list[i], form_of(call), &line);
+        kw_str_resp_bulk(call->out, line.data, line.len);
+    }
     kw_str_deinit(&line);
 }
 
 void kw_cmd_acl_getuser(struct kw_command_call *call) {
-    char hex[KW_SHA256_HEX + 1];
-    struct kw_str *out = call->out;
-    if (!is_default(&call->argv[2])) {
-        kw_str_resp_null(out, call->resp);
-        return;
+    const struct kw_user *user = kw_users_find(call->session->worker->users, &call->argv[2]);
+    if (user) {
+        kw_user_reply(user, form_of(call), call->resp, call->out);
+    } else {
+        kw_str_resp_null(call->out, call->resp);
     }
-    bool has_password = password_digest(call, hex);
-    kw_str_resp_map(out, call->resp, 6 + (size_t)has_databases(call));
-    kw_str_resp_text(out, "flags");
-    kw_str_resp_set(out, call->resp, 1 + (size_t)!has_password + sanitizes(call));
-    kw_str_resp_text(out, "on");
-    if (!has_password) kw_str_resp_text(out, "nopass");
-    if (sanitizes(call)) kw_str_resp_text(out, "sanitize-payload");
-    kw_str_resp_text(out, "passwords");
-    kw_str_resp_array(out, has_password ? 1 : 0);
-    if (has_password) kw_str_resp_text(out, hex);
-    kw_str_resp_text(out, "commands");
-    kw_str_resp_text(out, "+@all");
-    kw_str_resp_text(out, "keys");
-    kw_str_resp_text(out, "~*");
-    kw_str_resp_text(out, "channels");
-    kw_str_resp_text(out, "&*");
-    if (has_databases(call)) {
-        kw_str_resp_text(out, "databases");
-        kw_str_resp_text(out, "alldbs");
-    }
-    kw_str_resp_text(out, "selectors");
-    kw_str_resp_array(out, 0);
 }
 
-/*
- * The default user may do everything, so an error means that the command does not exist or has a wrong number of
- * arguments.
- */
+static void say_verdict(struct kw_verdict verdict, struct kw_str *out) {
+    struct kw_str text = {0};
+    if (!verdict.denial || verdict.denial == KW_DENIED_PATTERN) {
+        kw_str_resp_simple(out, "OK");
+        return;
+    }
+    kw_str_printf(&text, "This user has no permissions to %s the '%.*s' %s",
+                  verdict.denial == KW_DENIED_COMMAND ? "run" : "access", (int)verdict.object.len, verdict.object.data,
+                  kw_denial_names[verdict.denial]);
+    kw_str_resp_bulk(out, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
 void kw_cmd_acl_dryrun(struct kw_command_call *call) {
-    const struct kw_arg *user = &call->argv[2], *name = &call->argv[3];
-    if (!is_default(user)) {
-        kw_str_resp_error(call->out, "ERR User '%.*s' not found", shown(user->len), user->data);
+    const struct kw_arg *who = &call->argv[2], *name = &call->argv[3];
+    const struct kw_user *user = kw_users_find(call->session->worker->users, who);
+    if (!user) {
+        kw_str_resp_error(call->out, "ERR User '%.*s' not found", shown(who->len), who->data);
         return;
     }
     const struct kw_command *cmd = kw_command_lookup(name->data, name->len);
     if (cmd && cmd->container && call->argc > 4) {
         cmd = kw_command_lookup_sub(cmd, call->argv[4].data, call->argv[4].len);
     }
-    if (!cmd) {
+    if (!cmd || !kw_command_is_accepted(cmd)) {
         kw_str_resp_error(call->out, "ERR Command '%.*s' not found", shown(name->len), name->data);
     } else if (!kw_command_arity_ok(cmd, call->argc - 3)) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", cmd->name);
     } else {
-        kw_str_resp_simple(call->out, "OK");
+        say_verdict(kw_user_check(user, cmd, name, call->argc - 3), call->out);
     }
 }
 
@@ -130,14 +104,26 @@ static void list_categories(struct kw_command_call *call) {
     for (unsigned bit = 0; bit < KW_ACL_BITS; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
 }
 
+static void list_own_category(struct kw_command_call *call, int category) {
+    size_t count = 0;
+    for (unsigned id = 0; id < kw_command_table_count(); id++) count += kw_category_has(category, kw_command_by_id(id));
+    kw_str_resp_array(call->out, count);
+    for (unsigned id = 0; id < kw_command_table_count(); id++) {
+        if (kw_category_has(category, kw_command_by_id(id))) kw_str_resp_text(call->out, kw_command_by_id(id)->name);
+    }
+}
+
 /* Lists the same commands as COMMAND LIST FILTERBY ACLCAT, with subcommands. */
 void kw_cmd_acl_cat(struct kw_command_call *call) {
     const struct kw_arg *category = &call->argv[2];
+    int number = call->argc == 3 ? kw_category_find(category->data, category->len) : -1;
     if (call->argc > 3) {
         kw_acl_too_many(call);
     } else if (call->argc == 2) {
         list_categories(call);
-    } else if (kw_command_acl_category_find(category->data, category->len) < 0) {
+    } else if (number >= KW_ACL_BITS) {
+        list_own_category(call, number);
+    } else if (number < 0) {
         kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", shown(category->len), category->data);
     } else {
         const struct kw_arg filter[] = {{"filterby", 8}, {"aclcat", 6}, *category};
@@ -145,7 +131,7 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
     }
 }
 
-/* ---- GENPASS, LOG */
+/* ---- GENPASS */
 
 /* False when the kernel provides no random bytes. */
 static bool random_bytes(unsigned char *out, size_t len) {

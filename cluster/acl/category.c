@@ -1,0 +1,36 @@
+/* See category.h. */
+#include "cluster/acl/category.h"
+
+#include <string.h>
+
+#include "base/base.h"
+
+enum { MEMBERS_MAX = 16 };
+
+static const struct {
+    const char *name, *members[MEMBERS_MAX];
+} own[] = {
+    /* What administers the whole. All of it is @admin and @dangerous, too. */
+    {"keyway",
+     {"keyway", "config|set", "config|rewrite", "config|resetstat", "client|kill", "client|pause", "client|unpause",
+      "client|unblock", "lock|force", "acl|setuser", "acl|deluser", "acl|load", "acl|save"}},
+    /* What an application needs for its locks. */
+    {"lock",
+     {"fenced", "lock|acquire", "lock|cancel", "lock|check", "lock|help", "lock|info", "lock|release", "lock|renew",
+      "session|close", "session|help", "session|keep", "session|open"}},
+};
+
+int kw_category_find(const char *name, size_t len) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(own); i++) {
+        if (kw_arg_is(&(struct kw_arg){name, len}, own[i].name)) return KW_ACL_BITS + (int)i;
+    }
+    return kw_command_acl_category_find(name, len);
+}
+
+bool kw_category_has(int category, const struct kw_command *cmd) {
+    if (category < KW_ACL_BITS) return cmd->acl_categories >> category & 1;
+    for (const char *const *member = own[category - KW_ACL_BITS].members; *member; member++) {
+        if (strcmp(*member, cmd->name) == 0) return true;
+    }
+    return false;
+}

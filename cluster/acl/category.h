@@ -1,0 +1,18 @@
+/*
+ * Categories of commands: those of Redis, and Keyway's own. Like Keyway's own commands, the latter are known by name,
+ * and left out of lists that clients expect to be those of one Redis. Constant; any thread.
+ */
+#ifndef KW_CLUSTER_ACL_CATEGORY_H
+#define KW_CLUSTER_ACL_CATEGORY_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "cluster/catalog/command.h"
+
+/* The number of a category, ignoring case; negative: there is none. Keyway's own begin at KW_ACL_BITS. */
+int kw_category_find(const char *name, size_t len);
+
+bool kw_category_has(int category, const struct kw_command *cmd);
+
+#endif

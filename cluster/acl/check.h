@@ -1,0 +1,47 @@
+/*
+ * Whether a user may run a command. One selector must allow all of it: the command, each key and each channel. Names
+ * are those that the client has sent. Pure; any thread.
+ */
+#ifndef KW_CLUSTER_ACL_CHECK_H
+#define KW_CLUSTER_ACL_CHECK_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "cluster/acl/user.h"
+
+/* Where several selectors refuse a command, the reason that stands last here is told. */
+enum kw_denial {
+    KW_DENIED_NOTHING,
+    KW_DENIED_COMMAND,
+    KW_DENIED_KEY,
+    KW_DENIED_CHANNEL,
+    KW_DENIED_AUTH, /* a wrong password; no verdict has it */
+    /* SORT has a pattern, and not all keys may be read. To Redis that is an error of SORT, and none of the ACL. */
+    KW_DENIED_PATTERN,
+};
+
+/* As in ACL LOG: "command", "key" ... */
+extern const char *const kw_denial_names[];
+
+struct kw_verdict {
+    enum kw_denial denial;
+    struct kw_arg object; /* the command's name, the key, the channel, or BY or GET; static, or borrowed from argv */
+    size_t at;            /* the place of the key or channel in argv */
+};
+
+/* The number of arguments must be right, and each must have its data. */
+struct kw_verdict kw_user_check(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
+                                size_t argc);
+
+/* Whether a command of which only `have` arguments are there is allowed, whatever the others will be. */
+bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc, size_t have);
+
+/* Whether any selector has the channel, or the pattern of PSUBSCRIBE. */
+bool kw_user_allows_channel(const struct kw_user *user, const struct kw_arg *name, bool is_pattern);
+
+/* The KW_ACCESS_ flags that a key with these KW_KEY_ flags needs. */
+unsigned kw_access_of(unsigned key_flags);
+
+#endif

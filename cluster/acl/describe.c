@@ -1,0 +1,209 @@
+/* See describe.h. Each word is written with a blank in front; whoever begins a text leaves the first one out. */
+#include "cluster/acl/describe.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/acl/category.h"
+
+enum { FLAGS_MAX = 3 };
+
+/* ---- Commands as Redis 7.0 shows them. It keeps no rules, and finds a short way to say what is allowed. */
+
+struct summary {
+    const struct kw_selector *selector;
+    bool *said; /* own; by id: whether the words so far allow the command */
+    struct kw_str *out;
+};
+
+/* Of the categories in which most commands still have to be turned, the one with the fewest others. -1: none. */
+static int best_category(const struct summary *summary) {
+    const struct kw_selector *selector = summary->selector;
+    unsigned best_hits = 0, best_misses = UINT32_MAX;
+    int best = -1;
+    for (int category = 0; category < KW_ACL_BITS; category++) {
+        unsigned hits = 0, misses = 0;
+        for (unsigned id = 0; id < kw_command_table_count(); id++) {
+            const struct kw_command *cmd = kw_command_by_id(id);
+            if (cmd->origin != KW_COMMAND_REDIS || !kw_category_has(category, cmd)) continue;
+            bool hit = selector->allowed[id] != selector->all_commands && summary->said[id] == selector->all_commands;
+            hits += hit;
+            misses += !hit;
+        }
+        if (hits <= misses || misses > best_misses || (misses == best_misses && hits <= best_hits)) continue;
+        best = category;
+        best_hits = hits;
+        best_misses = misses;
+    }
+    return best;
+}
+
+static void say_command(struct summary *summary, const struct kw_command *cmd) {
+    const struct kw_selector *selector = summary->selector;
+    bool allowed = selector->allowed[cmd->id], turns = summary->said[cmd->id] != allowed;
+    if (cmd->origin != KW_COMMAND_REDIS) return;
+    if (turns) kw_str_printf(summary->out, " %c%s", allowed ? '+' : '-', cmd->name);
+    for (unsigned i = 0; i < cmd->subcommand_count; i++) {
+        if (turns) summary->said[cmd->subcommands[i].id] = allowed;
+        say_command(summary, &cmd->subcommands[i]);
+    }
+    for (size_t i = 0; i < selector->rules.count; i++) {
+        const struct kw_acl_item *rule = &selector->rules.items[i];
+        if (kw_selector_first_argument(selector, rule, cmd).data) kw_str_printf(summary->out, " +%s", rule->text);
+    }
+}
+
+static void sum_up(const struct kw_selector *selector, struct kw_str *out) {
+    unsigned count = kw_command_table_count();
+    struct summary summary = {selector, kw_malloc(count * sizeof(bool)), out};
+    memset(summary.said, selector->all_commands, count * sizeof(bool));
+    for (int category; (category = best_category(&summary)) >= 0;) {
+        kw_str_printf(out, " %c@%s", selector->all_commands ? '-' : '+', kw_command_acl_category((unsigned)category));
+        for (unsigned id = 0; id < count; id++) {
+            if (kw_category_has(category, kw_command_by_id(id))) summary.said[id] = !selector->all_commands;
+        }
+    }
+    for (unsigned id = 0; id < count; id++) {
+        if (!kw_command_by_id(id)->parent) say_command(&summary, kw_command_by_id(id));
+    }
+    kw_free(summary.said);
+}
+
+/* Whether Redis 7.0 knows all that the rules name. A summary would leave out the rest. */
+static bool can_sum_up(const struct kw_acl_list *rules) {
+    for (size_t i = 0; i < rules->count; i++) {
+        const char *name = rules->items[i].text;
+        const struct kw_command *cmd = kw_command_lookup(name, strcspn(name, "|"));
+        if (cmd ? cmd->origin != KW_COMMAND_REDIS
+                : name[0] != '@' || kw_category_find(name + 1, strlen(name + 1)) >= KW_ACL_BITS) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* ---- the parts of a selector */
+
+static void put_commands(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+    const struct kw_acl_list *rules = &selector->rules;
+    kw_str_append_text(out, selector->all_commands ? " +@all" : " -@all");
+    if (form == KW_FORM_REDIS_7_0 && can_sum_up(rules)) {
+        sum_up(selector, out);
+        return;
+    }
+    for (size_t i = 0; i < rules->count; i++) {
+        kw_str_printf(out, " %c%s", rules->items[i].value ? '+' : '-', rules->items[i].text);
+    }
+}
+
+static void put_keys(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+    static const char *const signs[] = {[KW_ACCESS_READ] = "%R", [KW_ACCESS_WRITE] = "%W", [KW_ACCESS_BOTH] = "%RW"};
+    if (selector->all_keys) kw_str_append_text(out, " ~*");
+    for (size_t i = 0; i < selector->keys.count; i++) {
+        const struct kw_acl_item *pattern = &selector->keys.items[i];
+        /* Behind a plain ~* no other pattern could be read again. */
+        bool plain = pattern->value == KW_ACCESS_BOTH && (form < KW_FORM_FILE || strcmp(pattern->text, "*") != 0);
+        kw_str_printf(out, " %s~%s", plain ? "" : signs[pattern->value], pattern->text);
+    }
+}
+
+static void put_channels(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+    (void)form;
+    if (selector->all_channels) kw_str_append_text(out, " &*");
+    for (size_t i = 0; i < selector->channels.count; i++) kw_str_printf(out, " &%s", selector->channels.items[i].text);
+}
+
+/* ---- a line */
+
+static size_t flags_of(const struct kw_user *user, enum kw_acl_form form, const char *flags[FLAGS_MAX]) {
+    size_t count = 0;
+    flags[count++] = user->enabled ? "on" : "off";
+    if (user->by_requirepass && form >= KW_FORM_CONFIG) {
+        flags[count++] = "requirepass";
+    } else if (user->nopass) {
+        flags[count++] = "nopass";
+    }
+    if (user->payload && form != KW_FORM_VALKEY_9) flags[count++] = user->payload;
+    if (!user->payload && form == KW_FORM_REDIS_7_2) flags[count++] = "sanitize-payload";
+    return count;
+}
+
+static void put_limits(const struct kw_user *user, struct kw_str *out) {
+    for (size_t kind = 0; kind < KW_QUOTA_KINDS; kind++) {
+        unsigned long long limit = user->limits[kind];
+        if (limit) kw_str_printf(out, " %s=%llu", kw_quota_names[kind], limit);
+    }
+}
+
+void kw_user_describe_rights(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {
+    for (size_t i = 0; i < user->selector_count; i++) {
+        const struct kw_selector *selector = &user->selectors[i];
+        struct kw_str words = {0};
+        put_keys(selector, form, &words);
+        if (!selector->all_channels) kw_str_append_text(&words, " resetchannels");
+        put_channels(selector, form, &words);
+        put_commands(selector, form, &words);
+        kw_str_printf(out, i ? " (%s)" : " %s", words.data + 1);
+        kw_str_deinit(&words);
+    }
+}
+
+void kw_user_describe(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {
+    const char *flags[FLAGS_MAX];
+    kw_str_append_text(out, user->name);
+    if (form == KW_FORM_SHARED && user->id) kw_str_printf(out, " id=%llu", (unsigned long long)user->id);
+    for (size_t i = 0, count = flags_of(user, form, flags); i < count; i++) kw_str_printf(out, " %s", flags[i]);
+    for (size_t i = 0; i < user->passwords.count && !(user->by_requirepass && form >= KW_FORM_CONFIG); i++) {
+        kw_str_printf(out, " #%s", user->passwords.items[i].text);
+    }
+    put_limits(user, out);
+    kw_user_describe_rights(user, form, out);
+}
+
+/* ---- ACL GETUSER */
+
+static const struct {
+    const char *name;
+    void (*put)(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out);
+} fields[] = {{"commands", put_commands}, {"keys", put_keys}, {"channels", put_channels}};
+
+/* Frees the words. */
+static void reply_words(const char *name, struct kw_str *words, struct kw_str *out) {
+    kw_str_resp_text(out, name);
+    kw_str_resp_text(out, words->len ? words->data + 1 : "");
+    kw_str_deinit(words);
+}
+
+static void reply_selector(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
+        struct kw_str words = {0};
+        fields[i].put(selector, form, &words);
+        reply_words(fields[i].name, &words, out);
+    }
+    if (form != KW_FORM_VALKEY_9) return;
+    kw_str_resp_text(out, "databases");
+    kw_str_resp_text(out, "alldbs");
+}
+
+void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, struct kw_str *out) {
+    const char *flags[FLAGS_MAX];
+    size_t flag_count = flags_of(user, form, flags), of_selector = KW_ARRAY_LEN(fields) + (form == KW_FORM_VALKEY_9);
+    struct kw_str limits = {0};
+    put_limits(user, &limits);
+    kw_str_resp_map(out, resp, 3 + of_selector + (limits.len > 0));
+    kw_str_resp_text(out, "flags");
+    kw_str_resp_set(out, resp, flag_count);
+    for (size_t i = 0; i < flag_count; i++) kw_str_resp_text(out, flags[i]);
+    kw_str_resp_text(out, "passwords");
+    kw_str_resp_array(out, user->passwords.count);
+    for (size_t i = 0; i < user->passwords.count; i++) kw_str_resp_text(out, user->passwords.items[i].text);
+    reply_selector(&user->selectors[0], form, out);
+    kw_str_resp_text(out, "selectors");
+    kw_str_resp_array(out, user->selector_count - 1);
+    for (size_t i = 1; i < user->selector_count; i++) {
+        kw_str_resp_map(out, resp, of_selector);
+        reply_selector(&user->selectors[i], form, out);
+    }
+    if (limits.len) reply_words("limits", &limits, out);
+}

@@ -1,0 +1,229 @@
+/* See selector.h. The rules and their errors are those of Redis 7.0's ACL SETUSER. */
+#include "cluster/acl/selector.h"
+
+#include <ctype.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/glob.h"
+#include "cluster/acl/category.h"
+
+const char kw_acl_syntax_error[] = "Syntax error";
+static const char unknown_name[] = "Unknown command or category name in ACL";
+
+bool kw_acl_has_blank(const char *text, size_t len) {
+    for (size_t i = 0; i < len; i++) {
+        if (text[i] == '\0' || isspace((unsigned char)text[i])) return true;
+    }
+    return false;
+}
+
+/* ---- lists */
+
+struct kw_acl_item *kw_acl_list_find(const struct kw_acl_list *list, const char *text, size_t len) {
+    for (size_t i = 0; i < list->count; i++) {
+        if (list->items[i].len == len && memcmp(list->items[i].text, text, len) == 0) return &list->items[i];
+    }
+    return NULL;
+}
+
+struct kw_acl_item *kw_acl_list_add(struct kw_acl_list *list, const char *text, size_t len) {
+    struct kw_acl_item *item = kw_acl_list_find(list, text, len);
+    if (item) return item;
+    list->items = kw_realloc(list->items, (list->count + 1) * sizeof(*list->items));
+    list->items[list->count] = (struct kw_acl_item){kw_strndup(text, len), len, 0};
+    return &list->items[list->count++];
+}
+
+void kw_acl_list_remove(struct kw_acl_list *list, struct kw_acl_item *item) {
+    kw_free(item->text);
+    list->count--;
+    memmove(item, item + 1, (size_t)(list->items + list->count - item) * sizeof(*item));
+}
+
+void kw_acl_list_clear(struct kw_acl_list *list) {
+    for (size_t i = 0; i < list->count; i++) kw_free(list->items[i].text);
+    kw_free(list->items);
+    *list = (struct kw_acl_list){0};
+}
+
+/* ---- rules */
+
+/* ~pattern, %R~pattern, %W~pattern, %RW~pattern */
+static const char *add_keys(struct kw_selector *selector, const struct kw_arg *rule) {
+    const char *at = rule->data + 1, *end = rule->data + rule->len;
+    unsigned access = KW_ACCESS_BOTH;
+    if (selector->all_keys) {
+        return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any "
+               "effect. Try 'resetkeys' to start with an empty list of patterns";
+    }
+    if (rule->data[0] == '%') {
+        for (access = 0; at < end && *at != '~'; at++) {
+            int letter = toupper((unsigned char)*at);
+            if (letter != 'R' && letter != 'W') return kw_acl_syntax_error;
+            access |= letter == 'R' ? KW_ACCESS_READ : KW_ACCESS_WRITE;
+        }
+        at += at < end;
+    }
+    if (!access || kw_acl_has_blank(rule->data, rule->len)) return kw_acl_syntax_error;
+    kw_acl_list_add(&selector->keys, at, (size_t)(end - at))->value |= access;
+    return NULL;
+}
+
+static const char *add_channels(struct kw_selector *selector, const struct kw_arg *rule) {
+    if (selector->all_channels) {
+        return "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any "
+               "effect. Try 'resetchannels' to start with an empty list of channels";
+    }
+    if (kw_acl_has_blank(rule->data, rule->len)) return kw_acl_syntax_error;
+    kw_acl_list_add(&selector->channels, rule->data + 1, rule->len - 1);
+    return NULL;
+}
+
+static const struct kw_command *known_command(const char *name, size_t len) {
+    const struct kw_command *cmd = kw_command_by_full_name(name, len);
+    return cmd && kw_command_is_accepted(cmd) ? cmd : NULL;
+}
+
+/* What is wrong with the name behind + or -; NULL: nothing. */
+static const char *judge_name(const char *name, size_t len, bool allow, bool any_name) {
+    if (len == 0 || kw_acl_has_blank(name, len)) return unknown_name;
+    if (name[0] == '@') return kw_category_find(name + 1, len - 1) < 0 ? unknown_name : NULL;
+    if (any_name || known_command(name, len)) return NULL;
+    const char *bar = allow ? memrchr(name, '|', len) : NULL;
+    const struct kw_command *cmd = bar ? known_command(name, (size_t)(bar - name)) : NULL;
+    if (!cmd) return unknown_name;
+    if (cmd->parent) return "Allowing first-arg of a subcommand is not supported";
+    if (bar == name + len - 1) return kw_acl_syntax_error;
+    return cmd->container ? unknown_name : NULL;
+}
+
+/* Whether `name` is `whole`, or a part of it: "config|get" of "config". */
+static bool is_part(const char *name, const char *whole, size_t whole_len) {
+    return strncmp(name, whole, whole_len) == 0 && (name[whole_len] == '\0' || name[whole_len] == '|');
+}
+
+/* Earlier rules that the new one overrides wholly are dropped, so that the list does not grow for ever. */
+static const char *add_commands(struct kw_selector *selector, const struct kw_arg *rule, bool any_name) {
+    struct kw_acl_list *rules = &selector->rules;
+    size_t len = rule->len - 1;
+    bool allow = rule->data[0] == '+';
+    const char *why = judge_name(rule->data + 1, len, allow, any_name);
+    if (why) return why;
+    char *name = kw_strndup(rule->data + 1, len);
+    for (size_t i = 0; i < len; i++) name[i] = (char)tolower((unsigned char)name[i]);
+    for (size_t i = rules->count; i-- > 0;) {
+        if (is_part(rules->items[i].text, name, len)) kw_acl_list_remove(rules, &rules->items[i]);
+    }
+    kw_acl_list_add(rules, name, len)->value = allow;
+    kw_free(name);
+    return NULL;
+}
+
+const char *kw_selector_apply(struct kw_selector *selector, const struct kw_arg *rule, bool any_name) {
+    const struct {
+        const char *word, *same;
+        struct kw_acl_list *list;
+        bool *all, value;
+    } resets[] = {
+        {"allkeys", "~*", &selector->keys, &selector->all_keys, true},
+        {"resetkeys", "", &selector->keys, &selector->all_keys, false},
+        {"allchannels", "&*", &selector->channels, &selector->all_channels, true},
+        {"resetchannels", "", &selector->channels, &selector->all_channels, false},
+        {"allcommands", "+@all", &selector->rules, &selector->all_commands, true},
+        {"nocommands", "-@all", &selector->rules, &selector->all_commands, false},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(resets); i++) {
+        if (!kw_arg_is(rule, resets[i].word) && !kw_arg_is(rule, resets[i].same)) continue;
+        kw_acl_list_clear(resets[i].list);
+        *resets[i].all = resets[i].value;
+        return NULL;
+    }
+    switch (rule->data[0]) {
+    case '~':
+    case '%': return add_keys(selector, rule);
+    case '&': return add_channels(selector, rule);
+    case '+':
+    case '-': return add_commands(selector, rule, any_name);
+    default: return kw_acl_syntax_error;
+    }
+}
+
+void kw_selector_deinit(struct kw_selector *selector) {
+    kw_acl_list_clear(&selector->rules);
+    kw_acl_list_clear(&selector->keys);
+    kw_acl_list_clear(&selector->channels);
+    kw_free(selector->allowed);
+}
+
+/* ---- questions */
+
+static int category_of(const struct kw_acl_item *rule) {
+    return rule->text[0] == '@' ? kw_category_find(rule->text + 1, rule->len - 1) : -1;
+}
+
+static bool concerns(const struct kw_acl_item *rule, int category, const struct kw_command *cmd) {
+    return category < 0 ? is_part(cmd->name, rule->text, rule->len) : kw_category_has(category, cmd);
+}
+
+void kw_selector_seal(struct kw_selector *selector) {
+    unsigned count = kw_command_table_count();
+    selector->allowed = kw_realloc(selector->allowed, count * sizeof(bool));
+    memset(selector->allowed, selector->all_commands, count * sizeof(bool));
+    for (size_t i = 0; i < selector->rules.count; i++) {
+        const struct kw_acl_item *rule = &selector->rules.items[i];
+        int category = category_of(rule);
+        for (unsigned id = 0; id < count; id++) {
+            if (concerns(rule, category, kw_command_by_id(id))) selector->allowed[id] = rule->value;
+        }
+    }
+}
+
+/* What stands behind "name|" in the rule; NULL: it is for something else. */
+static const char *argument_in(const struct kw_acl_item *rule, const struct kw_command *cmd) {
+    bool has = !cmd->container && !cmd->parent && rule->len > cmd->name_len;
+    return has && is_part(rule->text, cmd->name, cmd->name_len) ? rule->text + cmd->name_len + 1 : NULL;
+}
+
+bool kw_selector_allows_command(const struct kw_selector *selector, const struct kw_command *cmd,
+                                const struct kw_arg *first) {
+    if (cmd->id < kw_command_table_count() && (selector->allowed[cmd->id] || !first)) return selector->allowed[cmd->id];
+    for (size_t i = selector->rules.count; i-- > 0;) {
+        const struct kw_acl_item *rule = &selector->rules.items[i];
+        const char *argument = first ? argument_in(rule, cmd) : NULL;
+        if (argument ? kw_arg_is(first, argument) : concerns(rule, category_of(rule), cmd)) return rule->value;
+    }
+    return selector->all_commands;
+}
+
+struct kw_arg kw_selector_first_argument(const struct kw_selector *selector, const struct kw_acl_item *rule,
+                                         const struct kw_command *cmd) {
+    const char *text = argument_in(rule, cmd);
+    struct kw_arg first = {text, text ? strlen(text) : 0};
+    bool counts =
+        text && !kw_selector_allows_command(selector, cmd, NULL) && kw_selector_allows_command(selector, cmd, &first);
+    return counts ? first : (struct kw_arg){NULL, 0};
+}
+
+static bool matches(const struct kw_acl_list *patterns, const struct kw_arg *name, unsigned access) {
+    for (size_t i = 0; i < patterns->count; i++) {
+        const struct kw_acl_item *pattern = &patterns->items[i];
+        if ((pattern->value & access) != access) continue;
+        if (name && name->data ? kw_glob_match(pattern->text, pattern->len, name->data, name->len, false)
+                               : strcmp(pattern->text, "*") == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool kw_selector_allows_key(const struct kw_selector *selector, const struct kw_arg *key, unsigned access) {
+    return selector->all_keys || matches(&selector->keys, key, access);
+}
+
+bool kw_selector_allows_channel(const struct kw_selector *selector, const struct kw_arg *name, bool is_pattern) {
+    if (selector->all_channels) return true;
+    if (is_pattern) return name->data && kw_acl_list_find(&selector->channels, name->data, name->len);
+    return matches(&selector->channels, name, 0);
+}

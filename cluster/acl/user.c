@@ -1,0 +1,248 @@
+/* See user.h. Rules that concern commands, keys and channels are in selector.c. */
+#include "cluster/acl/user.h"
+
+#include <string.h>
+#include <sys/random.h>
+
+#include <openssl/crypto.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/config.h"
+#include "cluster/acl/describe.h"
+
+static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanitize-payload";
+
+struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count) {
+    *count = 1;
+    for (size_t i = 0; i < len; i++) *count += text[i] == ' ';
+    struct kw_arg *words = kw_calloc(*count, sizeof(*words)), *word = words;
+    word->data = text;
+    for (size_t i = 0; i < len; i++) {
+        if (text[i] == ' ') {
+            (++word)->data = text + i + 1;
+        } else {
+            word->len++;
+        }
+    }
+    return words;
+}
+
+static struct kw_selector *add_selector(struct kw_user *user, const struct kw_acl_context *context) {
+    user->selectors = kw_realloc(user->selectors, (user->selector_count + 1) * sizeof(*user->selectors));
+    user->selectors[user->selector_count] = (struct kw_selector){.all_channels = context->all_channels};
+    return &user->selectors[user->selector_count++];
+}
+
+static void keep_selectors(struct kw_user *user, size_t count) {
+    while (user->selector_count > count) kw_selector_deinit(&user->selectors[--user->selector_count]);
+}
+
+static uint64_t new_id(void) {
+    uint64_t id;
+    ssize_t got = getrandom(&id, sizeof(id), 0);
+    KW_ASSERT(got == (ssize_t)sizeof(id));
+    return (id >> 8) + 1;
+}
+
+struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_context *context) {
+    struct kw_user *user = kw_calloc(1, sizeof(*user));
+    user->name = kw_strndup(name->data, name->len);
+    user->id = strcmp(user->name, KW_DEFAULT_USER) == 0 ? 0 : new_id();
+    user->quota = kw_quota_new();
+    add_selector(user, context);
+    return user;
+}
+
+void kw_user_free(struct kw_user *user) {
+    keep_selectors(user, 0);
+    kw_acl_list_clear(&user->passwords);
+    kw_quota_unref(user->quota);
+    kw_free(user->selectors);
+    kw_free(user->name);
+    kw_free(user);
+}
+
+/* ---- passwords */
+
+static void drop_passwords(struct kw_user *user, bool nopass) {
+    kw_acl_list_clear(&user->passwords);
+    user->nopass = nopass;
+    user->by_requirepass = false;
+}
+
+static void take_requirepass(struct kw_user *user, const char *password) {
+    char digest[KW_SHA256_HEX + 1];
+    drop_passwords(user, password[0] == '\0');
+    user->by_requirepass = true;
+    kw_sha256_hex(password, strlen(password), digest);
+    if (password[0]) kw_acl_list_add(&user->passwords, digest, KW_SHA256_HEX);
+}
+
+/* >password and #digest add one, <password and !digest remove it. */
+static const char *change_password(struct kw_user *user, const struct kw_arg *rule) {
+    char digest[KW_SHA256_HEX + 1] = "", sign = rule->data[0];
+    if (sign == '>' || sign == '<') {
+        kw_sha256_hex(rule->data + 1, rule->len - 1, digest);
+    } else if (rule->len == KW_SHA256_HEX + 1) {
+        memcpy(digest, rule->data + 1, KW_SHA256_HEX);
+    }
+    if (strspn(digest, "0123456789abcdef") != KW_SHA256_HEX) {
+        return "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
+    }
+    user->by_requirepass = false;
+    if (sign == '>' || sign == '#') {
+        kw_acl_list_add(&user->passwords, digest, KW_SHA256_HEX);
+        user->nopass = false;
+        return NULL;
+    }
+    struct kw_acl_item *old = kw_acl_list_find(&user->passwords, digest, KW_SHA256_HEX);
+    if (!old) return "The password you are trying to remove from the user does not exist";
+    kw_acl_list_remove(&user->passwords, old);
+    return NULL;
+}
+
+bool kw_user_accepts(const struct kw_user *user, const struct kw_arg *password, const char *also) {
+    char given[KW_SHA256_HEX + 1], other[KW_SHA256_HEX + 1];
+    kw_sha256_hex(password->data, password->len, given); /* first, so that the time does not tell which users exist */
+    if (!user || !user->enabled) return false;
+    bool good = user->nopass;
+    for (size_t i = 0; i < user->passwords.count; i++) {
+        good |= CRYPTO_memcmp(user->passwords.items[i].text, given, KW_SHA256_HEX) == 0;
+    }
+    if (good || !also[0] || !kw_user_is_default(user)) return good;
+    kw_sha256_hex(also, strlen(also), other);
+    return CRYPTO_memcmp(other, given, KW_SHA256_HEX) == 0;
+}
+
+/* ---- other rules */
+
+static bool opens(const struct kw_arg *word) {
+    return word->len && word->data[0] == '(';
+}
+
+static bool closes(const struct kw_arg *word) {
+    return word->len && word->data[word->len - 1] == ')';
+}
+
+/* A rule that itself ends with a parenthesis is refused: written to a file, it would end the selector there. */
+static const char *apply_selector(struct kw_user *user, const struct kw_arg *rule,
+                                  const struct kw_acl_context *context) {
+    struct kw_selector *selector = add_selector(user, context);
+    const char *why = NULL;
+    size_t count;
+    struct kw_arg *words = kw_acl_split(rule->data + 1, rule->len - 2, &count);
+    for (size_t i = 0; i < count && !why; i++) {
+        if (words[i].len) why = kw_selector_apply(selector, &words[i], context->any_name);
+        if (!why && closes(&words[i])) why = kw_acl_syntax_error;
+    }
+    kw_free(words);
+    return why;
+}
+
+/* name=number. False: it is no such rule. */
+static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const struct kw_acl_context *context) {
+    const char *sign = memchr(rule->data, '=', rule->len);
+    if (!sign) return false;
+    struct kw_arg name = {rule->data, (size_t)(sign - rule->data)};
+    uint64_t *field = NULL;
+    long long number;
+    if (!kw_config_parse_bytes(sign + 1, rule->len - name.len - 1, &number) || number < 0) return false;
+    if (context->shared && kw_arg_is(&name, "id") && number && !kw_user_is_default(user)) field = &user->id;
+    for (size_t kind = 0; kind < KW_QUOTA_KINDS; kind++) {
+        if (kw_arg_is(&name, kw_quota_names[kind])) field = &user->limits[kind];
+    }
+    if (field) *field = (uint64_t)number;
+    return field != NULL;
+}
+
+static void reset(struct kw_user *user, const struct kw_acl_context *context) {
+    drop_passwords(user, false);
+    keep_selectors(user, 0);
+    add_selector(user, context);
+    memset(user->limits, 0, sizeof(user->limits));
+    user->enabled = false;
+    user->payload = sanitize;
+}
+
+static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, const struct kw_acl_context *context) {
+    if (rule->len == 0) return NULL;
+    if (rule->data[0] && strchr("><#!", rule->data[0])) return change_password(user, rule);
+    if (opens(rule)) return apply_selector(user, rule, context);
+    if (kw_arg_is(rule, "on") || kw_arg_is(rule, "off")) {
+        user->enabled = kw_arg_is(rule, "on");
+    } else if (kw_arg_is(rule, sanitize) || kw_arg_is(rule, skip_sanitize)) {
+        user->payload = kw_arg_is(rule, sanitize) ? sanitize : skip_sanitize;
+    } else if (kw_arg_is(rule, "nopass") || kw_arg_is(rule, "resetpass")) {
+        drop_passwords(user, kw_arg_is(rule, "nopass"));
+    } else if (kw_arg_is(rule, "requirepass") && kw_user_is_default(user)) {
+        take_requirepass(user, context->requirepass);
+    } else if (kw_arg_is(rule, "clearselectors")) {
+        keep_selectors(user, 1);
+    } else if (kw_arg_is(rule, "reset")) {
+        reset(user, context);
+    } else if (!apply_number(user, rule, context)) {
+        return kw_selector_apply(&user->selectors[0], rule, context->any_name);
+    }
+    return NULL;
+}
+
+/* ---- all rules together */
+
+/* Whether a rule may take something away. `in_scripts`: commands that no script can call do not count. */
+static bool forbids(const struct kw_acl_item *rule, bool in_scripts) {
+    const struct kw_command *cmd = in_scripts ? kw_command_by_full_name(rule->text, rule->len) : NULL;
+    if (rule->value || (in_scripts && strcmp(rule->text, "@keyway") == 0)) return false;
+    return !(cmd && cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_ADMIN);
+}
+
+static bool restricts(const struct kw_selector *selector, bool in_scripts) {
+    bool some = !selector->all_commands || !selector->all_keys || !selector->all_channels;
+    for (size_t i = 0; i < selector->rules.count && !some; i++) some = forbids(&selector->rules.items[i], in_scripts);
+    return some;
+}
+
+static void seal(struct kw_user *user) {
+    struct kw_str text = {0};
+    user->restricted = user->restricts_scripts = true;
+    for (size_t i = 0; i < user->selector_count; i++) {
+        kw_selector_seal(&user->selectors[i]);
+        user->restricted &= restricts(&user->selectors[i], false);
+        user->restricts_scripts &= restricts(&user->selectors[i], true);
+    }
+    kw_user_describe_rights(user, KW_FORM_FILE, &text);
+    kw_sha1_hex(text.data, text.len, user->rights);
+    kw_str_deinit(&text);
+}
+
+/* The last word of the rule that begins at `first`: a selector may come in several. `count`: it has no end. */
+static size_t last_word(const struct kw_arg *words, size_t count, size_t first) {
+    size_t last = first;
+    while (opens(&words[first]) && last < count && !closes(&words[last])) last++;
+    return last;
+}
+
+bool kw_user_apply(struct kw_user *user, const struct kw_arg *rules, size_t count, const struct kw_acl_context *context,
+                   struct kw_acl_fault *fault) {
+    struct kw_str *rule = &fault->rule;
+    *fault = (struct kw_acl_fault){0};
+    for (size_t first = 0, last; first < count; first = last + 1) {
+        last = last_word(rules, count, first);
+        if (last < count) continue;
+        kw_str_append(rule, rules[first].data, rules[first].len);
+        return false;
+    }
+    for (size_t first = 0, last; first < count; first = last + 1) {
+        last = last_word(rules, count, first);
+        kw_str_clear(rule);
+        for (size_t i = first; i <= last; i++) {
+            kw_str_append(rule, " ", i > first);
+            kw_str_append(rule, rules[i].data, rules[i].len);
+        }
+        fault->why = apply_rule(user, &(struct kw_arg){rule->data, rule->len}, context);
+        if (fault->why) return false;
+    }
+    kw_str_deinit(rule);
+    seal(user);
+    return true;
+}

@@ -1,0 +1,189 @@
+/* See users.h. */
+#include "cluster/acl/users.h"
+
+#include <stdatomic.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+
+enum { ERRORS_MAX = 4096 }; /* bytes, after which no more lines are read */
+
+#define PLAIN_RULES "on requirepass ~* &* +@all"
+
+struct kw_users *kw_users_ref(struct kw_users *users) {
+    atomic_fetch_add(&users->refs, 1);
+    return users;
+}
+
+void kw_users_unref(struct kw_users *users) {
+    if (!users || atomic_fetch_sub(&users->refs, 1) > 1) return;
+    for (size_t i = 0; i < users->count; i++) kw_user_free(users->list[i]);
+    kw_free((void *)users->list);
+    kw_free(users);
+}
+
+/* ---- by name */
+
+static int compare(const struct kw_user *user, const struct kw_arg *name) {
+    size_t len = strlen(user->name);
+    int order = memcmp(user->name, name->data, len < name->len ? len : name->len);
+    return order ? order : (len > name->len) - (len < name->len);
+}
+
+/* `*at` becomes where the user is, or belongs. */
+static bool search(const struct kw_users *users, const struct kw_arg *name, size_t *at) {
+    size_t low = 0, high = users->count;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        if (compare(users->list[middle], name) < 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    *at = low;
+    return low < users->count && compare(users->list[low], name) == 0;
+}
+
+struct kw_user *kw_users_find(const struct kw_users *users, const struct kw_arg *name) {
+    size_t at;
+    return search(users, name, &at) ? users->list[at] : NULL;
+}
+
+struct kw_user *kw_users_find_same(const struct kw_users *users, const struct kw_user *user) {
+    struct kw_user *found = kw_users_find(users, &(struct kw_arg){user->name, strlen(user->name)});
+    return found && found->id == user->id ? found : NULL;
+}
+
+struct kw_user *kw_users_add(struct kw_users *users, const struct kw_arg *name, const struct kw_acl_context *context) {
+    size_t at;
+    if (search(users, name, &at)) return users->list[at];
+    struct kw_user *user = kw_user_new(name, context);
+    users->list = (struct kw_user **)kw_realloc((void *)users->list, (users->count + 1) * sizeof(struct kw_user *));
+    for (size_t i = users->count++; i > at; i--) users->list[i] = users->list[i - 1];
+    users->list[at] = user;
+    if (kw_user_is_default(user)) users->default_user = user;
+    return user;
+}
+
+bool kw_users_remove(struct kw_users *users, const struct kw_arg *name) {
+    size_t at;
+    if (!search(users, name, &at)) return false;
+    KW_ASSERT(users->list[at] != users->default_user);
+    kw_user_free(users->list[at]);
+    for (users->count--; at < users->count; at++) users->list[at] = users->list[at + 1];
+    return true;
+}
+
+void kw_users_change_default(struct kw_users *users, const char *rules, const struct kw_acl_context *context) {
+    static const struct kw_arg name = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
+    struct kw_acl_fault fault;
+    size_t count;
+    struct kw_arg *words = kw_acl_split(rules, strlen(rules), &count);
+    bool good = kw_user_apply(kw_users_add(users, &name, context), words, count, context, &fault);
+    KW_ASSERT(good);
+    kw_free(words);
+}
+
+void kw_users_inherit(struct kw_users *users, const struct kw_users *older) {
+    for (size_t i = 0; i < users->count; i++) {
+        struct kw_user *user = users->list[i];
+        const struct kw_user *before = kw_users_find_same(older, user);
+        if (!before) continue;
+        kw_quota_unref(user->quota);
+        user->quota = kw_quota_ref(before->quota);
+        for (enum kw_quota_kind kind = 0; kind < KW_QUOTA_KINDS; kind++) {
+            if (user->limits[kind] != before->limits[kind]) kw_quota_forgive(user->quota, kind);
+        }
+    }
+}
+
+/* ---- as text */
+
+struct reader {
+    struct kw_users *users;
+    const struct kw_acl_context *context;
+    const char *source;
+    unsigned line;
+    struct kw_str *errors;
+};
+
+static void read_words(struct reader *reader, const struct kw_arg *words, size_t count) {
+    const struct kw_arg *name = &words[1];
+    struct kw_acl_fault fault;
+    if (count < 2 || words[0].len != 4 || memcmp(words[0].data, "user", 4) != 0) {
+        kw_str_printf(reader->errors, "%s:%u should start with user keyword followed by the username. ", reader->source,
+                      reader->line);
+    } else if (kw_acl_has_blank(name->data, name->len)) {
+        /* It is not shown: where tabs stand between the words, it has the password. */
+        kw_str_printf(reader->errors, "%s:%u: username contains invalid characters. ", reader->source, reader->line);
+    } else if (kw_users_find(reader->users, name)) {
+        kw_str_printf(reader->errors, "WARNING: Duplicate user '%.*s' found on line %u. ", (int)name->len, name->data,
+                      reader->line);
+    } else if (!kw_user_apply(kw_users_add(reader->users, name, reader->context), words + 2, count - 2, reader->context,
+                              &fault)) {
+        kw_str_printf(reader->errors, "%s:%u: %s. ", reader->source, reader->line,
+                      fault.why ? fault.why : "Unmatched parenthesis in selector definition");
+        kw_str_deinit(&fault.rule);
+    }
+}
+
+static void read_line(struct reader *reader, const char *at, const char *end) {
+    size_t count;
+    reader->line++;
+    while (at < end && kw_acl_has_blank(at, 1)) at++;
+    while (at < end && kw_acl_has_blank(end - 1, 1)) end--;
+    if (at == end) return;
+    struct kw_arg *words = kw_acl_split(at, (size_t)(end - at), &count);
+    read_words(reader, words, count);
+    kw_free(words);
+}
+
+struct kw_users *kw_users_parse(const struct kw_arg *text, const char *source, const struct kw_acl_context *context,
+                                struct kw_str *errors) {
+    struct kw_users *users = kw_users_ref(kw_calloc(1, sizeof(*users)));
+    struct reader reader = {users, context, source, 0, errors};
+    kw_str_clear(errors);
+    for (size_t at = 0; at < text->len && errors->len < ERRORS_MAX;) {
+        const char *end = memchr(text->data + at, '\n', text->len - at);
+        if (!end) end = text->data + text->len;
+        read_line(&reader, text->data + at, end);
+        at = (size_t)(end - text->data) + 1;
+    }
+    if (errors->len) {
+        kw_users_unref(users);
+        return NULL;
+    }
+    if (!users->default_user) kw_users_change_default(users, PLAIN_RULES, context);
+    return users;
+}
+
+bool kw_users_default_is_plain(const struct kw_users *users) {
+    struct kw_str text = {0};
+    kw_user_describe(users->default_user, KW_FORM_CONFIG, &text);
+    bool plain = strcmp(text.data, KW_DEFAULT_USER " " PLAIN_RULES) == 0;
+    kw_str_deinit(&text);
+    return plain;
+}
+
+void kw_users_describe(const struct kw_users *users, enum kw_acl_form form, struct kw_str *out) {
+    for (size_t i = 0; i < users->count; i++) {
+        const struct kw_user *user = users->list[i];
+        if (form == KW_FORM_CONFIG && kw_user_is_default(user) && kw_users_default_is_plain(users)) continue;
+        if (form != KW_FORM_CONFIG) kw_str_append_text(out, "user ");
+        kw_user_describe(user, form, out);
+        kw_str_append(out, "\n", 1);
+    }
+}
+
+struct kw_users *kw_users_copy(const struct kw_users *users, const struct kw_acl_context *context) {
+    struct kw_acl_context exact = {.requirepass = context->requirepass, .any_name = true, .shared = true};
+    struct kw_str text = {0}, errors = {0};
+    kw_users_describe(users, KW_FORM_SHARED, &text);
+    struct kw_users *copy = kw_users_parse(&(struct kw_arg){text.data, text.len}, "", &exact, &errors);
+    KW_ASSERT(copy);
+    copy->provisional = users->provisional;
+    kw_str_deinit(&text);
+    return copy;
+}

@@ -1,0 +1,158 @@
+/* See access.h. The errors are those of Redis 7.0, but for LIMIT, which is Keyway's own. */
+#include "proxy/commands/acl/access.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cluster/names/rules.h"
+#include "cluster/names/space.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/session/identity.h"
+#include "proxy/session/session.h"
+#include "proxy/thread/worker.h"
+
+/* ---- rights */
+
+static void refuse(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
+    static const char *const since_queued[] = {
+        [KW_DENIED_COMMAND] = "execute the command or subcommand",
+        [KW_DENIED_KEY] = "touch the specified keys",
+        [KW_DENIED_CHANNEL] = "access one of the channels used as arguments",
+    };
+    if (verdict->denial == KW_DENIED_PATTERN) {
+        kw_str_resp_error(error, "ERR %s option of SORT denied due to insufficient ACL permissions.",
+                          verdict->object.data);
+        return;
+    }
+    kw_acl_log(session, verdict, false);
+    if (queued) {
+        kw_str_resp_error(error,
+                          "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
+                          "call. This command is no longer allowed for the following reason: no permission to %s",
+                          since_queued[verdict->denial]);
+    } else if (verdict->denial == KW_DENIED_COMMAND) {
+        kw_str_resp_error(error, "NOPERM this user has no permissions to run the '%s' command", verdict->object.data);
+    } else {
+        kw_str_resp_error(error, "NOPERM this user has no permissions to access one of the %s used as arguments",
+                          verdict->denial == KW_DENIED_KEY ? "keys" : "channels");
+    }
+}
+
+/* Gives the keys the names that the client has sent. Returns the memory that has them, own. */
+static char *restore_names(const struct kw_space *space, const struct kw_command *cmd, struct kw_arg *argv,
+                           size_t argc) {
+    struct kw_key_positions keys;
+    size_t bytes = 0;
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are not found, they were not renamed */
+    for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
+    char *room = kw_malloc(bytes + 1), *next = room;
+    for (unsigned i = 0; i < keys.count; i++) {
+        struct kw_arg *key = &argv[keys.pos[i]], name = kw_space_restore(space, key->data, key->len, next);
+        next += key->len;
+        if (name.data) *key = name;
+    }
+    kw_key_positions_deinit(&keys);
+    return room;
+}
+
+bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    const struct kw_space *space = kw_space_of(session->pipeline.space);
+    char *names = space ? restore_names(space, cmd, argv, argc) : NULL;
+    struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
+    /* A script has the rights in its text with which it was queued. */
+    if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {
+        verdict = kw_user_check(session->user, cmd, argv, argc);
+    }
+    if (verdict.denial) refuse(session, &verdict, true, error);
+    kw_free(names);
+    return !verdict.denial;
+}
+
+/* ---- limits */
+
+/*
+ * These are counted but never refused. What follows them in a pipeline may be let through a moment later, and would
+ * then run outside of its transaction, or in another database.
+ */
+static bool sets_state(const struct kw_command *cmd) {
+    enum kw_handler handler = cmd->serving->handler;
+    return cmd->acl_categories & KW_ACL_TRANSACTION || cmd->flags & KW_CMD_NO_AUTH || handler == KW_HANDLER_select ||
+           handler == KW_HANDLER_client_reply || handler == KW_HANDLER_client_caching;
+}
+
+static uint64_t wait_ms(struct kw_session *session, enum kw_quota_kind kind) {
+    const struct kw_user *user = session->user;
+    return user->limits[kind] ? kw_quota_wait_ms(user->quota, kind, kw_worker_now_us(session->worker)) : 0;
+}
+
+static bool is_within(struct kw_session *session, enum kw_quota_kind kind, struct kw_str *error) {
+    unsigned long long ms = wait_ms(session, kind), limit = session->user->limits[kind];
+    if (!ms) return true;
+    session->worker->stats.limits_denied++;
+    kw_str_resp_error(error,
+                      "LIMIT user '%s' is over %s=%llu per second: the command did not run, try again in %llu ms",
+                      session->user->name, kw_quota_names[kind], limit, ms);
+    if (!session->pipeline.reply_off && !session->pipeline.reply_skip)
+        kw_session_rare(session)->free_bytes += error->len;
+    return false;
+}
+
+bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                      struct kw_str *error) {
+    struct kw_verdict verdict = kw_user_check(session->user, cmd, argv, argc);
+    if (verdict.denial) {
+        refuse(session, &verdict, false, error);
+        return false;
+    }
+    return sets_state(cmd) ||
+           (is_within(session, KW_QUOTA_REQUESTS, error) && is_within(session, KW_QUOTA_BYTES, error));
+}
+
+/* With max-bytes the size of the whole must be known. */
+bool kw_access_allows_stream(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                             size_t argc, size_t have) {
+    return !session->user->limits[KW_QUOTA_BYTES] && !wait_ms(session, KW_QUOTA_REQUESTS) &&
+           kw_user_allows_early(session->user, cmd, argv, argc, have);
+}
+
+/* ---- logins */
+
+static void say_full(struct kw_session *session, const struct kw_user *user, struct kw_str *error) {
+    session->worker->stats.limits_denied++;
+    kw_str_resp_error(error, "LIMIT user '%s' has max-connections=%llu, and so many are logged in", user->name,
+                      (unsigned long long)user->limits[KW_QUOTA_CONNECTIONS]);
+}
+
+/* Whether only the metadata service could say if the user may log in. */
+static bool is_unknown(const struct kw_session *session, const struct kw_user *user) {
+    return session->worker->users->provisional && (!user || !user->enabled);
+}
+
+bool kw_access_is_open(struct kw_session *session, struct kw_str *error) {
+    enum kw_login_result result = kw_session_login_default(session);
+    if (result == KW_LOGIN_FULL) {
+        say_full(session, session->user, error);
+    } else if (result == KW_LOGIN_WRONG) {
+        kw_str_resp_error(error,
+                          is_unknown(session, session->user) ? KW_USERS_UNKNOWN : "NOAUTH Authentication required.");
+    }
+    return result == KW_LOGIN_DONE;
+}
+
+bool kw_access_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name,
+                     const struct kw_arg *password, struct kw_str *error) {
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    enum kw_login_result result = kw_session_login(session, name, password);
+    if (result == KW_LOGIN_DONE) return true;
+    if (result == KW_LOGIN_FULL) {
+        say_full(session, user, error);
+    } else if (is_unknown(session, user)) {
+        kw_str_resp_error(error, KW_USERS_UNKNOWN);
+    } else {
+        kw_acl_log_login(session, command, name);
+        kw_str_resp_error(error, "WRONGPASS invalid username-password pair or user is disabled.");
+    }
+    return false;
+}

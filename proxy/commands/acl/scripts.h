@@ -1,0 +1,28 @@
+/*
+ * Scripts and functions of a user who may not do everything. The call is replaced by one of the same script with the
+ * user's rights in front (lua/rights.h), and is from there on a script like any other. A call whose text is not known
+ * never reaches a node. Worker's thread.
+ */
+#ifndef KW_PROXY_COMMANDS_ACL_SCRIPTS_H
+#define KW_PROXY_COMMANDS_ACL_SCRIPTS_H
+
+#include <stdbool.h>
+
+#include "proxy/names/command.h"
+
+struct kw_pipeline;
+struct kw_request;
+struct kw_worker;
+
+/* For EVAL, EVALSHA, FCALL and their _RO forms. Otherwise as kw_named_command_begin(). */
+bool kw_restricted_script_begin(struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_frame_source *frame, size_t argc, struct kw_named_command *out,
+                                struct kw_str *error);
+
+/* A reply is about to leave. Errors of such scripts in it become what Redis would say, and ACL LOG learns of them. */
+void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req);
+
+/* The worker has ended. */
+void kw_restricted_scripts_free(struct kw_worker *worker);
+
+#endif

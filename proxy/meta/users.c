@@ -1,0 +1,78 @@
+/* See users.h. */
+#include "proxy/meta/users.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "proxy/meta/follow.h"
+#include "proxy/meta/live.h"
+#include "raft/client/meta_frame.h"
+
+static const char key[] = "of-all-proxies";
+static const char no_leader[] = "NOQUORUM The metadata service, which keeps the users, has no leader within reach: "
+                                "nothing was changed, try again";
+
+static void ask(struct kw_users_record *record, struct kw_follow *follow, const char *const *argv, size_t argc,
+                kw_meta_client_reply_fn *fn) {
+    struct kw_meta_client_ask question = {
+        .argc = argc, .argv = argv, .resp = 2, .repeatable = true, .fn = fn, .ctx = record};
+    int err = kw_follow_ask(follow, &question);
+    if (err) fn(record, err, NULL, 0);
+}
+
+static void on_read(void *ctx, int err, const char *reply, size_t len) {
+    static const char older[] = "-ERR there is no table"; /* a version from before users has none */
+    struct kw_users_record *record = ctx;
+    redisReply *page = err ? NULL : kw_live_parse_scan(reply, len);
+    if (!page && (err || len < sizeof(older) || memcmp(reply, older, sizeof(older) - 1) != 0)) {
+        record->read(record, NULL, no_leader);
+        return;
+    }
+    struct kw_arg text = {NULL, 0};
+    uint64_t before = record->version;
+    record->version = 0;
+    for (size_t i = 0; page && i < page->element[1]->elements; i += 3) {
+        redisReply *const *item = page->element[1]->element + i;
+        if (strcmp(item[0]->str, key) != 0) continue;
+        text = (struct kw_arg){item[1]->str, item[1]->len};
+        record->version = (uint64_t)item[2]->integer;
+    }
+    record->read(record, text.data && record->version != before ? &text : NULL, NULL);
+    if (page) freeReplyObject(page);
+}
+
+void kw_users_record_read(struct kw_users_record *record, struct kw_follow *follow) {
+    static const char *const argv[] = {"KEYWAY", "LINEAR", "SCAN", "users", "0"};
+    ask(record, follow, argv, KW_ARRAY_LEN(argv), on_read);
+}
+
+static void on_written(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_users_record *record = ctx;
+    char refusal[256];
+    if (err == KW_EUNREACHABLE) {
+        record->written(record, err, no_leader);
+    } else if (err == KW_ELIMIT) {
+        record->written(record, err, "ERR the rules of all users together may have 1 MB: nothing was changed");
+    } else if (err) {
+        record->written(record, err,
+                        "INDOUBT The metadata service did not answer in time: the change may have been made or not");
+    } else if (reply[0] == ':') {
+        record->version = kw_digits(reply + 1, reply + len);
+        record->written(record, 0, NULL);
+    } else {
+        snprintf(refusal, sizeof(refusal), "%.*s", (int)len - 3, reply + 1);
+        record->written(record, kw_meta_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, refusal);
+    }
+}
+
+void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text) {
+    char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
+    const char *argv[] = {"KEYWAY", "ID", id, "PUT", "users", key, text->data, "EXPECT", expect};
+    kw_follow_request_id(id);
+    if (record->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)record->version);
+    ask(record, follow, argv, KW_ARRAY_LEN(argv), on_written);
+}

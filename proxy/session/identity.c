@@ -1,0 +1,59 @@
+/* See identity.h. */
+#include "proxy/session/identity.h"
+
+#include "proxy/session/session.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+
+void kw_session_set_user(struct kw_session *session, const struct kw_user *user) {
+    session->user = user;
+    session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES];
+}
+
+void kw_session_logout(struct kw_session *session) {
+    if (session->authenticated) kw_quota_leave(session->user->quota);
+    session->authenticated = false;
+    kw_session_set_user(session, session->worker->users->default_user);
+}
+
+static enum kw_login_result become(struct kw_session *session, const struct kw_user *user) {
+    if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
+    if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
+    if (!kw_quota_enter(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
+    kw_session_logout(session);
+    session->authenticated = true;
+    kw_session_set_user(session, user);
+    return KW_LOGIN_DONE;
+}
+
+/* Passwords are those of the newest set: CONFIG SET requirepass is answered while that is on its way to the workers. */
+enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
+                                      const struct kw_arg *password) {
+    struct kw_server *server = session->worker->server;
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    struct kw_users *newest = kw_server_users(server);
+    bool good = !password || kw_user_accepts(user ? kw_users_find_same(newest, user) : NULL, password,
+                                             kw_server_limits(server)->password_also);
+    kw_users_unref(newest);
+    return good ? become(session, user) : KW_LOGIN_WRONG;
+}
+
+enum kw_login_result kw_session_login_default(struct kw_session *session) {
+    kw_session_logout(session);
+    return session->user->nopass ? become(session, session->user) : KW_LOGIN_WRONG;
+}
+
+void kw_session_spend(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {
+    const struct kw_user *user = session->user;
+    if (!session->authenticated) return; /* a stranger must not use up what the default user has */
+    kw_quota_spend(user->quota, kind, user->limits[kind], amount, kw_worker_now_us(session->worker));
+}
+
+void kw_session_spend_output(struct kw_session *session, size_t bytes) {
+    if (session->rare) {
+        size_t free_bytes = session->rare->free_bytes < bytes ? session->rare->free_bytes : bytes;
+        session->rare->free_bytes -= free_bytes;
+        bytes -= free_bytes;
+    }
+    kw_session_spend(session, KW_QUOTA_BYTES, bytes);
+}
