@@ -48,10 +48,6 @@ REFUSED = {
     "replconf": REPLICATION,
     "sync": REPLICATION,
     "restore-asking": "redirects are Keyway's own business",
-    "acl|setuser": "users are the configuration's",
-    "acl|deluser": "users are the configuration's",
-    "acl|load": "users are the configuration's",
-    "acl|save": "users are the configuration's",
 }
 
 # What needs more than a reply to a call: the test of test_every_command.py that covers it.
@@ -61,6 +57,10 @@ OWN_TEST = {
     "script|debug": "test_script_debug: a debugger session needs a node of its own",
     "config|rewrite": "test_config_rewrite: a file of its own on either side",
     "move": "test_databases: what it moves is not there for others",
+    "acl|setuser": "test_users_random: it would take rights from the other clients",
+    "acl|deluser": "test_users: it closes clients",
+    "acl|load": "test_users: it needs a file",
+    "acl|save": "test_users: it needs a file",
     "asking": "test_ordinary_clients: refused, in a transaction at once",
     "readonly": "test_ordinary_clients: refused, in a transaction at once",
     "readwrite": "test_ordinary_clients: refused, in a transaction at once",

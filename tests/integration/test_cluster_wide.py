@@ -302,10 +302,6 @@ class Server(Wide):
             ["SWAPDB", "0", "1"],
             ["MODULE", "LOAD", "/nosuch.so"],
             ["MODULE", "UNLOAD", "x"],
-            ["ACL", "SETUSER", "ann", "on"],
-            ["ACL", "DELUSER", "ann"],
-            ["ACL", "LOAD"],
-            ["ACL", "SAVE"],
         )
         self.assertTrue(self.proxy.alive())
 

@@ -21,7 +21,7 @@ import meta as chaos  # noqa: E402
 
 OLD_PROGRAM = os.environ.get("KEYWAY_OLD_META")
 WRITERS, COUNTERS = 3, 2
-LEVEL = 4  # the format level that this build reads
+LEVEL = 5  # the format level that this build reads
 GROUP = ("GROUP", 6, "PUT", "config", "a", "1", "EXPECT", "ABSENT", 4, "PUT", "families", "b", "2")
 
 

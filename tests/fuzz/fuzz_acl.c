@@ -1,0 +1,52 @@
+/*
+ * The first line is a command with blanks between its words, and the rest an aclfile. What is read must be the same
+ * after the way through the metadata service, and judge the command in the same way.
+ */
+#include <stdint.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/acl/check.h"
+#include "cluster/acl/users.h"
+#include "lua/rights.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static void compare(const struct kw_user *user, const struct kw_user *copy, const struct kw_arg *line) {
+    struct kw_str text = {0};
+    size_t argc;
+    struct kw_arg *argv = kw_acl_split(line->data, line->len, &argc);
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    KW_ASSERT(copy && strcmp(user->rights, copy->rights) == 0);
+    if (cmd && kw_command_arity_ok(cmd, argc)) {
+        enum kw_denial denial = kw_user_check(user, cmd, argv, argc).denial;
+        KW_ASSERT(denial == kw_user_check(copy, cmd, argv, argc).denial);
+        KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
+    }
+    kw_rights_add_line(user, line, &text);
+    KW_ASSERT(!memchr(text.data, '\n', text.len));
+    kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
+    kw_str_deinit(&text);
+    kw_free(argv);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
+    const char *bytes = (const char *)data, *end = size ? memchr(bytes, '\n', size) : NULL;
+    if (!end) return 0;
+    struct kw_arg line = {bytes, (size_t)(end - bytes)}, file = {end, size - line.len};
+    struct kw_acl_context context = {.requirepass = "word", .all_channels = size % 2, .any_name = size % 3 == 0};
+    struct kw_str errors = {0};
+    struct kw_users *users = kw_users_parse(&file, "file", &context, &errors);
+    struct kw_users *copy = users ? kw_users_copy(users, &context) : NULL;
+    for (size_t i = 0; users && i < users->count; i++) {
+        compare(users->list[i], kw_users_find_same(copy, users->list[i]), &line);
+    }
+    char *reply = kw_strndup(line.data, line.len); /* a script may answer any error */
+    kw_rights_take_note(reply, &line.len, &errors);
+    kw_free(reply);
+    kw_users_unref(users);
+    kw_users_unref(copy);
+    kw_str_deinit(&errors);
+    return 0;
+}
