@@ -19,6 +19,7 @@
 
 static const char *const no_yes[] = {"no", "yes", NULL};
 static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
+static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
@@ -128,6 +129,7 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give, as the user default; empty is none", NULL, kw_apply_requirepass),
     TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "A second password that is accepted, while clients change from one to the other; empty is none", NULL, kw_apply_limits),
 #include "base/tls/settings_table.inc"
+    ENUM("tls-auth-clients-user", tls_auth_clients_user, "off", certificate_fields, "With CN a client is logged in, without a password, as the user that the common name of its certificate names; where there is none it is the default user, as ever", kw_apply_limits),
     INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "As cluster-port, for cluster clients that speak TLS; 0 is none", NULL),
     TEXT("user", KW_CONFIG_TABLE, users, KW_CONFIG_MASKED | KW_CONFIG_UNIQUE, "", "A user, NAME and the rules of ACL SETUSER, see docs/users.md; with meta-nodes these count only while the service has no users", NULL, NULL),
     TEXT("aclfile", KW_CONFIG_STRING, aclfile, 0, "", "File with such lines, in place of them; for ACL LOAD and ACL SAVE; empty is none", NULL, NULL),
@@ -204,6 +206,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .databases = (unsigned)settings->databases,
         .cross_slot = settings->cross_slot,
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
+        .certificate_names_user = settings->tls_auth_clients_user != 0,
         .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .cluster_emulation = settings->cluster_emulation == KW_EMULATION_YES,
         .acllog_max_len = (size_t)settings->acllog_max_len,

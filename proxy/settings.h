@@ -30,6 +30,7 @@ struct kw_settings {
     long long cluster_port;     /* 0: none */
     long long tls_cluster_port; /* 0: none */
     struct kw_tls_settings tls;
+    int tls_auth_clients_user;
     long long workers;
     long long maxclients;
     long long timeout_s;
@@ -105,6 +106,7 @@ struct kw_limits {
     unsigned databases;
     bool cross_slot; /* commands over several slots are served in one step */
     bool mset_atomic;
+    bool certificate_names_user;
     long long cross_slot_max_bytes;
     size_t acllog_max_len;
     bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */

@@ -32,14 +32,25 @@ enum kw_login_result kw_session_login(struct kw_session *session, const struct k
     struct kw_server *server = session->worker->server;
     const struct kw_user *user = kw_users_find(session->worker->users, name);
     struct kw_users *newest = kw_server_users(server);
-    bool good = !password || kw_user_accepts(user ? kw_users_find_same(newest, user) : NULL, password,
-                                             kw_server_limits(server)->password_also);
+    bool good = kw_user_accepts(user ? kw_users_find_same(newest, user) : NULL, password,
+                                kw_server_limits(server)->password_also);
     kw_users_unref(newest);
     return good ? become(session, user) : KW_LOGIN_WRONG;
 }
 
+const struct kw_user *kw_session_certified_user(const struct kw_session *session) {
+    struct kw_str name = {0};
+    if (!kw_server_limits(session->worker->server)->certificate_names_user) return NULL;
+    if (!kw_stream_peer_name(&session->stream, &name)) return NULL;
+    const struct kw_user *user = kw_users_find(session->worker->users, &(struct kw_arg){name.data, name.len});
+    kw_str_deinit(&name);
+    return user && user->enabled ? user : NULL;
+}
+
 enum kw_login_result kw_session_login_default(struct kw_session *session) {
+    const struct kw_user *certified = kw_session_certified_user(session);
     kw_session_logout(session);
+    if (certified) return become(session, certified);
     return session->user->nopass ? become(session, session->user) : KW_LOGIN_WRONG;
 }
 

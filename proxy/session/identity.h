@@ -19,14 +19,14 @@ enum kw_login_result {
     KW_LOGIN_FULL,  /* it has as many connections as it may */
 };
 
-/*
- * Logs the session in. `password` NULL: the client has proved otherwise who it is, by a certificate. After a failure
- * the session is what it was; nothing is sent or logged.
- */
+/* Logs the session in. After a failure the session is what it was; nothing is sent or logged. */
 enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
                                       const struct kw_arg *password);
 
-/* Makes it the default user, logged in if that needs no password: as a new connection is. */
+/* With tls-auth-clients-user, the user that its certificate names, if there is one and it is on. Otherwise NULL. */
+const struct kw_user *kw_session_certified_user(const struct kw_session *session);
+
+/* Makes it what a new connection is: that user, or else the default user, logged in if that needs no password. */
 enum kw_login_result kw_session_login_default(struct kw_session *session);
 
 /* It is the default user again, and not authenticated. */

@@ -221,8 +221,13 @@ static void on_flushed(struct kw_stream *stream, int status) {
     kw_session_mark_dirty(session);
 }
 
+/* Now it is known whose certificate it has. */
+static void on_secured(struct kw_stream *stream) {
+    kw_session_login_default(KW_CONTAINER_OF(stream, struct kw_session, stream));
+}
+
 static const struct kw_stream_user stream_user = {kw_session_room, on_read,           on_end,
-                                                  on_flushed,      kw_session_closed, NULL};
+                                                  on_flushed,      kw_session_closed, on_secured};
 
 void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));

@@ -99,6 +99,23 @@ class Tls(harness.ProxyTest):
         self.configure("tls-auth-clients", "no")
         self.assertEqual(list(map(self.served, contexts)), [True, True, True])
 
+    def test_certificate_names_the_user(self):
+        self.plain.ok("ACL", "SETUSER", "ann", "on", "~ann:*", "+@all")
+        self.assertEqual(self.tls()("ACL", "WHOAMI"), b"default")
+        self.configure("tls-auth-clients-user", "CN", "tls-auth-clients", "optional", "requirepass", "sesame")
+        context = ANN.context()
+        first = self.tls(context)
+        for c in (first, self.tls(context, session=first.sock.session)):
+            self.assertEqual(c.pipeline([("ACL", "WHOAMI"), ("RESET",), ("SET", "ann:1", 1)]), [b"ann", b"RESET", b"OK"])
+            self.assertError(c("GET", "bob:1"), "NOPERM")
+        for shown in (None, SERVER, CA.issue("ann/CN=bob")):
+            self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(shown))
+        self.configure("tls-auth-clients", "no")
+        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(STRANGER))
+        self.configure("tls-auth-clients", "yes")
+        self.plain.ok("ACL", "SETUSER", "ann", "off")
+        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls)
+
     def test_folder_of_authorities(self):
         folder = harness.temp_dir("authorities")
         shutil.copy(STRANGER.ca.cert, folder)

@@ -133,7 +133,8 @@ static bool is_unknown(const struct kw_session *session, const struct kw_user *u
 bool kw_access_is_open(struct kw_session *session, struct kw_str *error) {
     enum kw_login_result result = kw_session_login_default(session);
     if (result == KW_LOGIN_FULL) {
-        say_full(session, session->user, error);
+        const struct kw_user *certified = kw_session_certified_user(session);
+        say_full(session, certified ? certified : session->user, error);
     } else if (result == KW_LOGIN_WRONG) {
         kw_str_resp_error(error,
                           is_unknown(session, session->user) ? KW_USERS_UNKNOWN : "NOAUTH Authentication required.");
