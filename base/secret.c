@@ -12,7 +12,7 @@
  * Names, and parts of names, of directives with secrets, such as "requirepass", "tls-key-file-pass" and "meta-secret".
  * Redis treats user names as secrets too.
  */
-static const char *const names[] = {"masteruser", "primaryuser", "masterauth", "primaryauth"};
+static const char *const names[] = {"masteruser", "primaryuser", "masterauth", "primaryauth", "user"};
 static const char *const parts[] = {"pass", "secret", "token", "credential"};
 
 static bool holds(const char *text, size_t len, const char *part) {

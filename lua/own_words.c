@@ -9,6 +9,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/names/space.h"
 #include "lua/mapped_line.h"
+#include "lua/rights.h"
 #include "lua/served.h"
 
 /* Leaves out the line in front of a script. */
@@ -64,7 +65,7 @@ static void restore_keys(struct kw_own_words *own, const struct kw_space *space,
     kw_key_positions_deinit(&keys);
 }
 
-void kw_own_words_init(struct kw_own_words *own, unsigned number, const struct kw_arg *argv, size_t argc) {
+static void restore_names(struct kw_own_words *own, unsigned number, const struct kw_arg *argv, size_t argc) {
     const struct kw_space *space = kw_space_of(number);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     size_t from = kw_served_words(argv, argc);
@@ -81,6 +82,12 @@ void kw_own_words_init(struct kw_own_words *own, unsigned number, const struct k
         struct kw_arg name = kw_space_restore(space, own->argv[i].data, own->argv[i].len, NULL);
         if (name.data) own->argv[i] = name;
     }
+}
+
+void kw_own_words_init(struct kw_own_words *own, unsigned space, const struct kw_arg *argv, size_t argc) {
+    restore_names(own, space, argv, argc);
+    const struct kw_command *cmd = kw_command_resolve(own->argv, own->argc);
+    if (cmd && cmd->traits & KW_TRAIT_SCRIPT_TEXT && own->argc > 1) own->argv[1] = kw_rights_behind_line(&own->argv[1]);
 }
 
 void kw_own_words_deinit(struct kw_own_words *own) {

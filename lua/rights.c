@@ -256,6 +256,12 @@ void kw_rights_add_line(const struct kw_user *user, const struct kw_arg *script,
     kw_str_append(out, body.data, body.len);
 }
 
+struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
+    const char *found = memmem(text->data, text->len, hidden, sizeof(hidden) - 1);
+    size_t from = found ? (size_t)(found - text->data) + sizeof(hidden) - 1 : 0;
+    return (struct kw_arg){text->data + from, text->len - from};
+}
+
 /* ---- its errors */
 
 static const char head[] = "-ERR The user executing the script can't ", mark[] = " (denied: ";

@@ -18,6 +18,9 @@ extern const char kw_rights_text[]; /* rights.lua */
 /* Appends the script with the line in front. It depends on user->rights and on the commands that are known. */
 void kw_rights_add_line(const struct kw_user *user, const struct kw_arg *script, struct kw_str *out);
 
+/* What follows the line; the whole text if it has none. */
+struct kw_arg kw_rights_behind_line(const struct kw_arg *text);
+
 /* Whether an error reply, or its beginning, is a refusal by the line. */
 bool kw_rights_is_error(const char *error, size_t len);
 

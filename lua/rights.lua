@@ -100,7 +100,9 @@ function(R,own,selectors,named,listed)
     return "ERR The user executing the script can't "..reasons[worst]..' (denied: '..note..')'
   end
   local function try(...)
-    local a,n={...},select('#',...)
+    local a={...}
+    -- The metadata service's select() takes no large numbers.
+    local n=find and select('#',...) or #a
     local why=n>0 and check(a,n)
     if why then return {err=why} end
     return R.pcall(unpack(a,1,n))

@@ -10,7 +10,10 @@
 
 #include "cluster/catalog/command.h"
 
-/* The number of a category, ignoring case; negative: there is none. Keyway's own begin at KW_ACL_BITS. */
+/* Their numbers follow those of Redis's. */
+enum { KW_CATEGORY_KEYWAY = KW_ACL_BITS, KW_CATEGORY_LOCK };
+
+/* The number of a category, ignoring case; negative: there is none. */
 int kw_category_find(const char *name, size_t len);
 
 bool kw_category_has(int category, const struct kw_command *cmd);

@@ -183,7 +183,7 @@ struct kw_users *kw_users_copy(const struct kw_users *users, const struct kw_acl
     kw_users_describe(users, KW_FORM_SHARED, &text);
     struct kw_users *copy = kw_users_parse(&(struct kw_arg){text.data, text.len}, "", &exact, &errors);
     KW_ASSERT(copy);
-    copy->provisional = users->provisional;
+    copy->state = users->state;
     kw_str_deinit(&text);
     return copy;
 }

@@ -11,12 +11,19 @@
 #include "cluster/acl/describe.h"
 #include "cluster/acl/user.h"
 
+/* Until the metadata service has answered, a set with the default user alone stands in for its own. */
+enum kw_users_state {
+    KW_USERS_FINAL,
+    KW_USERS_PROVISIONAL, /* the shards have said whether that user may be served */
+    KW_USERS_UNCONFIRMED, /* not even they have: its clients must not do anything that lasts */
+};
+
 struct kw_users {
     _Atomic unsigned refs;
     struct kw_user **list; /* own, sorted by name */
     size_t count;
     struct kw_user *default_user; /* one of the list */
-    bool provisional;             /* it stands in for that of the metadata service, which has not answered yet */
+    enum kw_users_state state;
 };
 
 /*

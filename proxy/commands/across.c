@@ -19,9 +19,11 @@
 #include "lua/functions.h"
 #include "lua/library.h"
 #include "lua/reach.h"
+#include "lua/rights.h"
 #include "lua/scripts.h"
 #include "lua/served.h"
 #include "lua/shebang.h"
+#include "lua/uses.h"
 #include "proxy/across/engine.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/script_texts.h"
@@ -132,7 +134,12 @@ bool kw_across_roams(struct kw_session *session, const struct kw_command *cmd, c
     if (kw_name_rule(cmd) == KW_NAMES_FUNCTION) {
         reach = reach_of_function(session->worker, &argv[1]);
     } else if (session->transaction && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
-        reach = kw_script_reach(argv[1].data, argv[1].len); /* a queued text is not remembered yet */
+        struct kw_arg text = kw_rights_behind_line(&argv[1]);
+        reach = kw_script_reach(text.data, text.len); /* a queued text is not remembered yet */
+    } else if (session->user->restricts_scripts && session->worker->script_use) { /* it may have been a function */
+        const struct kw_script_use *use = kw_script_use_at(session->worker->script_uses, session->worker->script_use);
+        if (use && use->function)
+            reach = reach_of_function(session->worker, &(struct kw_arg){use->name, strlen(use->name)});
     }
     return (reach & (KW_REACH_ROAMS | KW_REACH_NODE)) == KW_REACH_ROAMS && may(session, cmd, NULL);
 }

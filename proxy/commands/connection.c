@@ -76,7 +76,7 @@ void kw_cmd_auth(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
-    if (call->argc == 2 && usual->nopass && (usual->enabled || !users->provisional)) {
+    if (call->argc == 2 && usual->nopass && (usual->enabled || users->state == KW_USERS_FINAL)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
         return;

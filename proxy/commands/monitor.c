@@ -152,7 +152,7 @@ static void show_frame(struct kw_session *session, const struct kw_request_parse
     for (uint32_t i = 0; i < parse->argc; i++) {
         argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
     }
-    if (session->pipeline.space) {
+    if (session->pipeline.space || session->checked) {
         struct kw_own_words own;
         struct kw_request_parse shown = *parse; /* borrows `args`, of which only `big` is read: none is */
         kw_own_words_init(&own, session->pipeline.space, argv, parse->argc);

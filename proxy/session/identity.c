@@ -7,7 +7,8 @@
 
 void kw_session_set_user(struct kw_session *session, const struct kw_user *user) {
     session->user = user;
-    session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES];
+    session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES] ||
+                       session->worker->users->state == KW_USERS_UNCONFIRMED;
 }
 
 void kw_session_logout(struct kw_session *session) {

@@ -20,6 +20,7 @@
 #include "base/resp_request.h"
 #include "base/secret.h"
 #include "lua/own_words.h"
+#include "lua/rights.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
@@ -146,6 +147,9 @@ static size_t keep_args(struct kw_str *words, const struct kw_command *cmd, cons
         if (secret > 0) {
             secret--;
             keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
+        } else if (i == 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
+            struct kw_arg text = kw_rights_behind_line(&(struct kw_arg){at, len});
+            keep(words, text.data, text.len, ARG_BYTES_MAX);
         } else {
             keep(words, at, len, ARG_BYTES_MAX);
         }

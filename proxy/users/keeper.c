@@ -195,7 +195,7 @@ static void on_read(struct kw_users_record *record, const struct kw_arg *news, c
         return;
     }
     if (says_anything(keeper->configured)) {
-        users = kw_users_ref(keeper->configured);
+        if (keeper->names_judged) users = kw_users_ref(keeper->configured); /* a mistake must not be shared */
     } else if (keeper->configured) {
         adopt(keeper, copy_of(keeper, keeper->configured));
     }
@@ -215,14 +215,16 @@ static void on_read(struct kw_users_record *record, const struct kw_arg *news, c
 
 static void on_mark(void *ctx, bool marked) {
     struct kw_keeper *keeper = ctx;
-    if (marked && keeper->configured) {
-        struct kw_acl_context context = context_of(keeper);
-        struct kw_users *users = copy_of(keeper, keeper->server->users);
+    struct kw_acl_context context = context_of(keeper);
+    if (!keeper->configured) return; /* the service was faster */
+    struct kw_users *users = copy_of(keeper, keeper->server->users);
+    users->state = KW_USERS_PROVISIONAL;
+    if (marked) {
         kw_users_change_default(users, "off", &context);
-        kw_users_publish(keeper->server, users);
         kw_log(KW_LOG_WARNING, "users: nobody is served until the metadata service has said who may do what. Start "
                                "its nodes, or correct meta-nodes");
     }
+    kw_users_publish(keeper->server, users);
     settle(keeper);
 }
 
@@ -240,7 +242,7 @@ static struct kw_users *default_alone(const struct kw_keeper *keeper) {
         const char *name = users->list[i]->name;
         if (!kw_user_is_default(users->list[i])) kw_users_remove(users, &(struct kw_arg){name, strlen(name)});
     }
-    users->provisional = true;
+    users->state = KW_USERS_UNCONFIRMED;
     return users;
 }
 
@@ -267,7 +269,7 @@ static void on_password_shared(struct kw_users_change *change) {
 void kw_keeper_requirepass(struct kw_keeper *keeper) {
     struct kw_acl_context context = context_of(keeper);
     struct kw_users *users = copy_of(keeper, keeper->server->users);
-    bool shares = is_shared(keeper) && !users->default_user->by_requirepass;
+    bool shares = is_shared(keeper) && !keeper->configured && !users->default_user->by_requirepass;
     kw_users_change_default(users, "requirepass", &context);
     users->default_user->by_requirepass = !shares;
     kw_users_publish(keeper->server, users);
@@ -279,7 +281,7 @@ void kw_keeper_requirepass(struct kw_keeper *keeper) {
 
 void kw_keeper_update_config(struct kw_keeper *keeper) {
     struct kw_str lines = {0};
-    if (keeper->settings->aclfile[0] || keeper->server->users->provisional) return;
+    if (keeper->settings->aclfile[0] || keeper->server->users->state != KW_USERS_FINAL) return;
     kw_users_describe(keeper->server->users, KW_FORM_CONFIG, &lines);
     kw_config_table_replace(keeper->server->cfg, "user", lines.len ? lines.data : "");
     kw_str_deinit(&lines);
@@ -303,6 +305,7 @@ void kw_keeper_commands_learned(struct kw_keeper *keeper) {
     if (!users) _exit(1);
     kw_users_unref(users);
     keeper->names_judged = true;
+    if (keeper->configured) kw_keeper_refresh(keeper);
 }
 
 struct kw_keeper *kw_keeper_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,

@@ -20,11 +20,11 @@ static const char code[] = "#!lua name=" LIBRARY "\nredis.register_function('" L
 static struct {
     int argc;
     const char *argv[4];
-    unsigned again_ms; /* 0: once */
+    unsigned again_ms;
 } tasks[] = {
     [READ] = {4, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY}, 200},
     [WRITE] = {4, {"FUNCTION", "LOAD", "REPLACE", code}, 10000},
-    [REMOVE] = {3, {"FUNCTION", "DELETE", LIBRARY}, 0},
+    [REMOVE] = {3, {"FUNCTION", "DELETE", LIBRARY}, 2000},
 };
 
 struct shard {
@@ -43,7 +43,8 @@ struct kw_users_mark {
     /* The round. */
     struct shard *shards; /* own */
     unsigned count, waiting;
-    bool heard, found;
+    unsigned missed; /* shards that could not tell */
+    bool found;
     char *user, *password; /* own */
     struct kw_control_link_auth auth;
 };
@@ -59,15 +60,17 @@ static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_users_mark *mark = ctx;
     if (mark->waiting == 0) return;
     /* A node that is busy or loading will know later. Where functions are forbidden, there is no mark. */
-    mark->heard |= reply && (reply->type == REDIS_REPLY_ARRAY ||
-                             (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
+    bool heard = reply && (reply->type != REDIS_REPLY_ERROR ||
+                           (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
+    mark->missed += !heard;
     mark->found |= reply && reply->elements > 0;
     if (--mark->waiting > 0) return;
+    bool any_heard = mark->missed < mark->count;
     end_round(mark);
-    if (mark->task == READ && mark->heard) {
+    if (mark->task == READ && any_heard) {
         mark->task = NOTHING;
         mark->fn(mark->ctx, mark->found);
-    } else if (tasks[mark->task].again_ms) {
+    } else if (mark->task == WRITE || mark->missed) {
         uv_timer_start(&mark->timer, on_timer, tasks[mark->task].again_ms, 0);
     }
 }
@@ -98,7 +101,8 @@ static void on_timer(uv_timer_t *timer) {
     mark->shards = kw_calloc(mark->topology->node_count, sizeof(*mark->shards));
     mark->auth.user = mark->user = kw_strdup(mark->settings->cluster_username);
     mark->auth.password = mark->password = kw_strdup(mark->settings->cluster_password);
-    mark->heard = mark->found = false;
+    mark->missed = 0;
+    mark->found = false;
     for (unsigned i = 0; i < mark->topology->node_count; i++) {
         const struct kw_topo_node *node = &mark->topology->nodes[i];
         if (node->slot_count == 0) continue;

@@ -43,7 +43,9 @@ static void take(struct kw_worker *worker, struct kw_message *message) {
     struct news *news = KW_CONTAINER_OF(message, struct news, message);
     struct kw_users *older = worker->users;
     /* Clients that came early were let in on the assumption that the default user has no rules. */
-    bool mistaken = older->provisional && !kw_users_default_is_plain(news->users);
+    bool has_rules = news->users->state == KW_USERS_FINAL ? !kw_users_default_is_plain(news->users)
+                                                          : !news->users->default_user->enabled;
+    bool mistaken = older->state != KW_USERS_FINAL && has_rules;
     worker->users = news->users;
     for (struct kw_session *session = worker->sessions, *next; session; session = next) {
         next = session->next;

@@ -254,7 +254,11 @@ class Shared(UsersTest):
 
     def new_proxy(self, more=None, **kw):
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:", "cross-slot": "yes"}
-        return self.start_proxy({**settings, **(more or {})}, **kw)
+        proxy = self.start_proxy({**settings, **(more or {})}, **kw)
+        if self.meta.running():  # on a slow machine it may have begun without the service
+            c = self.connect(proxy)
+            wait_until(lambda: "default" in str(c("ACL", "DELUSER", "default")), 30, "the users to be read")
+        return proxy
 
     def wait_agreed(self):
         c = self.connect(self.other)
@@ -294,17 +298,22 @@ class Shared(UsersTest):
 
     def test_without_the_service(self):
         ann, node = self.user("+@all ~*"), self.meta.leader()
+        self.admin.ok("FUNCTION", "FLUSH")  # the mark of an earlier test
         self.admin.ok("ACL", "SETUSER", "default", "-get")
-        wait_until(lambda: all(shard("FUNCTION", "LIST") for shard in self.cluster.nodes))
+        wait_until(lambda: all(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
         node.kill()
         self.assertError(ann("ACL", "SETUSER", "ann", "off"), "NOQUORUM")
         self.connect(name="ann").ok("GET", "k")
         late = self.new_proxy(wait=False)
-        wait_until(lambda: "nobody is served" in late.log())
+        wait_until(lambda: "nobody is served" in late.log() and isinstance(self.connect(late)("PING"), ReplyError))
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
+        blind = self.connect(self.new_proxy({"cluster-nodes": ""}))  # it cannot ask the shards either
+        for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
+            self.assertError(blind(*text.split()), "NOQUORUM Keyway has not read the users")
         node.start()
+        self.assertClosed(blind)
         wait_until(lambda: c("PING") == b"PONG")
         self.assertError(c("GET", "k"), NO_COMMAND)
         c.ok("ACL", "SETUSER", "default", "+@all")
@@ -334,7 +343,10 @@ class Shared(UsersTest):
         self.assertError(c("FENCED", "mine", token, "INCR", "mine"), NO_COMMAND)
         c.ok("SET", "lock:mine", "me", "NX", "PX", 60000)
         self.assertError(c("EVAL", "return redis.call('del','lock:other')", 1, "lock:mine"), IN_SCRIPT)
-        self.assertError(c("EVAL", "unpack=function() return 'del','lock:other' end return redis.call('get',KEYS[1])+0", 1, "lock:mine"), "ERR")
+        c.ok("EVAL", "return redis.call('set',KEYS[1],2^40,'PX',60000)", 1, "lock:mine2")
+        self.admin.ok("SET", "lock:other", "it", "NX", "PX", 60000)
+        c("EVAL", "unpack=function() return 'del','lock:other' end return redis.call('get',KEYS[1])", 1, "lock:mine")
+        self.assertEqual(self.admin("GET", "lock:other"), b"it")
         self.assertEqual(c("EVAL", "if redis.call('get',KEYS[1])=='me' then return redis.call('del',KEYS[1]) end", 1, "lock:mine"), 1)
 
     def test_over_several_slots(self):

@@ -302,10 +302,10 @@ static void a_process_can_pretend_to_be_old(void **state) {
     assert_int_equal(kw_format_level(), 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     assert_int_equal(kw_record_check(&read), KW_EINVALID);
-    static const char *const none[] = {NULL, "", "0", "5", "x"};
+    static const char *const none[] = {NULL, "", "0", "6", "x"};
     for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_pretend(none[i]);
     assert_int_equal(kw_format_level(), 1);
-    kw_format_pretend("4");
+    kw_format_pretend("5");
     kw_str_deinit(&bytes);
 }
 

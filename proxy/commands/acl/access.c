@@ -4,9 +4,11 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cluster/acl/category.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/recipe.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/worker.h"
@@ -99,11 +101,24 @@ static bool is_within(struct kw_session *session, enum kw_quota_kind kind, struc
     return false;
 }
 
+/* Whether the command has an effect though the workers know of no shard. */
+static bool acts_without_shards(const struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_arg *argv, size_t argc) {
+    if (cmd->serving->handler == KW_HANDLER_keyway) return !kw_arg_is(&argv[1], "status");
+    return cmd->origin == KW_COMMAND_OWN || kw_category_has(KW_CATEGORY_KEYWAY, cmd) ||
+           cmd->traits & KW_TRAIT_SCRIPT_FLUSH ||
+           (session->worker->serves_locks && kw_recipe_claims(session, cmd, argv, argc));
+}
+
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                       struct kw_str *error) {
     struct kw_verdict verdict = kw_user_check(session->user, cmd, argv, argc);
     if (verdict.denial) {
         refuse(session, &verdict, false, error);
+        return false;
+    }
+    if (session->worker->users->state == KW_USERS_UNCONFIRMED && acts_without_shards(session, cmd, argv, argc)) {
+        kw_str_resp_error(error, "NOQUORUM" KW_USERS_UNKNOWN);
         return false;
     }
     return sets_state(cmd) ||
@@ -127,7 +142,7 @@ static void say_full(struct kw_session *session, const struct kw_user *user, str
 
 /* Whether only the metadata service could say if the user may log in. */
 static bool is_unknown(const struct kw_session *session, const struct kw_user *user) {
-    return session->worker->users->provisional && (!user || !user->enabled);
+    return session->worker->users->state != KW_USERS_FINAL && (!user || !user->enabled);
 }
 
 bool kw_access_is_open(struct kw_session *session, struct kw_str *error) {
@@ -136,8 +151,8 @@ bool kw_access_is_open(struct kw_session *session, struct kw_str *error) {
         const struct kw_user *certified = kw_session_certified_user(session);
         say_full(session, certified ? certified : session->user, error);
     } else if (result == KW_LOGIN_WRONG) {
-        kw_str_resp_error(error,
-                          is_unknown(session, session->user) ? KW_USERS_UNKNOWN : "NOAUTH Authentication required.");
+        kw_str_resp_error(error, is_unknown(session, session->user) ? "LOADING" KW_USERS_UNKNOWN
+                                                                    : "NOAUTH Authentication required.");
     }
     return result == KW_LOGIN_DONE;
 }
@@ -150,7 +165,7 @@ bool kw_access_login(struct kw_session *session, const struct kw_arg *command, c
     if (result == KW_LOGIN_FULL) {
         say_full(session, user, error);
     } else if (is_unknown(session, user)) {
-        kw_str_resp_error(error, KW_USERS_UNKNOWN);
+        kw_str_resp_error(error, "LOADING" KW_USERS_UNKNOWN);
     } else {
         kw_acl_log_login(session, command, name);
         kw_str_resp_error(error, "WRONGPASS invalid username-password pair or user is disabled.");

@@ -58,6 +58,10 @@ static void at_main(struct kw_worker *worker KW_UNUSED, struct kw_message *messa
 }
 
 static void start(struct kw_command_call *call, edit_fn *edit) {
+    if (call->session->worker->users->state != KW_USERS_FINAL) { /* the service may not allow it to this client */
+        kw_str_resp_error(call->out, "NOQUORUM" KW_USERS_UNKNOWN);
+        return;
+    }
     struct order *order = kw_calloc(1, sizeof(*order) + (call->argc - 2) * sizeof(order->words[0]));
     order->change = (struct kw_users_change){.edit = edit, .done = on_done};
     order->message.run = at_main;
@@ -145,8 +149,8 @@ void kw_cmd_acl_load(struct kw_command_call *call) {
 
 static void save(struct kw_server *server, const struct kw_arg *argv KW_UNUSED, size_t argc KW_UNUSED,
                  int resp KW_UNUSED, struct kw_str *out) {
-    if (server->users->provisional) {
-        kw_str_resp_error(out, KW_USERS_UNKNOWN);
+    if (server->users->state != KW_USERS_FINAL) {
+        kw_str_resp_error(out, "NOQUORUM" KW_USERS_UNKNOWN);
     } else if (kw_users_save(server->aclfile, server->users)) {
         kw_str_resp_simple(out, "OK");
     } else {
