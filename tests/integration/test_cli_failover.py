@@ -209,8 +209,8 @@ class Nodes(FailoverTest):
         primary, (replica,) = self.primary(1)
         self.gives(self.cli("node", "remove", primary), FAILED, "is the primary of 8192 slots", "keyway-cli failover")
         self.gives(self.cli("node", "remove", replica), FAILED, "is the last replica of %s" % primary, "--yes")
-        done = self.cli("node", "remove", replica, "--yes", "--username", "nobody", "--password", "wrong")
-        self.assertEqual((done.returncode, done.stderr.count("WRONGPASS")), (FAILED, len(self.cluster.nodes)), done.stderr)
+        done = self.cli("node", "remove", replica, "--yes", "--username", "nobody", env={"KEYWAY_CLUSTER_PASSWORD": "wrong"})
+        self.assertEqual((done.returncode, done.stdout.count("WRONGPASS")), (FAILED, len(self.cluster.nodes)), done.stdout)
         self.assertEqual(self.primary(1), (primary, [replica]))
 
     def test_a_dead_replica_is_removed(self):
