@@ -105,7 +105,9 @@ void kw_api_proxies_tick(struct kw_api *api) {
     unsigned deletes = 0;
     while (deletes < DELETES_A_TICK && kw_ptable_next(table, &cursor, &item)) {
         struct heard *one = heard_get(api, item.key, item.key_len);
-        if (now - one->at_ms < SILENCE_MAX_MS) continue;
+        uint64_t silent_ms = now - one->at_ms;
+        /* One that has crashed and was started again must not hold up failovers for half a minute. */
+        if (silent_ms < LATELY_MS || (silent_ms < SILENCE_MAX_MS && !successor(api, &item))) continue;
         delete_silent(api, &item);
         deletes++;
     }

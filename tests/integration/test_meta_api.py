@@ -544,7 +544,7 @@ class Proxies(MetaTest):
     def test_silence_ends_it(self):
         """Also of those that a new leader has never heard: of them it tells no idle time, but it deletes them as well."""
         c = self.raw()
-        for proxy, port in (("unheard", 1), ("silent", 2), ("alive", 3)):
+        for proxy, port in (("unheard", 1), ("silent", 2), ("crashed", 3), ("alive", 3)):
             c.ok("KEYWAY", "PROXY", "REGISTER", proxy, "h:%d" % port, "v", "1", "0")
         old = self.meta.leader()
         old.kill()
@@ -563,6 +563,7 @@ class Proxies(MetaTest):
                 self.assertEqual(proxies["unheard"]["idle_ms"], -1)
             if "silent" in proxies:
                 self.assertLess(proxies["silent"]["idle_ms"], 33000 * harness.TIME_SCALE)
+                self.assertTrue(proxies["silent"]["idle_ms"] < 20000 or "crashed" not in proxies, "another has its address now")
             return list(proxies) == ["alive"]
 
         wait_until(only_alive, 40, "the silent proxies to be deleted")
