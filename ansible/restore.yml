@@ -7,6 +7,7 @@
   gather_facts: false
   any_errors_fatal: true
   vars:
+    keyway_replaces_all: true
     keyway_set: "{{ backup | default('') | expanduser | realpath }}"
     keyway_listed: "{{ lookup('ansible.builtin.file', keyway_set ~ '/set.json') | from_json }}"
     # The first machine of each shard.

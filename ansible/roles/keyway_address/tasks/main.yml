@@ -1,6 +1,6 @@
 - name: Install keepalived
   ansible.builtin.apt:
-    name: keepalived
+    name: "{{ ['keepalived'] + (['openssl'] if keyway_tls else []) }}"
     install_recommends: false
     update_cache: true
     cache_valid_time: 3600

@@ -18,7 +18,7 @@ argument_specs:
         required: true
       keyway_requirepass:
         type: str
-        description: Password that clients give to a proxy; empty lets everybody in
+        description: Password that clients give to a proxy
       keyway_redis_user:
         type: str
         description: User that Keyway is at the Redis nodes
@@ -37,3 +37,9 @@ argument_specs:
       keyway_address:
         type: str
         description: Virtual address of the proxies; empty is none
+      keyway_tls:
+        type: str
+        description: Folder on the controller with ca.crt, and NAME.crt and NAME.key of each machine; empty is no TLS
+      keyway_tls_folder:
+        type: str
+        description: Where the machines keep these files

@@ -11,6 +11,14 @@
   vars:
     keyway_install: [keyway-cli, keyway-meta]
 
+- name: Bring the certificates
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: tls
+  vars:
+    keyway_tls_user: keyway
+  when: keyway_tls | length > 0
+
 # The data folder keeps who the node is, so this is written once.
 - name: See whether the node has begun
   ansible.builtin.stat:
@@ -52,3 +60,11 @@
   changed_when: true
   throttle: 1
   when: not keyway_first.stat.exists and keyway_members.rc == 0
+
+# Each time, since a run may have been interrupted before it. No connection is closed.
+- name: Have the certificates read again
+  ansible.builtin.systemd:
+    name: keyway-meta
+    state: reloaded
+  changed_when: false
+  when: keyway_tls | length > 0 and not ansible_check_mode

@@ -8,3 +8,9 @@ keyway_proxy_settings: {}
 
 # Loads the library of functions (leaderboards, limiters, queues, ...) at every shard: see docs/library.md.
 keyway_library: true
+
+# Whether keyway_requirepass may be empty.
+keyway_proxy_open: false
+
+# With keyway_tls: whether applications must show a certificate, as the machines do among themselves.
+keyway_proxy_client_certificates: false

@@ -11,3 +11,9 @@ argument_specs:
       keyway_library:
         type: bool
         description: Whether the library of functions is loaded
+      keyway_proxy_open:
+        type: bool
+        description: Whether keyway_requirepass may be empty, which lets everybody in
+      keyway_proxy_client_certificates:
+        type: bool
+        description: With keyway_tls, whether applications must show a certificate

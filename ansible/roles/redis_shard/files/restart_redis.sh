@@ -1,19 +1,18 @@
 #!/bin/sh
 #
-# restart_redis.sh HOST PORT USER: restarts the Redis of this machine without an error to any client. A primary gives its
-# shard to a replica first. Returns when it serves again, and has all data. Needs REDISCLI_AUTH, KEYWAY_SECRET and
-# KEYWAY_META in the environment.
+# restart_redis.sh HOST:PORT NOTE: restarts the Redis of this machine without an error to any client. A primary gives its
+# shard to a replica first. Returns when it serves again, and has all data; then the file NOTE is deleted. The environment
+# has REDIS_CLI (a command line), KEYWAY_META, and the secrets of both tools.
 set -eu
-host=$1
-port=$2
-user=$3
+node=$1
+note=$2
 
-ask() { redis-cli --no-auth-warning -h "$host" -p "$port" --user "$user" "$@" 2>/dev/null; }
+ask() { $REDIS_CLI "$@" 2>/dev/null; }
 is() { ask INFO replication | tr -d '\r' | grep -qx "$1"; }
 is_in_cluster() { ask CLUSTER INFO | tr -d '\r' | grep -qx 'cluster_state:ok'; }
 
 if is role:master && ! is connected_slaves:0 && is_in_cluster; then
-    keyway-cli failover "$host:$port" --meta "$KEYWAY_META"
+    keyway-cli failover "$node" --meta "$KEYWAY_META"
 fi
 systemctl restart redis-server
 tries=0
@@ -26,3 +25,4 @@ until is role:master || is master_link_status:up; do
     fi
     sleep 0.1
 done
+rm -f "$note"

@@ -14,6 +14,15 @@
     update_cache: true
     cache_valid_time: 3600
 
+- name: Bring the certificates
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: tls
+  vars:
+    keyway_tls_user: redis
+  when: keyway_tls | length > 0
+
+# `validate` runs just before a file is changed. Unlike a handler, its note outlives a run that is interrupted.
 - name: Configure Redis
   ansible.builtin.template:
     src: keyway.conf.j2
@@ -21,16 +30,16 @@
     owner: redis
     group: redis
     mode: "0640"
+    validate: touch {{ redis_restart_note }} %s
   diff: false # it has secrets
-  notify: Restart Redis
 
 - name: Have it read last, so that it wins
   ansible.builtin.lineinfile:
     path: /etc/redis/redis.conf
     line: include /etc/redis/keyway.conf
     regexp: ^include /etc/redis/keyway\.conf
+    validate: touch {{ redis_restart_note }} %s
   ignore_errors: "{{ ansible_check_mode }}" # before the first run there is no Redis
-  notify: Restart Redis
 
 - name: Start Redis
   ansible.builtin.systemd:
@@ -39,5 +48,22 @@
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Put changes into effect
-  ansible.builtin.meta: flush_handlers
+- name: Restart Redis where its configuration has changed
+  ansible.builtin.script:
+    cmd: restart_redis.sh {{ keyway_ip }}:{{ keyway_redis_port }} {{ redis_restart_note }}
+    removes: "{{ redis_restart_note }}"
+  environment: "{{ keyway_cli_environment | combine(redis_environment) }}"
+  vars:
+    redis_environment:
+      REDIS_CLI: "{{ keyway_redis_cli }}"
+      REDISCLI_AUTH: "{{ keyway_redis_password }}"
+      KEYWAY_META: "{{ keyway_meta_nodes }}"
+  throttle: 1
+
+# Each time, since a run may have been interrupted before it. No connection is closed.
+- name: Have the certificates read again
+  ansible.builtin.command: "{{ keyway_redis_cli }} CONFIG SET tls-cert-file {{ keyway_tls_folder }}/host.crt"
+  environment:
+    REDISCLI_AUTH: "{{ keyway_redis_password }}"
+  changed_when: false
+  when: keyway_tls | length > 0 and not ansible_check_mode
