@@ -36,7 +36,7 @@ KEPT = ",".join("-" + name for name in "sys_time sys_module sys_rawio sys_boot s
 CONFINED = ["setpriv", "--bounding-set=" + KEPT, "--inh-caps=" + KEPT]
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
 # What the playbooks install, beside Keyway's own packages.
-WANTED = "redis-server redis-tools keepalived adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
+WANTED = "redis-server redis-tools keepalived openssl adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
 BOOT_S = 60
 
 

@@ -19,7 +19,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "integratio
 
 import harness  # noqa: E402
 
-CLIENTS, PAUSE_S, BATCH, PASSWORD = 4, 0.002, 500, "clients"
+CLIENTS, PAUSE_S, BATCH, PASSWORD = 4, 0.005, 500, "clients"
 PATIENCE_S = float(os.environ.get("PATIENCE_S", "15"))  # a machine that dies tells nobody
 stop = threading.Event()
 

@@ -3,6 +3,9 @@
 #
 # The build folders, sourced by ./dev and stages.sh: which compiler and options each has, and how it is made.
 
+# Folders with the same options share their objects: those of the packages are the release's. Sources are named by whole paths.
+export CCACHE_NOHASHDIR=1
+
 build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 # The fuzz targets are in the folder of the address sanitizer, whose objects count coverage for them: the libraries too,

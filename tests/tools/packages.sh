@@ -17,7 +17,7 @@ packages_bench=(haproxy nutcracker etcd-server)
 # What `./dev package` makes the manual pages with.
 packages_package=(help2man)
 # For the playbooks and their test hosts.
-packages_ansible=(ansible-core ansible-lint mmdebstrap dpkg-dev openssh-client iproute2)
+packages_ansible=(ansible-core ansible-lint ansible-mitogen mmdebstrap dpkg-dev openssh-client iproute2)
 packages_backports_run=()
 packages_backports_test=(valkey-server valkey-tools)
 # The metadata service needs a consensus library newer than the one of plain bookworm.

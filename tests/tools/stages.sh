@@ -23,8 +23,8 @@ root=$PWD
 
 logs=$root/build/test-logs
 all_stages=(build clang check lint unit sim asan tsan fuzz integration compat chaos ansible)
-# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes, and so do the playbooks.
-push_leaves_out=(clang chaos ansible)
+# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes.
+push_leaves_out=(clang chaos)
 tier=push
 unsteady_most=2
 
@@ -205,13 +205,16 @@ stage_fuzz() {
 # The playbooks, on hosts with systemd of their own.
 stage_ansible() {
     step "ansible-lint" ansible-lint --offline --nocolor ansible
-    if [ "$(id -u)" -ne 0 ]; then
-        echo "skipped: hosts need root"
+    if [ "$(id -u)" -ne 0 ] || ! unshare --net --mount --cgroup true 2>/dev/null; then
+        echo "skipped: hosts need root, and namespaces"
         count 0 0 1
         return
     fi
+    build_configure build-package "${build_package_options[@]}" -DKEYWAY_WERROR=ON # as the release, whose objects are cached
     step "packages" ./dev package || return
-    run_counted hosts 2400 tests/hosts/run
+    local quick=(--quick)
+    [ $tier != all ] || quick=()
+    run_counted hosts 2400 tests/hosts/run "${quick[@]}"
 }
 
 # Bounded runs of the failures under load; `./dev chaos` has the long ones.
