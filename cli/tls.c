@@ -173,7 +173,7 @@ static bool peers_parse(struct kw_tls_uses *uses, const char *list) {
 
 bool kw_cli_tls_start(void) {
     static struct kw_tls_settings settings;
-    struct kw_tls_uses uses = {.system_authorities = true};
+    struct kw_tls_uses uses = {.system_authorities = true, .insecure = is_on(INSECURE)};
     char why[512];
     bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
     if (!options_check(wanted)) return false;
@@ -184,7 +184,6 @@ bool kw_cli_tls_start(void) {
         .ca_cert_file = value_of(CACERT),
         .ca_cert_dir = value_of(CACERTDIR),
         .verify_host = is_on(VERIFY_HOST),
-        .insecure = is_on(INSECURE),
         .ciphers = value_of(CIPHERS),
         .ciphersuites = value_of(CIPHERSUITES),
         .handshake_timeout_ms = INT_MAX, /* each link has its own deadline */

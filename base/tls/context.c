@@ -180,7 +180,7 @@ SSL_CTX *kw_tls_context_client(const struct kw_tls_settings *settings, char *why
     if (!set_common(&build, is_set(settings->client.cert_file) ? &settings->client : &settings->server)) {
         return finish(&build, false);
     }
-    SSL_CTX_set_verify(build.ctx, settings->insecure ? SSL_VERIFY_NONE : SSL_VERIFY_PEER, NULL);
+    SSL_CTX_set_verify(build.ctx, SSL_VERIFY_PEER, NULL);
     if (!is_set(settings->ca_cert_file) && !is_set(settings->ca_cert_dir)) SSL_CTX_set_default_verify_paths(build.ctx);
     return finish(&build, true);
 }

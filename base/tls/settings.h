@@ -14,7 +14,7 @@ struct kw_tls_identity {
     char *cert_file, *key_file, *key_pass;
 };
 
-/* A text that is NULL or "" is not set. */
+/* A text that is NULL or "" is not set. Every field needs a row: nothing else initialises it in the servers. */
 struct kw_tls_settings {
     long long port; /* 0: none */
     bool cluster, replication;
@@ -22,7 +22,6 @@ struct kw_tls_settings {
     char *ca_cert_file, *ca_cert_dir, *dh_params_file;
     int auth_clients; /* enum kw_tls_auth */
     bool verify_host;
-    bool insecure; /* keyway-cli only: a server's certificate is not checked */
     char *protocols, *ciphers, *ciphersuites;
     bool prefer_server_ciphers;
     bool session_caching;

@@ -139,6 +139,7 @@ bool kw_tls_dials(enum kw_tls_peer peer) {
 static bool set_client(SSL *ssl, const char *host, bool verify_host) {
     struct in6_addr address;
     SSL_set_connect_state(ssl);
+    if (tls.uses.insecure) SSL_set_verify(ssl, SSL_VERIFY_NONE, NULL);
     /* An address is not sent as the server's name: RFC 6066, section 3. */
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1) {
         return !verify_host || X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);

@@ -21,6 +21,7 @@ struct kw_tls_uses {
     bool accepts;
     bool dials[KW_TLS_PEERS];
     bool system_authorities; /* where no authority is set those of the system serve; otherwise that is an error */
+    bool insecure;           /* the certificates of servers are not checked: keyway-cli --insecure */
 };
 
 enum kw_tls_role {
