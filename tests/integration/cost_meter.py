@@ -168,7 +168,7 @@ class Instructions(Meter):
         self.dump()
 
     def take(self):
-        return {self.FIGURE: int(re.search(r"^summary: (\d+)", self.dump(), re.M).group(1))}
+        return {self.FIGURE: summary(self.dump())}
 
     def detail(self, name):
         return "test_cost.py --profile %s shows the functions" % name
@@ -178,6 +178,32 @@ class Instructions(Meter):
         for units in self.samples(row, 1):
             costs = self_costs(self.dump())
         return sorted(((n / units, name) for name, n in costs.items()), reverse=True)
+
+    def inlined(self, row, header):
+        """(instructions a unit, share of all) of the inline functions of a header, with what they call."""
+        found = []
+        for units in self.samples(row, 3):
+            text = self.dump()
+            cost = file_cost(text, header)
+            found.append((cost / units, cost / summary(text)))
+        return min(found)
+
+
+def summary(text):
+    """All instructions of a callgrind dump."""
+    return int(re.search(r"^summary: (\d+)", text, re.M).group(1))
+
+
+def file_cost(text, path):
+    """Instructions of the lines of one source file and of their calls, from a callgrind dump."""
+    numbers = re.findall(r"^c?f[ile]=(\(\d+\)) .*%s$" % re.escape(path), text, re.M)
+    cost, inside = 0, False
+    for line in text.splitlines():
+        if re.match(r"f[ile]=", line):
+            inside = line[3:].split()[0] in numbers
+        elif inside and re.match(r"[+*\-\d]\S* \d+$", line):
+            cost += int(line.split()[1])
+    return cost
 
 
 def self_costs(text):
