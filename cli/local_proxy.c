@@ -57,7 +57,8 @@ static int conf_write(const struct kw_cli_local_state *state) {
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port);
     addresses_print(&text, "cluster-nodes", state, false);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
-    if (!kw_port_free(METRICS_PORT)) kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
+    if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_free(METRICS_PORT))
+        kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
     int rc = 0;
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];

@@ -143,30 +143,33 @@ static void log_denied(const struct visit *visit) {
                    address);
 }
 
-static enum kw_site_verdict check_login(const struct visit *visit) {
-    const struct kw_site *site = visit->site;
+/* `proven` is set when it is a password that admits the visitor, and not the lack of any. */
+static enum kw_site_verdict judge(const struct visit *visit, bool *proven) {
+    static const struct kw_arg default_user = {"default", sizeof("default") - 1}, none = {"", 0};
+    const struct kw_site_source *source = visit->site->source;
+    void *ctx = visit->site->ctx;
+    enum kw_site_content content = visit->route->content;
+    enum kw_site_verdict verdict = KW_SITE_UNKNOWN;
     struct kw_http_login login;
-    if (!kw_http_login(visit->request, &login)) return KW_SITE_UNKNOWN;
-    if (login.user.len == 0) login.user = (struct kw_arg){"default", strlen("default")};
-    enum kw_site_verdict verdict = site->source->admit(site->ctx, visit->route->content, &login.user, &login.password);
-    explicit_bzero(&login, sizeof(login));
-    if (verdict == KW_SITE_UNKNOWN) log_denied(visit);
-    return verdict;
+    if (kw_http_login(visit->request, &login)) {
+        const struct kw_arg *user = login.user.len ? &login.user : &default_user;
+        verdict = source->admit(ctx, content, user, &login.password);
+        *proven = verdict == KW_SITE_ADMITTED && source->admit(ctx, content, user, &none) != KW_SITE_ADMITTED;
+        explicit_bzero(&login, sizeof(login));
+        if (verdict == KW_SITE_UNKNOWN) log_denied(visit);
+    }
+    return source->admit(ctx, content, &default_user, &none) == KW_SITE_ADMITTED ? KW_SITE_ADMITTED : verdict;
 }
 
 /* False when the visitor has been sent a refusal. */
 static bool admit(const struct visit *visit) {
-    const struct kw_site *site = visit->site;
     const char *forbidden = NULL;
+    bool proven = false;
     if (visit->route->open) return true;
-    if (site->source->admit(site->ctx, visit->route->content, NULL, NULL) == KW_SITE_ADMITTED) {
-        forbidden = protection(visit);
-    } else {
-        switch (check_login(visit)) {
-        case KW_SITE_ADMITTED: break;
-        case KW_SITE_NOT_PERMITTED: forbidden = "This user may not see this."; break;
-        case KW_SITE_UNKNOWN: kw_http_respond_text(visit->exchange, KW_HTTP_UNAUTHORIZED, NULL); return false;
-        }
+    switch (judge(visit, &proven)) {
+    case KW_SITE_ADMITTED: forbidden = proven ? NULL : protection(visit); break;
+    case KW_SITE_NOT_PERMITTED: forbidden = "This user may not see this."; break;
+    case KW_SITE_UNKNOWN: kw_http_respond_text(visit->exchange, KW_HTTP_UNAUTHORIZED, NULL); return false;
     }
     if (forbidden) kw_http_respond_text(visit->exchange, KW_HTTP_FORBIDDEN, forbidden);
     return !forbidden;
@@ -183,10 +186,10 @@ static const struct route *find_route(const struct kw_arg *path) {
 
 static void on_gathered(void *arg, bool good) {
     struct visit *visit = arg;
-    if (good) {
-        visit->route->serve(visit);
-    } else {
+    if (!good) {
         kw_http_respond_text(visit->exchange, KW_HTTP_UNAVAILABLE, "stopping");
+    } else if (admit(visit)) { /* again: the users may have changed meanwhile */
+        visit->route->serve(visit);
     }
     kw_free(visit);
 }

@@ -26,7 +26,7 @@ typedef void kw_site_gathered(void *arg, bool good);
 
 struct kw_site_source {
     const char *program;
-    /* `user` and `password` are NULL to ask whether a visitor needs none. */
+    /* Is also asked with an empty password, to learn whether the user needs one. */
     enum kw_site_verdict (*admit)(void *ctx, enum kw_site_content content, const struct kw_arg *user,
                                   const struct kw_arg *password);
     /* Why the process should get no clients now, as a static text; NULL: it is ready. */

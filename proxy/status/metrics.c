@@ -27,6 +27,8 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
         {"keyway_rejected_connections_total", KW_COUNTER, atomic_load(&server->rejected_connections), "Connections refused because of maxclients."},
         {"keyway_output_limit_disconnections_total", KW_COUNTER, stats->output_limit_closed, "Clients closed for reading too slowly."},
         {"keyway_auth_failures_total", KW_COUNTER, stats->logins_denied, "Logins with a wrong user or password."},
+        {"keyway_acl_denials_total", KW_COUNTER, stats->commands_denied + stats->keys_denied + stats->channels_denied, "Commands refused by the rules of a user."},
+        {"keyway_user_limit_denials_total", KW_COUNTER, stats->limits_denied, "Commands and logins of users over a limit."},
         {"keyway_received_bytes_total", KW_COUNTER, stats->bytes_in, "Bytes read from clients."},
         {"keyway_sent_bytes_total", KW_COUNTER, stats->bytes_out, "Bytes written to clients."},
         {"keyway_buffer_bytes", KW_GAUGE, stats->pool_bytes, "Memory of the buffer pools."},

@@ -47,6 +47,7 @@ static void call_all(struct waiter **list, bool good) {
 
 static void take_next(uv_timer_t *pause) {
     struct kw_status *status = pause->data;
+    if (status->phase == KW_STATUS_STARTING) return; /* visitors wait as clients do: the users may not be known yet */
     if (!status->waiting || status->served || uv_is_active((uv_handle_t *)pause)) return;
     status->served = status->waiting;
     status->waiting = NULL;
@@ -73,13 +74,19 @@ static void wait_for(struct kw_status *status, unsigned parts, kw_site_gathered 
 
 /* ---- the site ---- */
 
-static enum kw_site_verdict admit(void *ctx, enum kw_site_content content KW_UNUSED, const struct kw_arg *user,
+/* Metrics tell what INFO tells. The page also has other users' keys and arguments, as the slow log does. */
+static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const struct kw_arg *user,
                                   const struct kw_arg *password) {
-    static const struct kw_arg none = {"", 0};
+    static const enum kw_site_verdict verdicts[] = {
+        [KW_PERMITTED] = KW_SITE_ADMITTED,
+        [KW_WRONG_LOGIN] = KW_SITE_UNKNOWN,
+        [KW_NOT_PERMITTED] = KW_SITE_NOT_PERMITTED,
+    };
     struct kw_server *server = ((struct kw_status *)ctx)->next.server;
-    bool may = kw_server_permits(server, &none, &none, "info") == KW_PERMITTED ||
-               (user && kw_server_permits(server, user, password, "info") == KW_PERMITTED);
-    return may ? KW_SITE_ADMITTED : KW_SITE_UNKNOWN;
+    enum kw_permit permit = kw_server_permits(server, user, password, "info");
+    if (permit == KW_PERMITTED && content == KW_SITE_PAGE)
+        permit = kw_server_permits(server, user, password, "slowlog|get");
+    return verdicts[permit];
 }
 
 /* A shard that is down is down for all proxies. Taking them all out of service would fail the other shards, too. */
@@ -175,6 +182,7 @@ int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *se
 
 void kw_status_set_phase(struct kw_status *status, enum kw_status_phase phase) {
     status->phase = phase;
+    take_next(&status->pause);
 }
 
 void kw_status_set_topology(struct kw_status *status, struct kw_discovery *discovery, struct kw_topology *topology) {

@@ -19,6 +19,7 @@ import time
 import unittest
 
 import harness
+import web
 from harness import Client, bin_path, free_port, temp_dir, wait_until
 
 NOT_RUNNING = 3
@@ -172,6 +173,9 @@ class Lifecycle(LocalTest):
         one, two = self.small(), self.small()
         ports = [n["port"] for f in (one, two) for n in f.status()["nodes"]]
         self.assertEqual(len(set(ports)), 4)
+        for folder in (one, two):
+            page = re.search(r"status +http://127.0.0.1:(\d+)/", folder.up().stdout)
+            self.assertIn('"127.0.0.1:%d"' % folder.port, web.get(int(page.group(1)), "/status.json").text)
         with one.client() as c:
             c.ok("SET", "whose", "one")
         with two.client() as c:

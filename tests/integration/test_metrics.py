@@ -96,6 +96,15 @@ class Access(Base):
         self.assertIn("wrong user or password", proxy.log())
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
 
+    def test_users_see_what_their_rights_allow(self):
+        proxy, port = self.own_proxy()
+        with proxy.client() as c:
+            for rules in ("app on >a +@read ~*", "prometheus on >p +info", "ops on >o +info +slowlog|get", "anyone on nopass +@all", "default off"):
+                c.ok("ACL", "SETUSER", *rules.split())
+        seen = {None: [401, 401], "default:": [401, 401], "app:a": [403, 403], "prometheus:p": [200, 403], "ops:o": [200, 200]}
+        self.assertEqual({login: [get(port, path, login).status for path in ("/metrics", "/status.json")] for login in seen}, seen)
+        self.assertEqual([get(port, "/", login, Host="some.name").status for login in ("ops:o", "anyone:x")], [200, 403])
+
     def test_no_secret_is_shown(self):
         proxy, port = self.own_proxy({"slowlog-log-slower-than": 0})
         with proxy.client() as c:

@@ -10,8 +10,7 @@ static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const
                                   const struct kw_arg *password) {
     const struct kw_api *api = ctx;
     const char *for_metrics = api->options.settings->metrics_password;
-    if (!user) return kw_api_needs_secret(api) || for_metrics[0] ? KW_SITE_UNKNOWN : KW_SITE_ADMITTED;
-    if (kw_api_needs_secret(api) && kw_api_knows(api, user, password)) return KW_SITE_ADMITTED;
+    if (kw_api_knows(api, user, password)) return KW_SITE_ADMITTED;
     if (!for_metrics[0] || !kw_api_same_secret(for_metrics, password)) return KW_SITE_UNKNOWN;
     return content == KW_SITE_METRICS ? KW_SITE_ADMITTED : KW_SITE_NOT_PERMITTED;
 }
