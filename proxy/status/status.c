@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/json.h"
+#include "cluster/acl/users.h"
 #include "cluster/status/site.h"
 #include "proxy/meta/follow.h"
 #include "proxy/status/metrics.h"
@@ -89,10 +90,19 @@ static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const
     return verdicts[permit];
 }
 
+/* Whether every client is answered LOADING, until the metadata service has said who may do what. */
+static bool waits_for_users(struct kw_server *server) {
+    struct kw_users *users = kw_server_users(server);
+    bool waits = users->state != KW_USERS_FINAL && !users->default_user->enabled;
+    kw_users_unref(users);
+    return waits;
+}
+
 /* A shard that is down is down for all proxies. Taking them all out of service would fail the other shards, too. */
 static const char *unready(void *ctx) {
     const struct kw_status *status = ctx;
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
+    if (waits_for_users(status->next.server)) return "the users are not known yet";
     return kw_topology_served_slots(status->next.topology) > 0 ? NULL : "no shard can be reached";
 }
 

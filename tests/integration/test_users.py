@@ -10,6 +10,7 @@ import re
 import time
 
 import harness
+import web
 from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster
 
@@ -304,8 +305,10 @@ class Shared(UsersTest):
         node.kill()
         self.assertError(ann("ACL", "SETUSER", "ann", "off"), "NOQUORUM")
         self.connect(name="ann").ok("GET", "k")
-        late = self.new_proxy(wait=False)
+        port = harness.free_port()
+        late = self.new_proxy({"metrics-port": port}, wait=False)
         wait_until(lambda: "nobody is served" in late.log() and isinstance(self.connect(late)("PING"), ReplyError))
+        self.assertEqual([web.get(port, path).status for path in ("/readyz", "/status.json")], [503, 401])
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
