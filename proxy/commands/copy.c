@@ -20,6 +20,7 @@
 #include "proxy/commands/database.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/names/reserved.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"
@@ -171,9 +172,11 @@ static void store_name(struct kw_str *out, unsigned database, const struct kw_ar
     kw_free(stored);
 }
 
-/* Whether families leave no key of this name in that database. If so, `error` is the reply. */
-static bool refuses(unsigned database, const struct kw_arg *name, struct kw_str *error) {
+/* Whether that database can have no key of this name. If so, `error` is the reply. */
+static bool refuses(const struct kw_session *session, unsigned database, const struct kw_arg *name,
+                    struct kw_str *error) {
     const struct kw_space *space = kw_space_of(kw_space_number(database));
+    if (database == 0 && kw_name_reserved(session, name, error)) return true;
     if (!space || !space->families) return false;
     if (kw_families_judge(space->families, name->data, name->len) <= KW_FAMILY_TAGGED) return false;
     kw_families_put_error(space->families, name, error);
@@ -199,7 +202,8 @@ void kw_cmd_move(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "ERR source and destination objects are the same");
         return;
     }
-    if (refuses(database, &call->argv[1], call->out)) return;
+    if (refuses(session, session->pipeline.database, &call->argv[1], call->out)) return;
+    if (refuses(session, database, &call->argv[1], call->out)) return;
     struct copy *copy = kw_calloc(1, sizeof(*copy));
     copy->moves = true;
     store_name(&copy->from, session->pipeline.database, &call->argv[1]);
@@ -226,7 +230,8 @@ bool kw_copy_leaves_database(struct kw_session *session, const struct kw_command
     unsigned database;
     struct kw_str error = {0};
     if (!kw_database_number(session, number, &database, &error) ||
-        refuses(session->pipeline.database, &argv[1], &error) || refuses(database, &argv[2], &error)) {
+        refuses(session, session->pipeline.database, &argv[1], &error) ||
+        refuses(session, database, &argv[2], &error)) {
         kw_command_answer(session, &error);
     } else {
         struct copy *copy = kw_calloc(1, sizeof(*copy));

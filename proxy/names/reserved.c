@@ -6,10 +6,8 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
-/* A client of a numbered database has its names mapped, so that it can name no other one's. */
-static bool is_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
+bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    if (!name->data || session->pipeline.database) return false;
     unsigned database = limits->databases > 1 ? kw_space_owner(name->data, name->len) : 0;
     if (database) {
         kw_str_resp_error(error,
@@ -19,6 +17,11 @@ static bool is_reserved(const struct kw_session *session, const struct kw_arg *n
         kw_str_resp_error(error, "ERR names that begin with 'keyway:{' are Keyway's own");
     }
     return error->len > 0;
+}
+
+/* A client of a numbered database has its names mapped, so that it can name no other one's. */
+static bool is_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
+    return name->data && !session->pipeline.database && kw_name_reserved(session, name, error);
 }
 
 bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_arg *argv, const struct kw_plan *plan,

@@ -18,6 +18,9 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 
+/* Whether database 0 can have no key of this name, whichever the session has selected. If so, `error` is the reply. */
+bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);
+
 /* The whole test. Call kw_names_reserved(), which is quick for nearly all commands. */
 bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_arg *argv, const struct kw_plan *plan,
                               struct kw_str *error);
