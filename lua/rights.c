@@ -8,6 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
+#include "cluster/names/space.h"
 #include "lua/shebang.h"
 #include "lua/tokens.h"
 
@@ -79,7 +80,7 @@ static void put_lua_pattern(struct kw_str *out, const char *glob, size_t len) {
 }
 
 static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns, bool all) {
-    kw_str_append_text(out, all ? "{3,'',0" : "{");
+    if (all) kw_str_append_text(out, "3,'',0,");
     for (size_t i = 0; i < patterns->count; i++) {
         const struct kw_acl_item *glob = &patterns->items[i];
         size_t plain = strcspn(glob->text, "*?[\\");
@@ -92,16 +93,26 @@ static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns,
             kw_str_append_text(out, ",false,");
         }
     }
-    kw_str_append_text(out, "},");
+}
+
+static void put_databases(struct kw_str *out) {
+    kw_str_append_text(out, "databases='");
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
+        const struct kw_space *space = kw_space_of(database);
+        kw_str_printf(out, "%.*s ", (int)space->tag_len - 2, space->tag + 1);
+    }
+    kw_str_append_text(out, "'");
 }
 
 static void put_selector(struct kw_str *out, const struct kw_selector *selector) {
     int to_all = KW_ACCESS_BOTH;
     while (to_all && !kw_selector_allows_key(selector, NULL, (unsigned)to_all)) to_all--;
-    kw_str_append_text(out, "{");
+    kw_str_append_text(out, "{{");
     put_patterns(out, &selector->keys, selector->all_keys);
+    put_databases(out);
+    kw_str_append_text(out, "},{");
     put_patterns(out, &selector->channels, selector->all_channels);
-    kw_str_printf(out, "%d},", to_all);
+    kw_str_printf(out, "},%d},", to_all);
 }
 
 /* ---- commands */

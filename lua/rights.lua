@@ -4,6 +4,7 @@
 -- R: the node's `redis`. own: the new one. selectors: {patterns of keys, of channels, access to all keys} each.
 -- A pattern is three values: its access (1 read, 2 write, 3 both), a text, and how many bytes of a name must be that text;
 -- false where the text is a pattern of Lua.
+-- Those of keys also have `databases`: the words in the tags of cluster/names/space.h.
 -- named, listed: the entries of commands, in a table and in lines. An entry is + or - for each selector, and then five bytes for
 -- each place of names: its kind, its access, three numbers around M. A | in front: there may be one for the first argument.
 --
@@ -30,6 +31,12 @@ function(R,own,selectors,named,listed)
           end
         end
         if not good then return at end
+        -- No pattern allows the stored names of other databases, or Keyway's own keys. They begin with {, < or k.
+        local b=find and p.databases and byte(k)
+        if b==123 or b==60 then
+          local _,_,word=find(k,'^.(db%w+)[}>]')
+          if word and find(p.databases,word..' ',1,true) then return at end
+        elseif b==107 and (find(k,'^keyway:{') or find(k,'^keyway:fence:{')) then return at end
       end
     end
   end

@@ -202,13 +202,24 @@ static bool restricts(const struct kw_selector *selector, bool in_scripts) {
     return some;
 }
 
+/* A name or a prefix without a brace does not. */
+static bool matches_braces(const struct kw_acl_list *patterns) {
+    for (size_t i = 0; i < patterns->count; i++) {
+        const char *special = strpbrk(patterns->items[i].text, "*?[{");
+        if (special && strcmp(special, "*") != 0) return true;
+    }
+    return false;
+}
+
 static void seal(struct kw_user *user) {
     struct kw_str text = {0};
     user->restricted = user->restricts_scripts = true;
+    user->matches_braces = false;
     for (size_t i = 0; i < user->selector_count; i++) {
         kw_selector_seal(&user->selectors[i]);
         user->restricted &= restricts(&user->selectors[i], false);
         user->restricts_scripts &= restricts(&user->selectors[i], true);
+        user->matches_braces |= matches_braces(&user->selectors[i].keys);
     }
     kw_user_describe_rights(user, KW_FORM_FILE, &text);
     kw_sha1_hex(text.data, text.len, user->rights);

@@ -37,6 +37,7 @@ struct kw_user {
     /* These follow from the rules. */
     bool restricted;              /* there is something that it may not do */
     bool restricts_scripts;       /* and a script could do it */
+    bool matches_braces;          /* a pattern may allow a name with a hash tag, and not the same without braces */
     char rights[KW_SHA1_HEX + 1]; /* equal for equal selectors */
 };
 

@@ -3,6 +3,7 @@
 
 #include "base/alloc.h"
 #include "base/buffer.h"
+#include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
@@ -33,6 +34,12 @@ static bool (*const ways[])(struct kw_mapping *mapping) = {
     [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = kw_map_fenced,
 };
 
+/* A script that is not mapped could reach a family's key by its stored name, where the user's patterns match that. */
+static bool rights_need_mapping(const struct kw_mapping *mapping) {
+    const struct kw_user *user = mapping->session->user;
+    return user->restricts_scripts && user->matches_braces && kw_name_rule(mapping->cmd) == KW_NAMES_SCRIPT;
+}
+
 static bool map(struct kw_mapping *mapping) {
     const struct kw_families *families = mapping->space->families;
     if (families) {
@@ -40,6 +47,7 @@ static bool map(struct kw_mapping *mapping) {
         enum kw_family_way way =
             kw_family_way(families, mapping->cmd, mapping->argv, mapping->argc, &found, mapping->error);
         if (found.family >= 0 && way != KW_FAMILY_REFUSE) way = kw_family_rules_apply(mapping, &found, way);
+        if (way == KW_FAMILY_PASS && rights_need_mapping(mapping)) way = KW_FAMILY_MAP;
         if (way != KW_FAMILY_MAP) return way != KW_FAMILY_REFUSE;
     }
     return ways[kw_name_rule(mapping->cmd)](mapping);

@@ -103,6 +103,24 @@ class Rights(UsersTest):
             self.admin.ok("SET", prefix + "other", "hidden")
             self.try_escapes(c, prefix + "other", prefix + "mine")
 
+    def test_no_pattern_opens_a_stored_name(self):
+        self.assertNoErrors(self.admin.pipeline([["SELECT", 3], ["SET", "secret", "hidden"]]))
+        for rules in ("~*", "~*{*}* ~<*", "~{* ~<db* ~key*"):
+            c, text = self.user("+@all -select " + rules), "return redis.call('exists',ARGV[1])"
+            for name in ("{db3q}secret", "<db12i>a", "keyway:{db3q}l", "keyway:fence:{db3q}"):
+                self.assertError(c("EVAL", text, 1, "key{db3q}", name), IN_SCRIPT)
+            self.assertEqual(c("EVAL", text, 1, "{db3a}", "{db3a}"), 0)
+        for one, text in ((c, "MOVE {db3q}secret 2"), (c, "COPY {db3q}secret {a} DB 2"), (self.admin, "COPY secret {db2s}a DB 0")):
+            self.assertError(one(*text.split()), "ERR names that begin with")
+
+    def test_a_pattern_that_matches_the_tag_of_a_family(self):
+        self.admin.ok("SET", "cart:7:other", "hidden")
+        c, text = self.user("+@all ~*{7}*"), "return redis.call('get',ARGV[1])"
+        self.assertIsNone(c("GET", "cart:{7}:other"))
+        self.assertNotEqual(c("EVAL", text, 1, "{7}", "cart:{7}:other"), b"hidden")
+        c.ok("SET", "{7}", "mine")
+        self.assertEqual([c("EVAL", text, 1, "{7}", "{7}"), c("EVAL", "return ARGV", 0, "a")], [b"mine", [b"a"]])
+
     def test_scripts_while_somebody_monitors(self):
         monitor, c = self.client(), self.user("+@all ~mine")
         monitor.ok("MONITOR")
