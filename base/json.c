@@ -66,8 +66,9 @@ static bool put_value(struct kw_str *out, struct kw_resp_cursor *c, unsigned dep
     case '$':
     case '+': kw_json_string(out, item.at.data, item.at.len); return true;
     case ':':
-        kw_str_append(out, item.at.data, item.at.len);
-        return kw_arg_int(&item.at, &number); /* what Redis takes for an integer is one in JSON, too */
+        if (!kw_arg_int(&item.at, &number)) return false;
+        kw_str_printf(out, "%lld", number);
+        return true;
     case '*':
     case '~':
     case '%': return put_members(out, c, &item, depth);
