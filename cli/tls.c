@@ -88,7 +88,7 @@ static void on_broken_pipe(int number) {
 
 static bool relays_start(void) {
     uv_thread_t thread;
-    (void)signal(SIGPIPE, on_broken_pipe);
+    (void)sigaction(SIGPIPE, &(struct sigaction){.sa_handler = on_broken_pipe}, NULL);
     int err = uv_loop_init(&relays.loop);
     if (err == 0) err = uv_async_init(&relays.loop, &relays.wakeup, on_wakeup);
     if (err == 0) err = uv_sem_init(&relays.done, 0);
