@@ -26,7 +26,7 @@ TLS_TEXT("tls-protocols", KW_CONFIG_STRING, 0, protocols, "Versions that are all
 TLS_TEXT("tls-ciphers", KW_CONFIG_STRING, 0, ciphers, "Ciphers up to TLS 1.2, as openssl ciphers takes them; empty leaves them to OpenSSL"),
 TLS_TEXT("tls-ciphersuites", KW_CONFIG_STRING, 0, ciphersuites, "Cipher suites of TLS 1.3, with colons between them; empty leaves them to OpenSSL"),
 TLS_BOOL("tls-prefer-server-ciphers", prefer_server_ciphers, "no", "Whether the order of ciphers here decides, and not that of the client"),
-TLS_BOOL("tls-session-caching", session_caching, "yes", "Whether a client may resume an earlier session, which saves most of a handshake"),
+TLS_BOOL("tls-session-caching", session_caching, "yes", "Whether a client may resume an earlier session, without the exchange of certificates"),
 TLS_INT("tls-session-cache-size", session_cache_size, "20480", 0, "sessions", "Sessions that are remembered for clients that take no tickets; 0 is no limit"),
 TLS_INT("tls-session-cache-timeout", session_cache_timeout_s, "300", 0, "seconds", "For how long a session can be resumed"),
 TLS_INT("tls-handshake-timeout", handshake_timeout_ms, "10000", 10, "milliseconds", "A connection whose handshake takes longer is closed"),

@@ -29,7 +29,7 @@ tier=push
 unsteady_most=2
 
 # With the address sanitizer every integration test is run, with the thread sanitizer those where threads meet.
-tsan_tests=(test_order test_random test_redirects test_failover test_connections test_split test_slow_reader test_pubsub test_tracking
+tsan_tests=(test_tls test_order test_random test_redirects test_failover test_connections test_split test_slow_reader test_pubsub test_tracking
     test_monitor test_metrics test_client test_meta_follow test_meta_failover)
 # Pure functions on large inputs, which this sanitizer makes ten times as slow.
 tsan_left_out=(test_meta_state test_disk_scan test_ptable)
