@@ -437,7 +437,7 @@ static int start_follow(struct kw_process *process) {
         .secret = settings->meta_secret,
         .id = process->run_id,
         .address = process->address,
-        .workers = process->server.worker_count,
+        .workers = worker_count(settings),
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,
@@ -518,7 +518,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_pidfile_write(settings->pidfile);
     kw_client_limit_begin(&process->server.client_limit, settings, worker_count(settings));
     start_signals(process);
-    if (start_workers(process) || start_discovery(process) || start_follow(process)) return 1;
+    /* The workers come last: they read server.follow from their first tick on. */
+    if (start_discovery(process) || start_follow(process) || start_workers(process)) return 1;
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
     /*
