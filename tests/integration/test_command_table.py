@@ -32,7 +32,7 @@ SAMPLES = 60  # generated requests a command
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_docs.c", "cluster/catalog/command_keys.c",
            "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/declared.c",
            "cluster/catalog/serving.c", "base/alloc.c", "base/arg.c", "base/clock.c", "base/error.c",
-           "base/glob.c", "base/log.c", "base/str.c"]
+           "base/glob.c", "base/json.c", "base/log.c", "base/log_format.c", "base/resp_cursor.c", "base/str.c"]
 
 
 class Failure(str):
@@ -112,7 +112,7 @@ def compile_probe(folder):
     program = os.path.join(folder, "command_probe")
     hiredis = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis"], text=True)
     command = shlex.split(os.environ.get("CC", "cc"))
-    command += ["-std=gnu11", "-D_GNU_SOURCE", "-O1", "-g", "-I", REPO, "-o", program]
+    command += ["-std=gnu11", "-D_GNU_SOURCE", '-DKW_VERSION="probe"', "-O1", "-g", "-I", REPO, "-o", program]
     command += shlex.split(os.environ.get("KEYWAY_PROBE_CFLAGS", ""))
     command += [os.path.join(REPO, source) for source in SOURCES]
     subprocess.run(command + shlex.split(hiredis) + ["-lpthread"], check=True)
