@@ -10,7 +10,7 @@
 - name: Check the system
   ansible.builtin.shell: |
     refuse() { echo "$*" >&2; exit 1; }
-    grep -qxE 'VERSION_CODENAME=(bookworm|trixie)' /etc/os-release || refuse "These roles are for Debian 12 and 13"
+    grep -qx -e VERSION_CODENAME=bookworm -e VERSION_CODENAME=trixie /etc/os-release || refuse "These roles are for Debian 12 and 13"
     {% if not keyway_replaces_all | default(false) %}
     for file in $(grep -ls '^# Written by Ansible' /etc/redis/keyway.conf /etc/keyway/meta.conf /etc/keyway/proxy.conf); do
       {{ '' if keyway_tls else '!' }} grep -qx 'tls-cert-file {{ keyway_tls_folder }}/host.crt' "$file" ||
