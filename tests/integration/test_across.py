@@ -118,9 +118,9 @@ class Across(test_random.Random):
         for words in (["CONFIG", "GET", "*"], ["ACL", "LIST"], ["CLUSTER", "NODES"], ["FLUSHALL"], ["config", "get", "port"], ["DEBUG", "SLEEP", "0"]):
             for call in ("call", "pcall"):
                 self.assertError(run("return redis.%s(unpack(ARGV))" % call, *words), "ERR This Redis command is not allowed")
-        for name in ("_G", "load", "loadstring", "getmetatable(redis)", "__redis__err__handler"):
+        for name in ("_G", "load", "loadstring", "getfenv", "setfenv", "getmetatable(redis)", "__redis__err__handler"):
             self.assertIsNone(run("return %s and 1" % name))
-        for name in ("getfenv", "setfenv", "debug", "step", "COMMANDS"):
+        for name in ("debug", "step", "COMMANDS"):
             self.assertError(run("return " + name), "ERR user_script:1: Script attempted to access nonexistent global variable")
 
     def test_order_in_a_pipeline(self):
