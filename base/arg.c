@@ -21,8 +21,10 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     if (arg->len == 0 || arg->len >= sizeof(text)) return false;
     memcpy(text, arg->data, arg->len);
     text[arg->len] = '\0';
+    char first = text[text[0] == '-']; /* strtoll() would also take blanks, a plus sign and zeros in front */
+    if ((first < '1' || first > '9') && strcmp(text, "0") != 0) return false;
     char *end;
     errno = 0;
     *out = strtoll(text, &end, 10);
-    return errno != ERANGE && *end == '\0' && end == text + arg->len && text[0] != ' ' && text[0] != '+';
+    return errno != ERANGE && end == text + arg->len;
 }

@@ -48,6 +48,8 @@ class Databases(harness.ProxyTest):
         replies = new.pipeline([x for n in range(16) for x in (("SELECT", n), ("SETNX", "a", n))] + [("SELECT", 7), ("GET", "a")])
         self.assertEqual(replies, [x for n in range(16) for x in (b"OK", int(n != 3))] + [b"OK", b"7"])
         self.assertError(new("SELECT", 16), "ERR DB index is out of range")
+        for number in ("01", "-0", "+1", "\t1", "0\0"):
+            self.assertError(new("SELECT", number), "ERR value is not an integer")
         self.assertEqual(new("GET", "a"), b"7")
         self.assertEqual(new("RESET"), b"RESET")
         self.assertEqual(new("GET", "a"), b"0")

@@ -15,13 +15,6 @@ const char kw_recipe_no_integer[] = "ERR value is not an integer or out of range
 const char kw_recipe_overflow[] = "ERR increment or decrement would overflow";
 static const char syntax_error[] = "ERR syntax error";
 
-bool kw_recipe_int(const struct kw_arg *arg, long long *out) {
-    char text[24];
-    if (!kw_arg_int(arg, out)) return false;
-    int len = snprintf(text, sizeof(text), "%lld", *out); /* "007" is none */
-    return (size_t)len == arg->len && memcmp(text, arg->data, arg->len) == 0;
-}
-
 bool kw_recipe_expect(struct kw_recipe_run *run, const struct kw_arg *name, unsigned type,
                       struct kw_recipe_value *value, struct kw_str *out) {
     if (!kw_recipe_get(run, name, value) || value->type == type) return true;
@@ -70,7 +63,7 @@ static bool read_set_options(struct set_options *options, const struct kw_arg *w
 static bool read_lease(const struct kw_recipe_run *run, const struct kw_arg *arg, long long unit_ms,
                        const char *command, uint64_t *deadline_ms, struct kw_str *out) {
     long long lease;
-    if (!kw_recipe_int(arg, &lease)) {
+    if (!kw_arg_int(arg, &lease)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
         return false;
     }
@@ -115,9 +108,9 @@ static void incr(struct kw_recipe_run *run, const struct kw_arg *words, unsigned
     struct kw_recipe_value value;
     long long number = 0, by = 1;
     char text[24];
-    bool ok = count < 3 || kw_recipe_int(&words[2], &by);
+    bool ok = count < 3 || kw_arg_int(&words[2], &by);
     if (ok && !kw_recipe_expect(run, &words[1], KW_RECIPE_STRING, &value, out)) return;
-    if (!ok || (value.type && !kw_recipe_int(&value.content, &number))) {
+    if (!ok || (value.type && !kw_arg_int(&value.content, &number))) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
     } else if (__builtin_add_overflow(number, by, &number)) {
         kw_str_resp_error(out, "%s", kw_recipe_overflow);
@@ -171,7 +164,7 @@ static void expire(struct kw_recipe_run *run, const struct kw_arg *words, long l
     long long time;
     char command[16];
     lower(command, sizeof(command), &words[0]);
-    if (!kw_recipe_int(&words[2], &time)) {
+    if (!kw_arg_int(&words[2], &time)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
         return;
     }
@@ -250,7 +243,7 @@ static void publish(struct kw_recipe_run *run, const struct kw_arg *words, unsig
 static void select_db(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
     long long db;
     (void)count;
-    if (!kw_recipe_int(&words[1], &db)) {
+    if (!kw_arg_int(&words[1], &db)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
     } else if (db < 0 || db >= KW_RECIPE_DATABASES) {
         kw_str_resp_error(out, "ERR DB index is out of range");

@@ -99,8 +99,6 @@ bool kw_recipe_comes_first(const struct kw_recipe_element *one, const struct kw_
 /* Carries out a command; its reply is appended to `out`. */
 typedef void kw_recipe_fn(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out);
 kw_recipe_fn kw_recipe_perform;
-/* Redis's own rules for integers. */
-bool kw_recipe_int(const struct kw_arg *arg, long long *out);
 /* The value of a key that must be of this type, or not be there. False after an error was written. */
 bool kw_recipe_expect(struct kw_recipe_run *run, const struct kw_arg *name, unsigned type,
                       struct kw_recipe_value *value, struct kw_str *out);

@@ -219,7 +219,7 @@ static void run_script(struct kw_recipe_run *run, struct kw_recipe_script *scrip
 
 static bool read_keys(struct kw_recipe_script *script, const struct kw_arg *words, unsigned count, struct kw_str *out) {
     long long keys;
-    if (!kw_recipe_int(&words[2], &keys)) {
+    if (!kw_arg_int(&words[2], &keys)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
     } else if (keys > (long long)count - 3) {
         kw_str_resp_error(out, "ERR Number of keys can't be greater than number of args");

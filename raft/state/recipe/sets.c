@@ -42,7 +42,7 @@ void kw_recipe_hincrby(struct kw_recipe_run *run, const struct kw_arg *words, un
     struct kw_recipe_value value;
     long long by, sum;
     (void)count;
-    if (!kw_recipe_int(&words[3], &by)) {
+    if (!kw_arg_int(&words[3], &by)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
         return;
     }
@@ -231,7 +231,7 @@ void kw_recipe_zrevrange(struct kw_recipe_run *run, const struct kw_arg *words, 
     struct kw_recipe_value value;
     long long first, last;
     bool scores = count == 5 && kw_arg_is(&words[4], "withscores");
-    if (!kw_recipe_int(&words[2], &first) || !kw_recipe_int(&words[3], &last)) {
+    if (!kw_arg_int(&words[2], &first) || !kw_arg_int(&words[3], &last)) {
         kw_str_resp_error(out, "%s", kw_recipe_no_integer);
         return;
     }
