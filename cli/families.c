@@ -136,8 +136,8 @@ static int change(const struct call *call, redisContext *link) {
 
 static int run(const struct call *call) {
     char error[256];
-    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, call->host, (unsigned)call->port, NULL, call->password,
-                                             call->action == LIST ? ASK_MS : CHANGE_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_proxy_at(call->host, (unsigned)call->port, call->password,
+                                                   call->action == LIST ? ASK_MS : CHANGE_MS, error, sizeof(error));
     if (!link) {
         kw_report_error("no proxy answers at %s:%u: %s", call->host, (unsigned)call->port, error);
         return KW_EXIT_FAILED;
@@ -170,8 +170,7 @@ static int read_and_run(int argc, char **argv, unsigned action) {
                                .options = options,
                                .option_count = KW_ARRAY_LEN(options),
                                .mask = action};
-    struct call call = {
-        .action = action, .host = "127.0.0.1", .password = getenv("KEYWAY_REQUIREPASS"), .port = DEFAULT_PORT};
+    struct call call = {.action = action, .host = "127.0.0.1", .port = DEFAULT_PORT};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         bool good = true;

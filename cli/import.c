@@ -57,8 +57,7 @@ static bool proxy_open(struct kw_import *import, bool fresh) {
     struct kw_seed *at = NULL;
     int count = kw_seeds_parse(&at, options->proxy, error, sizeof(error));
     if (count == 1)
-        import->proxy = kw_cli_link_open_at(KW_TLS_PROXIES, at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"),
-                                            ANSWER_MS, error, sizeof(error));
+        import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, ANSWER_MS, error, sizeof(error));
     if (count > 0) kw_free(at);
     bool good = import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %llu",
                                                               (unsigned long long)options->into);

@@ -39,8 +39,7 @@ bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
 static redisContext *proxy_open(const struct request *request) {
     char why[256];
     unsigned port = (unsigned)request->port;
-    redisContext *proxy = kw_cli_link_open_at(KW_TLS_PROXIES, request->host, port, NULL, getenv(PASSWORD_ENV),
-                                              TIMEOUT_MS, why, sizeof(why));
+    redisContext *proxy = kw_cli_link_open_proxy_at(request->host, port, NULL, TIMEOUT_MS, why, sizeof(why));
     if (proxy == NULL) kw_report_error("no proxy answers at %s:%u: %s", request->host, port, why);
     return proxy;
 }

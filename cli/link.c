@@ -77,12 +77,19 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
     return NULL;
 }
 
+redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
+                                        char *error, size_t error_size) {
+    const char *user = getenv("KEYWAY_PROXY_USER");
+    if (password == NULL)
+        password = getenv(user != NULL && user[0] != '\0' ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS");
+    return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, user, password, timeout_ms, error, error_size);
+}
+
 redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
     enum { TIMEOUT_MS = 2000 };
     struct kw_seed *at = NULL;
     if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
-    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, at->host, at->port, NULL, getenv("KEYWAY_REQUIREPASS"),
-                                             TIMEOUT_MS, error, error_size);
+    redisContext *link = kw_cli_link_open_proxy_at(at->host, at->port, NULL, TIMEOUT_MS, error, error_size);
     kw_free(at);
     return link;
 }

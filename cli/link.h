@@ -26,7 +26,13 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 /* The address that the link was connected to. Its family is 0 if that is not known. */
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
-/* The same for a proxy at "host:port", with the password in KEYWAY_REQUIREPASS. */
+/*
+ * kw_cli_link_open_at for a proxy. The environment says as whom: KEYWAY_PROXY_USER with KEYWAY_PROXY_PASSWORD, else the
+ * default user with KEYWAY_REQUIREPASS. A `password` that is not NULL wins over those.
+ */
+redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
+                                        char *error, size_t error_size);
+/* The same at "host:port", for short questions. */
 redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size);
 
 /*

@@ -71,6 +71,8 @@ static const struct kw_cli_command *command_find(const char *name) {
 static int help(const char *name) {
     if (name == NULL) {
         usage_print(stdout);
+        (void)puts(
+            "\nAt a proxy it logs in with KEYWAY_REQUIREPASS, or as KEYWAY_PROXY_USER with KEYWAY_PROXY_PASSWORD.");
         kw_cli_tls_help();
         return KW_EXIT_OK;
     }

@@ -36,8 +36,8 @@ static int help(const struct kw_cli_proxy_list *command) {
 
 static int ask(const struct kw_cli_proxy_list *command, const struct proxy *proxy) {
     char error[256];
-    redisContext *link = kw_cli_link_open_at(KW_TLS_PROXIES, proxy->host, (unsigned)proxy->port, NULL, proxy->password,
-                                             TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_proxy_at(proxy->host, (unsigned)proxy->port, proxy->password, TIMEOUT_MS,
+                                                   error, sizeof(error));
     if (!link) {
         kw_report_error("no proxy answers at %s:%u: %s", proxy->host, (unsigned)proxy->port, error);
         return KW_EXIT_FAILED;
@@ -66,7 +66,7 @@ int kw_cli_proxy_list(const struct kw_cli_proxy_list *command, int argc, char **
                                .command = command->name,
                                .options = options,
                                .option_count = KW_ARRAY_LEN(options)};
-    struct proxy proxy = {.host = "127.0.0.1", .password = getenv("KEYWAY_REQUIREPASS"), .port = DEFAULT_PORT};
+    struct proxy proxy = {.host = "127.0.0.1", .port = DEFAULT_PORT};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         switch (id) {

@@ -7,6 +7,7 @@ leave their rights, limits, files, and several proxies with a metadata service.
 import hashlib
 import os
 import re
+import subprocess
 import time
 
 import harness
@@ -249,6 +250,15 @@ class Files(UsersTest):
         self.assertEqual(self.connect(proxy.start())("ACL", "LIST"), listed)
         with open(path) as f:
             self.assertNotIn("plain-word", f.read())
+
+    def test_the_cli_where_default_is_off(self):
+        proxy = self.start_proxy({"user": ["ops", "on", ">pw", "+@all", "~*"]})
+        self.connect(proxy).ok("ACL", "SETUSER", "default", "off")
+        login = {"KEYWAY_PROXY_USER": "ops", "KEYWAY_PROXY_PASSWORD": "pw", "KEYWAY_REQUIREPASS": "another"}
+        for words in (["databases"], ["families", "list"], ["library", "load"]):
+            argv = [harness.bin_path("keyway-cli"), *words, "--port", str(proxy.port)]
+            codes = [subprocess.run(argv, env={**os.environ, **more}, capture_output=True, check=False).returncode for more in ({}, login)]
+            self.assertEqual(codes, [1, 0], words)
 
     def test_mistakes_end_the_start(self):
         for words, said in (("--user a >plain-word -flushal", "-flushal': Unknown command"), ("--user a plain-word", "Syntax error"),

@@ -12,6 +12,9 @@ keyway_redis_password: ""
 keyway_requirepass: ""
 # A second password for clients, while they change from one to the other.
 keyway_requirepass_also: ""
+# A user with all rights that you have made (ACL SETUSER), as which the playbooks log in at a proxy. Empty: `default`.
+keyway_proxy_user: ""
+keyway_proxy_password: ""
 
 # Folder on this machine with ca.crt, and NAME.crt and NAME.key for each machine of the inventory: then every port speaks TLS only.
 # Empty: none does.
@@ -40,6 +43,8 @@ keyway_cli_environment:
   KEYWAY_SECRET: "{{ keyway_secret }}"
   KEYWAY_CLUSTER_PASSWORD: "{{ keyway_redis_password }}"
   KEYWAY_REQUIREPASS: "{{ keyway_requirepass }}"
+  KEYWAY_PROXY_USER: "{{ keyway_proxy_user }}"
+  KEYWAY_PROXY_PASSWORD: "{{ keyway_proxy_password }}"
   KEYWAY_TLS: "{{ 'yes' if keyway_tls else 'no' }}"
   KEYWAY_TLS_CACERT: "{{ keyway_tls and keyway_tls_folder ~ '/ca.crt' }}"
   KEYWAY_TLS_CERT: "{{ keyway_tls and keyway_tls_folder ~ '/host.crt' }}"

@@ -34,6 +34,12 @@ argument_specs:
       keyway_requirepass_also:
         type: str
         description: A second password for clients, while they change from one to the other
+      keyway_proxy_user:
+        type: str
+        description: User as which the playbooks log in at a proxy; empty is the default one
+      keyway_proxy_password:
+        type: str
+        description: Password of keyway_proxy_user
       keyway_address:
         type: str
         description: Virtual address of the proxies; empty is none
