@@ -36,7 +36,7 @@ build_configure() {
 
 # build_all FOLDER OPTION...: configures and builds everything in it.
 build_all() {
-    build_configure "$@" && ninja -C "$1" --quiet
+    build_configure "$@" && ninja -C "$1" --quiet >&2
 }
 
 # The release programs alone, in build/. Unit tests are configured where their library is there, so that `./dev test`
@@ -49,5 +49,5 @@ build_programs() {
         build_configure build -DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=$tests || return 1
     fi
     mapfile -t programs < <(ninja -C build -t targets all | sed -n 's/^\(keyway-[a-z]*\): phony$/\1/p')
-    ninja -C build --quiet "${programs[@]}"
+    ninja -C build --quiet "${programs[@]}" >&2
 }

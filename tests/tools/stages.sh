@@ -23,8 +23,8 @@ root=$PWD
 
 logs=$root/build/test-logs
 all_stages=(build clang check lint unit sim asan tsan fuzz integration compat chaos ansible)
-# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes, and so do the playbooks.
-push_leaves_out=(clang chaos ansible)
+# The sanitizers' build is clang's too, with the same warnings as errors; failures under load want many minutes.
+push_leaves_out=(clang chaos)
 tier=push
 unsteady_most=2
 
@@ -212,7 +212,9 @@ stage_ansible() {
     fi
     build_configure build-package "${build_package_options[@]}" -DKEYWAY_WERROR=ON # as the release, whose objects are cached
     step "packages" ./dev package || return
-    run_counted hosts 2400 tests/hosts/run
+    local quick=(--quick)
+    [ $tier != all ] || quick=()
+    run_counted hosts 2400 tests/hosts/run "${quick[@]}"
 }
 
 # Bounded runs of the failures under load; `./dev chaos` has the long ones.
