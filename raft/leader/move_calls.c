@@ -2,6 +2,7 @@
  * See move_calls.h. The spare has a field for each key, "EXPIRETIME DUMP", and the field "" with the target's run id
  * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none.
  *
+ * A node that is full lets a script write once it has deleted something, even what is not there. So that comes first.
  * No script may call SETSLOT: some servers wait for their replicas there, which a script cannot.
  */
 #include "raft/leader/move_calls.h"
@@ -47,6 +48,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     "return out",
     [KW_SCRIPT_BEGIN] = ON_TIME "local state = redis.pcall('HGET', ARGV[2], '')\n"
                                 "if type(state) ~= 'table' then\n" /* also where nothing changes: WAIT needs a write */
+                                "  redis.pcall('HDEL', ARGV[2], ARGV[2])\n"
                                 "  redis.pcall('HSET', ARGV[2], '', state or ARGV[3] .. ' -1')\n"
                                 "end\n"
                                 "if type(state) ~= 'string' or state == ARGV[3] .. ' -1' then return {} end\n"
@@ -59,7 +61,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     "local old, moved, bytes, expiries = redis.pcall('HKEYS', spare), 0, 0, {}\n"
     "local safe = not old.err and #old > 0\n"
     "for i = #old, 1, -1 do if old[i] == '' then table.remove(old, i) end end\n"
-    "if #old > 0 then redis.call('HDEL', spare, unpack(old)) end\n"
+    "if safe then redis.call('HDEL', spare, spare, unpack(old)) end\n"
     "local function send(slot, keys)\n"
     "  local migrate, copies, live = {unpack(head)}, {'', run .. ' ' .. slot}, {}\n"
     "  for _, key in ipairs(keys) do\n"
@@ -89,7 +91,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     "  at = at + 1\n"
     "end\n"
     "if safe then redis.call('HSET', spare, '', run .. ' -1') end\n"
-    "return {moved, expiries, tonumber(ARGV[at] or ARGV[at - 1] + 1)}",
+    "return {moved, bytes, expiries, tonumber(ARGV[at] or ARGV[at - 1] + 1)}",
     [KW_SCRIPT_EXACT] =
         ON_TIME "for i = 3, #ARGV, 2 do\n"
                 "  local off = math.abs(redis.call('PEXPIRETIME', ARGV[i]) - ARGV[i + 1])\n"
@@ -103,10 +105,15 @@ static const char *const scripts[KW_SCRIPTS] = {
                 "if there and left == 0 then redis.call('DEL', ARGV[2]) end\n"
                 "return left",
     [KW_SCRIPT_REPAIR] =
-        ON_TIME "for i = 2, #ARGV, 3 do\n"
+        ON_TIME "local function dumped_here(dump)\n" /* nodes differ in compression and in the order of members */
+                "  redis.call('DEL', ARGV[2])\n"
+                "  redis.call('RESTORE', ARGV[2], 0, dump)\n"
+                "  return redis.call('DUMP', ARGV[2]), redis.call('DEL', ARGV[2])\n"
+                "end\n"
+                "for i = 3, #ARGV, 3 do\n"
                 "  local key, expire, dump = ARGV[i + 1], string.match(ARGV[i + 2], '^(%-?%d+) (.*)$')\n"
                 "  if ARGV[i] == 'failed' then\n"
-                "    if redis.call('DUMP', key) == dump then redis.call('DEL', key) end\n"
+                "    if redis.call('DUMP', key) == dumped_here(dump) then redis.call('DEL', key) end\n"
                 "  elseif redis.call('EXISTS', key) == 0 then\n"
                 "    redis.call('RESTORE', key, expire == '-1' and 0 or expire, dump, 'ABSTTL')\n"
                 "  end\n"

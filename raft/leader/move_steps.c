@@ -14,9 +14,6 @@
 #include "raft/leader/moves_internal.h"
 
 enum {
-    SLOTS_MOST = 32,  /* of a batch: each with keys is a round trip to the target */
-    MIGRATE_MS = 100, /* for so long the source waits for a frozen target */
-    BATCH_SHARE = 10, /* of the bytes that a node may be busy with */
     WAIT_MS = 500,
     AGAIN_MS = 20,
     SOON_MS = 5,
@@ -141,8 +138,7 @@ void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call) {
     kw_move_call_text(call, moves->spare);
 }
 
-/* A script for the target that uses keys of the window. */
-static void say_asking(struct kw_moves *moves, struct kw_move_call *call) {
+void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call) {
     struct kw_move_call asking = {0};
     kw_move_call_text(&asking, "ASKING");
     kw_moves_say(moves, &moves->to, &asking, on_answer);
@@ -157,6 +153,7 @@ static void on_begun(void *ctx, const redisReply *reply) {
     moves->repair_count = 0;
     if (good) {
         kw_moves_script(moves, &moves->to, &moves->repairs, KW_SCRIPT_REPAIR);
+        kw_moves_put_spare(moves, &moves->repairs);
         moves->repair_count = kw_move_call_repairs(&moves->repairs, reply, target->info.run_id);
     }
     kw_moves_answered(moves, good);
@@ -223,7 +220,7 @@ static void begin(struct kw_moves *moves) {
     kw_moves_put_spare(moves, &call);
     kw_move_call_text(&call, kw_moves_probe(moves, &moves->to)->info.run_id);
     kw_moves_say(moves, &moves->from, &call, on_begun);
-    moves->next_slot = 0;
+    kw_moves_prepare_sending(moves);
 }
 
 /* In one write, so that no client comes between: what was lost is back when the slots are open. */
@@ -233,7 +230,7 @@ static void accept_window(struct kw_moves *moves) {
     kw_log(KW_LOG_NOTICE,
            "moves: %u keys are put right at their new shard, which may have lost them or got them in part",
            moves->repair_count);
-    say_asking(moves, &moves->repairs);
+    kw_moves_say_asking(moves, &moves->repairs);
 }
 
 static void mark(struct kw_moves *moves) {
@@ -243,51 +240,6 @@ static void mark(struct kw_moves *moves) {
     }
     set_slots(moves, &moves->from, &moves->op.window, "MIGRATING", moves->to.id);
     if (moves->barred) bar_locks(moves, 0);
-}
-
-/* MIGRATE says how long a key has to live, not until when: so it lives longer by the time of its way. */
-static void mend_expiries(struct kw_moves *moves, const redisReply *expiries) {
-    struct kw_move_call call = {0};
-    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EXACT);
-    kw_move_call_number(&call, (long long)((kw_clock_us() - moves->doing_us) / 1000) + 2); /* both nodes round */
-    for (size_t i = 0; i < expiries->elements; i++) {
-        kw_move_call_word(&call, expiries->element[i]->str, expiries->element[i]->len);
-    }
-    say_asking(moves, &call);
-}
-
-static void on_sent(void *ctx, const redisReply *reply) {
-    struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && moves->to.link &&
-                kw_moves_probe(moves, &moves->to);
-    long long moved = good ? reply->element[0]->integer : 0;
-    moves->keys += (unsigned long long)moved;
-    if (good) moves->next_slot = (unsigned)reply->element[2]->integer;
-    moves->progress.empty = kw_slot_set_next(&moves->op.window, moves->next_slot) == KW_SLOT_COUNT;
-    moves->progress.unconfirmed = moved > 0;
-    if (good) kw_moves_worked(moves, (unsigned)moved);
-    if (good && reply->element[1]->elements) mend_expiries(moves, reply->element[1]);
-    kw_moves_answered(moves, good);
-}
-
-static void send_keys(struct kw_moves *moves) {
-    struct kw_move_call call = {0};
-    const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
-    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_SEND);
-    kw_moves_put_spare(moves, &call);
-    kw_move_call_text(&call, target->info.run_id);
-    kw_move_call_text(&call, target->host);
-    kw_move_call_number(&call, target->port);
-    kw_move_call_number(&call, MIGRATE_MS);
-    kw_move_call_number(&call, kw_pace_keys(&moves->pace));
-    kw_move_call_number(&call, kw_moves_bytes_most(moves) / BATCH_SHARE);
-    kw_move_call_login(&call, moves->options.auth);
-    unsigned slot = kw_slot_set_next(&moves->op.window, moves->next_slot);
-    for (unsigned i = 0; i < SLOTS_MOST && slot < KW_SLOT_COUNT; i++) {
-        kw_move_call_number(&call, slot);
-        slot = kw_slot_set_next(&moves->op.window, slot + 1);
-    }
-    kw_moves_say(moves, &moves->from, &call, on_sent);
 }
 
 static void on_confirmed(void *ctx, const redisReply *reply) {
@@ -302,7 +254,7 @@ static void touch_target(struct kw_moves *moves) {
     struct kw_move_call call = {0};
     kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_TOUCH);
     kw_moves_put_spare(moves, &call);
-    say_asking(moves, &call);
+    kw_moves_say_asking(moves, &call);
 }
 
 /*
@@ -423,7 +375,7 @@ void kw_moves_act(struct kw_moves *moves) {
     case KW_MOVE_BEGIN: begin(moves); break;
     case KW_MOVE_ACCEPT: accept_window(moves); break;
     case KW_MOVE_MARK: mark(moves); break;
-    case KW_MOVE_SEND: send_keys(moves); break;
+    case KW_MOVE_SEND: kw_moves_send(moves); break;
     case KW_MOVE_CONFIRM:
         moves->heard = true;
         confirm(moves, &moves->to);

@@ -37,7 +37,8 @@ struct kw_moves {
     uint64_t doing_us, step_ms;
     unsigned long long keys; /* of the window, moved so far */
     struct kw_pace pace;
-    unsigned next_slot; /* those of the window before it have no keys at the source any more */
+    unsigned next_slot;     /* those of the window before it have no keys at the source any more */
+    bool stops_compression; /* at the source, around each batch */
     struct kw_move_survey survey;
     char spare[40];              /* its name, of this window */
     struct kw_move_call repairs; /* own; the words of REPAIR */
@@ -94,6 +95,8 @@ void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call);
 /* Sends a command as a part of the step; `fn` ends with kw_moves_answered. */
 void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
                   kw_control_link_reply_fn *fn);
+/* The same for a script at the target that uses keys of the window. */
+void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call);
 bool kw_moves_is_good(const redisReply *reply);
 void kw_moves_answered(struct kw_moves *moves, bool good);
 /* The step has kept the source busy until now, which has sent so many keys: its clients get a break. */
@@ -105,6 +108,9 @@ struct kw_topo_view *kw_moves_view(const redisReply *reply);
 
 /* MEASURE, move_window.c. */
 void kw_moves_measure(struct kw_moves *moves);
+/* SEND, move_send.c; and what it needs of BEGIN. */
+void kw_moves_send(struct kw_moves *moves);
+void kw_moves_prepare_sending(struct kw_moves *moves);
 /* SURVEY, move_atomic.c; and whether the next window goes that way. */
 void kw_moves_survey(struct kw_moves *moves);
 bool kw_moves_are_atomic(const struct kw_moves *moves);
