@@ -139,3 +139,11 @@ const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long
     }
     return "";
 }
+
+const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node) {
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *other = kw_cli_list_at(cluster->nodes, i);
+        if (other != node && kw_cli_cluster_primary(cluster, other) == node) return other;
+    }
+    return NULL;
+}

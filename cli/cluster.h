@@ -35,6 +35,8 @@ const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, con
 
 /* The primary of a node: for a primary the node itself. NULL: not known. */
 const redisReply *kw_cli_cluster_primary(const struct kw_cli_cluster *cluster, const redisReply *node);
+/* One of its replicas; NULL: it has none. */
+const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node);
 /* Whether a node that sees `view`, where it is `self` itself, sees nodes of this cluster. */
 bool kw_cli_cluster_is_seen(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self);
 bool kw_cli_cluster_is_primary(const redisReply *node);

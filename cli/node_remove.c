@@ -42,6 +42,13 @@ static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node,
             address, slots, address);
         return false;
     }
+    const redisReply *replica = kw_cli_cluster_replica_of(cluster, node);
+    if (replica != NULL) {
+        kw_report_error(
+            "%s replicates %s, and cannot forget it: remove that first, or both by `keyway-cli shard remove`",
+            kw_cli_map_text(replica, "address"), address);
+        return false;
+    }
     if (yes || primary == node || primary == NULL || others_count(cluster, node) > 0) return true;
     kw_report_error("%s is the last replica of %s: without it nobody takes over when that dies. --yes removes it all "
                     "the same",

@@ -85,19 +85,28 @@ static int add(struct kw_cli_meta_link *link, struct request *request) {
 
 /* ---- leaving */
 
-/* The replicas first: a primary without slots keeps nobody from anything. */
-static int take_out(struct kw_cli_meta_link *link, const struct request *request, const struct kw_cli_cluster *cluster,
+/*
+ * Takes out the nodes that the shard of `primary` had `before` its slots moved. Nobody can forget its own primary, so
+ * that goes last: after a failover meanwhile it is another one.
+ */
+static int take_out(struct kw_cli_meta_link *link, const struct request *request, const struct kw_cli_cluster *before,
                     const redisReply *primary) {
     struct kw_cli_node_options options = request->node;
+    struct kw_cli_cluster now = {0};
+    bool good = kw_cli_cluster_read(&now, link, &options.target, "shard remove");
     options.yes = true;
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
-        if (node == primary || kw_cli_cluster_primary(cluster, node) != primary) continue;
-        options.address = kw_cli_map_text(node, "address");
-        if (kw_cli_node_remove(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    for (int last = 0; last <= 1; last++) {
+        for (size_t i = 0; good && i < kw_cli_list_len(now.nodes); i++) {
+            const redisReply *node = kw_cli_list_at(now.nodes, i);
+            const redisReply *was = kw_cli_cluster_by_id(before, kw_cli_map_text(node, "id"));
+            if (was == NULL || kw_cli_cluster_primary(before, was) != primary) continue;
+            options.address = kw_cli_map_text(node, "address");
+            if ((kw_cli_cluster_replica_of(&now, node) != NULL) == last)
+                good = kw_cli_node_remove(link, &options) == KW_EXIT_OK;
+        }
     }
-    options.address = kw_cli_map_text(primary, "address");
-    return kw_cli_node_remove(link, &options);
+    kw_cli_cluster_deinit(&now);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
 static int leave(struct kw_cli_meta_link *link, struct request *request) {

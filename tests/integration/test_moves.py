@@ -231,6 +231,21 @@ class Moves(harness.ProxyTest):
         writers.stop()
         self.check_whole()
 
+    def test_a_shard_gets_another_primary_while_it_leaves(self):
+        with self.new_node() as fresh, self.new_node() as replica:
+            self.assertEqual(self.cli("shard", "add", fresh.addr, "--replica", replica.addr, "--empty")[0], 0)
+            self.assertIn("cannot forget it", self.cli("node", "remove", fresh.addr)[2])
+            self.assertEqual(self.cli("rebalance")[0], 0)
+            leader = self.meta.leader()
+            leaving = harness.Worker(self.cli, "shard", "remove", fresh.addr)
+            wait_until(lambda: leader.keyway("OPS"), 30, "the move")
+            leader.keyway("PAUSE", "move")
+            self.assertEqual(self.cli("failover", fresh.addr)[0], 0)
+            leader.keyway("RESUME", "move")
+            leaving.finish(130)
+            self.assertEqual([len(node("CLUSTER", "NODES").splitlines()) for node in (fresh, replica)], [1, 1])
+        self.check_whole()
+
     def test_keys_expire_on_the_way(self):
         """A node that has given a slot up half serves no key there that has expired, but still counts it."""
         source, target = self.primaries()[:2]
