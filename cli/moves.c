@@ -25,6 +25,7 @@ bool kw_cli_moves_option(struct kw_cli_moves_order *order, int id) {
     case KW_CLI_MOVES_OPT_DRY_RUN: order->dry_run = true; return true;
     case KW_CLI_MOVES_OPT_LARGE: order->large = true; return true;
     case KW_CLI_MOVES_OPT_NO_WATCH: order->no_watch = true; return true;
+    case KW_CLI_MOVES_OPT_YES: order->yes = true; return true;
     case KW_CLI_MOVES_OPT_JSON: order->json = true; return true;
     default: return false;
     }
@@ -80,6 +81,17 @@ static void plan_print_json(const redisReply *plan) {
     kw_cli_json_maps(&out, plan);
     (void)printf("%s\n", out.data);
     kw_str_deinit(&out);
+}
+
+/* Scripts are not asked. */
+static bool plan_is_accepted(const struct kw_cli_moves_order *order) {
+    char answer[16];
+    if (order->yes || order->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
+    (void)fputs("Move these slots? [y/N] ", stdout);
+    (void)fflush(stdout);
+    if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
+    kw_report_error("no slot has moved");
+    return false;
 }
 
 /* ---- looking on */
@@ -221,15 +233,15 @@ int kw_cli_moves_watch(struct kw_cli_meta_link *link, const struct kw_cli_meta_t
     return code == KW_EXIT_OK ? outcome(link, target, json) : code;
 }
 
-int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target) {
+int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
     redisReply *reply;
     const char *text = running(link, &reply);
     if (text == NULL) return kw_cli_meta_failed(link, target, "ops");
     bool runs = text[0] != '\0';
     freeReplyObject(reply);
     if (!runs) return KW_EXIT_OK;
-    (void)printf("Slots are moving already. First that:\n");
-    return look_on(link, target, false);
+    kw_report_progress("Slots are moving already. First that:");
+    return look_on(link, target, json);
 }
 
 /* ---- all together */
@@ -253,6 +265,7 @@ int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_moves_or
     freeReplyObject(plan);
     if (legs == 0) return kw_cli_moves_none(order);
     if (order->dry_run) return KW_EXIT_OK;
+    if (!plan_is_accepted(order)) return KW_EXIT_FAILED;
     redisReply *begun = ask(link, order, false);
     if (begun == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
     freeReplyObject(begun);

@@ -18,6 +18,7 @@ struct kw_cli_moves_order {
     bool large;    /* also keys that block a node for long */
     bool dry_run;  /* only show which */
     bool no_watch; /* do not wait for the end */
+    bool yes;      /* do not ask, even on a terminal */
     bool json;
 };
 
@@ -26,6 +27,7 @@ enum {
     KW_CLI_MOVES_OPT_DRY_RUN = KW_CLI_META_OPT_LAST + 1,
     KW_CLI_MOVES_OPT_LARGE,
     KW_CLI_MOVES_OPT_NO_WATCH,
+    KW_CLI_MOVES_OPT_YES,
     KW_CLI_MOVES_OPT_JSON,
     KW_CLI_MOVES_OPT_LAST
 };
@@ -37,6 +39,7 @@ enum {
          "also what clients notice: slots of numbered databases, and\nkeys that block a node for longer than "         \
          "move-max-block-ms",                                                                                          \
          KW_CLI_MOVES_OPT_LARGE, 0},                                                                                   \
+        {"yes", NULL, "do not ask on a terminal whether the plan is right", KW_CLI_MOVES_OPT_YES, 0},                  \
         {"no-watch", NULL, "do not wait for the end", KW_CLI_MOVES_OPT_NO_WATCH, 0}, {                                 \
         "json", NULL, "for programs", KW_CLI_MOVES_OPT_JSON, 0                                                         \
     }
@@ -51,7 +54,7 @@ void kw_cli_moves_word(struct kw_cli_moves_order *order, const char *word);
 int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_moves_order *order);
 
 /* Looks on while slots move already, if they do. For commands that go on where they were interrupted. */
-int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target);
+int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json);
 
 /* Says that there is nothing to be moved. */
 int kw_cli_moves_none(const struct kw_cli_moves_order *order);

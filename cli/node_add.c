@@ -242,8 +242,7 @@ static bool copy(const struct addition *add) {
         freeReplyObject(info);
         if (done) return true;
         if (kw_clock_ms() - said_ms >= SAY_MS) {
-            (void)printf("%s copies %s: %lld MB so far\n", add->fresh.name, primary_address(add), bytes / MEGABYTE);
-            (void)fflush(stdout);
+            kw_report_progress("%s copies %s: %lld MB so far", add->fresh.name, primary_address(add), bytes / MEGABYTE);
             said_ms = kw_clock_ms();
         }
         if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "it copies the data; its log says how it goes"))
@@ -296,16 +295,15 @@ static bool work_alone(struct addition *add, struct kw_cli_meta_link *link) {
     if (!fresh_check(add) || !join(add)) return false;
     open_early(add);
     if (!be_seen(add, link)) return false;
-    (void)printf("%s belongs to the cluster now.\n", add->fresh.name);
+    kw_report_progress("%s belongs to the cluster now.", add->fresh.name);
     return true;
 }
 
 static bool work(struct addition *add, struct kw_cli_meta_link *link) {
     if (!fresh_check(add)) return false;
-    (void)printf("%s joins the cluster and copies %s ...\n", add->fresh.name, primary_address(add));
-    (void)fflush(stdout);
+    kw_report_progress("%s joins the cluster and copies %s ...", add->fresh.name, primary_address(add));
     if (!join(add) || (!add->is_there && !follow(add)) || !copy(add) || !be_seen(add, link)) return false;
-    (void)printf("%s is a replica of %s now, and has all data.\n", add->fresh.name, primary_address(add));
+    kw_report_progress("%s is a replica of %s now, and has all data.", add->fresh.name, primary_address(add));
     return true;
 }
 

@@ -123,7 +123,7 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
     if (ours && reset(options->address, &options->login)) {
-        (void)printf("%s is out of the cluster, and empty: its process can be ended.\n", options->address);
+        kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", options->address);
         return KW_EXIT_OK;
     }
     if (!ours) kw_report_error("%s is no node of the cluster: there is nothing to remove", options->address);
@@ -173,10 +173,10 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     bool emptied = reset(address, &options->login);
     if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied)
-        (void)printf("%s is out of the cluster, and empty: its process can be ended.\n", address);
+        kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", address);
     else
-        (void)printf("%s is out of the cluster. It did not answer: if it is started again, empty its folder first.\n",
-                     address);
+        kw_report_progress(
+            "%s is out of the cluster. It did not answer: if it is started again, empty its folder first.", address);
     if (missed > 0)
         kw_report_error(
             "warning: %u nodes have not forgotten it. If they come back, it does, too: then remove it again", missed);

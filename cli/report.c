@@ -2,6 +2,7 @@
 #include "cli/report.h"
 
 #include <stdarg.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -15,6 +16,22 @@ void kw_report_error(const char *fmt, ...) {
     (void)vfprintf(stderr, fmt, args);
     va_end(args);
     (void)fputc('\n', stderr);
+}
+
+static bool output_reserved;
+
+void kw_report_reserve_output(void) {
+    output_reserved = true;
+}
+
+void kw_report_progress(const char *fmt, ...) {
+    FILE *to = output_reserved ? stderr : stdout;
+    va_list args;
+    va_start(args, fmt);
+    (void)vfprintf(to, fmt, args);
+    va_end(args);
+    (void)fputc('\n', to);
+    (void)fflush(to);
 }
 
 void kw_report_log_tail(const char *path) {

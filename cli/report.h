@@ -1,4 +1,4 @@
-/* Messages on standard error, all in one form, and the exit codes. Main thread. */
+/* Messages for people, all in one form, and the exit codes. Main thread. */
 #ifndef KW_CLI_REPORT_H
 #define KW_CLI_REPORT_H
 
@@ -16,6 +16,10 @@ enum kw_exit {
 
 /* "keyway-cli: text" and a line end. */
 void kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
+
+/* A line about how the work goes: on standard output, unless that is reserved for JSON. */
+void kw_report_progress(const char *fmt, ...) KW_PRINTF(1, 2);
+void kw_report_reserve_output(void);
 
 /* The last lines of a log file, indented, under its name; nothing where it is empty or cannot be read. */
 void kw_report_log_tail(const char *path);

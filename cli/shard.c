@@ -18,7 +18,7 @@
 #include "cli/status.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
-enum { OPT_REPLICA = KW_CLI_META_OPT_LAST + 1, OPT_USER, OPT_EMPTY, OPT_LARGE, OPT_DRY_RUN, OPT_JSON };
+enum { OPT_REPLICA = KW_CLI_MOVES_OPT_LAST + 1, OPT_USER, OPT_EMPTY };
 enum { ON_ADD = 1, ON_REMOVE = 2, ON_LIST = 4 };
 
 static const struct kw_cli_option options_table[] = {
@@ -27,9 +27,10 @@ static const struct kw_cli_option options_table[] = {
     {"large", NULL,
      "also what clients notice: slots of numbered databases, and\nkeys that block a node for longer than "
      "move-max-block-ms",
-     OPT_LARGE, ON_ADD | ON_REMOVE},
-    {"dry-run", NULL, "remove: only show where its slots would go", OPT_DRY_RUN, ON_REMOVE},
-    {"json", NULL, "for programs", OPT_JSON, ON_LIST},
+     KW_CLI_MOVES_OPT_LARGE, ON_ADD | ON_REMOVE},
+    {"dry-run", NULL, "remove: only show where its slots would go", KW_CLI_MOVES_OPT_DRY_RUN, ON_REMOVE},
+    {"yes", NULL, "do not ask on a terminal whether the plan is right", KW_CLI_MOVES_OPT_YES, ON_ADD | ON_REMOVE},
+    {"json", NULL, "for programs", KW_CLI_MOVES_OPT_JSON, 0},
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
 };
@@ -39,7 +40,8 @@ struct request {
     const char *name; /* of the shard; borrowed from argv, as the next */
     const char *replicas[REPLICAS_MAX];
     unsigned replica_count;
-    bool empty, large, dry_run, json;
+    bool empty;
+    struct kw_cli_moves_order order;
 };
 
 static int help(void) {
@@ -60,15 +62,13 @@ static int help(void) {
 
 /* ---- moving slots */
 
-static int rebalance(struct kw_cli_meta_link *link, const struct request *request, const char *without) {
-    int code = request->dry_run ? KW_EXIT_OK : kw_cli_moves_settle(link, &request->node.target);
+static int rebalance(struct kw_cli_meta_link *link, struct kw_cli_moves_order *order, const char *without) {
+    int code = order->dry_run ? KW_EXIT_OK : kw_cli_moves_settle(link, order->target, order->json);
     if (code != KW_EXIT_OK) return code;
-    struct kw_cli_moves_order order = {
-        .target = &request->node.target, .large = request->large, .dry_run = request->dry_run};
-    kw_cli_moves_word(&order, "REBALANCE");
-    if (without != NULL) kw_cli_moves_word(&order, "WITHOUT");
-    if (without != NULL) kw_cli_moves_word(&order, without);
-    return kw_cli_moves_run(link, &order);
+    kw_cli_moves_word(order, "REBALANCE");
+    if (without != NULL) kw_cli_moves_word(order, "WITHOUT");
+    if (without != NULL) kw_cli_moves_word(order, without);
+    return kw_cli_moves_run(link, order);
 }
 
 static int add(struct kw_cli_meta_link *link, struct request *request) {
@@ -80,7 +80,7 @@ static int add(struct kw_cli_meta_link *link, struct request *request) {
         options.address = request->replicas[i];
         if (kw_cli_node_add(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     }
-    return request->empty ? KW_EXIT_OK : rebalance(link, request, NULL);
+    return request->empty ? kw_cli_moves_none(&request->order) : rebalance(link, &request->order, NULL);
 }
 
 /* ---- leaving */
@@ -120,9 +120,9 @@ static int leave(struct kw_cli_meta_link *link, struct request *request) {
         kw_report_error("%s is the only shard: nobody could take its slots", kw_cli_map_text(primary, "address"));
         goto out;
     }
-    code =
-        kw_cli_map_int(primary, "slots", 0) > 0 ? rebalance(link, request, kw_cli_map_text(primary, "id")) : KW_EXIT_OK;
-    if (code == KW_EXIT_OK && !request->dry_run) code = take_out(link, request, &cluster, primary);
+    code = kw_cli_map_int(primary, "slots", 0) > 0 ? rebalance(link, &request->order, kw_cli_map_text(primary, "id"))
+                                                   : kw_cli_moves_none(&request->order);
+    if (code == KW_EXIT_OK && !request->order.dry_run) code = take_out(link, request, &cluster, primary);
 out:
     kw_cli_cluster_deinit(&cluster);
     return code;
@@ -137,7 +137,7 @@ static int list(struct kw_cli_meta_link *link, struct request *request) {
     unsigned rows;
     bool good = kw_cli_cluster_read(&cluster, link, &request->node.target, "shard list");
     kw_cli_grid_terminal(&columns, &rows);
-    if (good && request->json) {
+    if (good && request->order.json) {
         kw_cli_json_maps(&out, cluster.shards);
         kw_str_append_text(&out, "\n");
     } else if (good) {
@@ -171,10 +171,7 @@ static bool option_take(struct request *request, int id, const char *value) {
         return true;
     case OPT_USER: request->node.login.user = value; return true;
     case OPT_EMPTY: request->empty = true; return true;
-    case OPT_LARGE: request->large = true; return true;
-    case OPT_DRY_RUN: request->dry_run = true; return true;
-    case OPT_JSON: request->json = true; return true;
-    default: return false;
+    default: return kw_cli_moves_option(&request->order, id);
     }
 }
 
@@ -212,6 +209,8 @@ static int run(const struct action *action, int argc, char **argv) {
     bool done;
     int code = parse(&request, action, argc, argv, &done);
     if (done) return code;
+    request.order.target = &request.node.target;
+    if (request.order.json) kw_report_reserve_output();
     struct kw_cli_meta_link *link = kw_cli_meta_open(&request.node.target, 0);
     code = link != NULL ? action->run(link, &request) : KW_EXIT_FAILED;
     kw_cli_meta_close(link, &request.node.target);
