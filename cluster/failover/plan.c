@@ -230,6 +230,12 @@ static void begin_asked(struct kw_failover_next *next, const struct kw_failover_
         say(next, KW_DO_CANCEL, (int)from, "the primary does not answer: without FORCE nothing may be lost");
         return;
     }
+    if (world->move_first) {
+        wait_for(next, ANSWER_MS);
+        if (world->now_ms - world->progress.since_ms >= GIVE_UP_MS)
+            say(next, KW_DO_CANCEL, (int)from, "some of its slots are still changing their owner");
+        return;
+    }
     if (to >= 0 && world->nodes[to].health == KW_HEALTH_UP && world->nodes[to].info_ms < world->progress.since_ms) {
         ask(next, world, (unsigned)to); /* what it said before may be of the time when it was the primary */
         return;
@@ -370,6 +376,8 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_wo
         give_up(next, world, from, to, "the primary does not answer any more");
     } else if (progress->resumed || world->now_ms - progress->since_ms >= CATCH_UP_MS) {
         give_up(next, world, from, to, "the replica did not catch up in time");
+    } else if (world->move_first) {
+        wait_for(next, ANSWER_MS); /* that was recorded in the same moment as this */
     } else if (!progress->fenced_ms && !progress->paused_ms && world->now_ms - progress->since_ms < CONFIRM_MS) {
         wait_for(next, CONFIRM_MS); /* while it is paused it does not ask its replicas what they have */
     } else if (!progress->paused_ms || world->now_ms - progress->paused_ms >= PAUSE_MS) {

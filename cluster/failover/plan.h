@@ -60,6 +60,7 @@ struct kw_failover_world {
     const struct kw_failover_node *nodes;
     unsigned count;
     const struct kw_failover_op *op; /* NULL: none runs */
+    bool move_first;                 /* it is planned, and waits for slots that are changing their owner */
     struct kw_failover_progress progress;
 };
 

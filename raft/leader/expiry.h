@@ -16,4 +16,15 @@ static inline long long kw_expiry_us(const struct kw_probe *probe, unsigned ms) 
     return probe->info.time_us + (long long)(kw_clock_ms() - probe->told_ms + ms) * 1000;
 }
 
+/* The beginning of a script that has this time as its first argument. */
+#define KW_EXPIRY_CHECK                                                                                                \
+    "local now = redis.call('TIME')\n"                                                                                 \
+    "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
+
+/*
+ * Whatever raises a node's epoch has to expire. A primary that was frozen and replaced would else outbid its successor
+ * when it wakes up, and get its slots back with the data of the past.
+ */
+#define KW_EXPIRY_BUMP KW_EXPIRY_CHECK "return redis.call('CLUSTER', 'BUMPEPOCH')"
+
 #endif

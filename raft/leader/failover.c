@@ -18,6 +18,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
+#include "raft/leader/handover.h"
 
 enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, LEASE_MS = 5000, NEWS_MS = 1000 };
 
@@ -192,6 +193,8 @@ static void look(struct kw_failover *failover) {
         .nodes = nodes,
         .count = failover->map->node_count,
         .op = failover->op_version ? &failover->op : NULL,
+        .move_first =
+            failover->op_version && kw_handover_comes_first(kw_replica_state(failover->options.replica), &failover->op),
         .progress = failover->progress,
     };
     kw_failover_plan(&next, &world);

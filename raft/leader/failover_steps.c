@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "raft/leader/expiry.h"
 #include "raft/leader/failover_internal.h"
 #include "raft/leader/takeover.h"
 
@@ -122,6 +123,15 @@ static void on_answer(void *ctx, const redisReply *reply) {
     kw_failover_done_step(failover, good);
 }
 
+static bool send_bump(struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_prober_find(failover->prober, id);
+    char expiry[24];
+    const char *script = KW_EXPIRY_BUMP, *argv[] = {"EVAL_RO", script, "0", expiry}; /* also while writes are paused */
+    if (!probe) return false;
+    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
+    return kw_prober_command(failover->prober, id, on_answer, failover, KW_ARRAY_LEN(argv), argv) == 0;
+}
+
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
     static const struct {
         int argc;
@@ -130,7 +140,6 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
         [KW_DO_PAUSE] = {4, {"CLIENT", "PAUSE", "7000", "WRITE"}}, /* KW_FAILOVER_HOLD_MS */
         [KW_DO_RESUME] = {2, {"CLIENT", "UNPAUSE"}},
         [KW_DO_VIEW] = {2, {"CLUSTER", "NODES"}},
-        [KW_DO_BUMP] = {2, {"CLUSTER", "BUMPEPOCH"}},
     };
     struct kw_failover_progress *progress = &failover->progress;
     failover->doing_ms = kw_clock_ms();
@@ -138,6 +147,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_BUMP) progress->bumped_ms = failover->doing_ms;
     if (action == KW_DO_TAKEOVER) progress->tried_ms = failover->doing_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
+    if (action == KW_DO_BUMP) return send_bump(failover, id);
     if (action == KW_DO_TAKEOVER) {
         const struct kw_meta_state *state = kw_replica_state(failover->options.replica);
         return kw_takeover_send(failover->prober, id, state, on_answer, failover) == 0;

@@ -44,3 +44,14 @@ bool kw_handover_locks(const struct kw_meta_state *state) {
     return kw_ptable_get(kw_meta_state_table(state, KW_META_CONFIG), KW_ACROSS_SETTING, strlen(KW_ACROSS_SETTING),
                          &item);
 }
+
+bool kw_handover_comes_first(const struct kw_meta_state *state, const struct kw_failover_op *failover) {
+    const struct kw_map *map = kw_meta_state_map(state);
+    struct kw_move_op op = {0};
+    int shard = kw_handover_primary(map, failover->from);
+    bool first =
+        failover->reason == KW_FAILOVER_PLANNED && kw_handover_read(&op, state) && op.step == KW_MOVE_CLAIM &&
+        (kw_handover_primary(map, op.legs[0].from) == shard || kw_handover_primary(map, op.legs[0].to) == shard);
+    kw_move_op_deinit(&op);
+    return first;
+}

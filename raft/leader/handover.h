@@ -8,6 +8,7 @@
 #include <stdbool.h>
 
 #include "base/str.h"
+#include "cluster/failover/operation.h"
 #include "cluster/moves/operation.h"
 #include "raft/state/map.h"
 #include "raft/state/state.h"
@@ -32,5 +33,11 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struc
 
 /* Whether slots may be locked by work over several of them (lua/across/texts.h). */
 bool kw_handover_locks(const struct kw_meta_state *state);
+
+/*
+ * Whether a planned failover has to wait, because slots of its shard are changing their owner this very moment. Its
+ * two nodes would disagree on them; then the old primary does not follow the new one, but drops its keys.
+ */
+bool kw_handover_comes_first(const struct kw_meta_state *state, const struct kw_failover_op *failover);
 
 #endif

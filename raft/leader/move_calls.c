@@ -3,7 +3,7 @@
  * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none.
  *
  * A node that is full lets a script write once it has deleted something, even what is not there. So that comes first.
- * No script may call SETSLOT: some servers wait for their replicas there, which a script cannot.
+ * At Valkey no script may call SETSLOT: it waits for its replicas there, which a script cannot.
  */
 #include "raft/leader/move_calls.h"
 
@@ -27,8 +27,7 @@
 
 #define ON_TIME                                                                                                        \
     FRESH_SLOTS                                                                                                        \
-    "local now = redis.call('TIME')\n"                                                                                 \
-    "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
+    KW_EXPIRY_CHECK
 
 static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_MEASURE] = ON_TIME
@@ -119,6 +118,17 @@ static const char *const scripts[KW_SCRIPTS] = {
                 "  end\n"
                 "end\n"
                 "return 'OK'",
+    /* For a slot that it imports a node writes to all others at once, which keeps each of them busy. Once is enough. */
+    [KW_SCRIPT_TAKE] = KW_EXPIRY_CHECK "for i = 3, #ARGV do\n"
+                                       "  if i < #ARGV then redis.call('CLUSTER', 'SETSLOT', ARGV[i], 'STABLE') end\n"
+                                       "  redis.call('CLUSTER', 'SETSLOT', ARGV[i], 'NODE', ARGV[2])\n"
+                                       "end",
+    [KW_SCRIPT_ADD] = KW_EXPIRY_CHECK
+    "if not redis.call('INFO', 'replication'):find('role:master') then return {err = 'ERR it is a replica'} end\n"
+    "for i = 3, #ARGV do redis.pcall('CLUSTER', 'DELSLOTS', ARGV[i]) end\n"
+    "redis.call('CLUSTER', 'ADDSLOTS', unpack(ARGV, 3))\n"
+    "redis.call('CLUSTER', 'BUMPEPOCH')",
+    [KW_SCRIPT_BUMP] = KW_EXPIRY_BUMP,
 };
 
 /* ---- a command */

@@ -304,28 +304,34 @@ static void clear(struct kw_moves *moves) {
 
 /* ---- who owns it */
 
-/* For a slot that it imports a node writes to all others at once, which keeps each of them busy. Once is enough. */
+/* Its replicas still import the slots. It does not, so this raises no epoch however late it comes. */
+static void on_added(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(reply) && moves->to.link;
+    if (good) set_slots(moves, &moves->to, &moves->op.window, "NODE", moves->to.id);
+    kw_moves_answered(moves, good);
+}
+
+/* By a script, since it raises the target's epoch: see expiry.h. */
 static void take(struct kw_moves *moves) {
-    const struct kw_slot_set *window = &moves->op.window;
-    unsigned last = kw_moves_is_valkey(moves, &moves->to) ? 0 : kw_slot_set_last(window);
-    unsigned slot = kw_slot_set_next(window, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        if (slot < last) set_slot(moves, &moves->to, slot, "STABLE", NULL);
-        set_slot(moves, &moves->to, slot, "NODE", moves->to.id);
-    }
+    struct kw_move_call call = {0};
+    bool valkey = kw_moves_is_valkey(moves, &moves->to);
+    kw_moves_script(moves, &moves->to, &call, valkey ? KW_SCRIPT_ADD : KW_SCRIPT_TAKE);
+    kw_move_call_text(&call, moves->to.id);
+    kw_move_call_slots(&call, &moves->op.window);
+    kw_moves_say(moves, &moves->to, &call, valkey ? on_added : on_answer);
 }
 
 /* A node with a higher epoch would win where both claim a slot. */
 static void on_epoch(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    struct kw_topo_view *view = kw_moves_view(reply);
+    struct kw_topo_view *view = kw_moves_probe(moves, &moves->to) ? kw_moves_view(reply) : NULL;
     unsigned slots;
     if (view) {
         kw_topo_view_self_claims(view, &slots, &moves->epoch);
         if (moves->epoch < kw_topo_view_highest_epoch(view)) {
             struct kw_move_call bump = {0};
-            kw_move_call_text(&bump, "CLUSTER");
-            kw_move_call_text(&bump, "BUMPEPOCH");
+            kw_moves_script(moves, &moves->to, &bump, KW_SCRIPT_BUMP);
             kw_moves_say(moves, &moves->to, &bump, on_answer);
             moves->heard = false;
         }

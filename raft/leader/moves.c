@@ -102,7 +102,8 @@ void kw_moves_doubt(struct kw_moves *moves) {
     moves->progress = (struct kw_move_progress){.quiet_ms = kw_clock_ms() + KW_MOVE_EXPIRE_MS};
 }
 
-void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms) {
+/* tests/chaos/steps.py has its breakpoint here. */
+__attribute__((noinline, used)) void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms) {
     moves->busy = false;
     look_soon(moves, pause_ms);
 }
@@ -351,6 +352,8 @@ static void take_failover(struct kw_moves *moves) {
     struct kw_ptable_item item;
     bool there = kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_FAILOVER_KEY,
                                sizeof(KW_FAILOVER_KEY) - 1, &item);
+    struct kw_failover_op op;
+    if (there && kw_failover_op_parse(&op, item.value, item.value_len)) there = !kw_handover_comes_first(state, &op);
     bool was = moves->failover != 0;
     moves->failover = there ? item.version : 0;
     if (was != there) kw_moves_doubt(moves);

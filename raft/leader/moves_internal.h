@@ -28,7 +28,7 @@ struct kw_moves {
     uv_timer_t soon;
     struct kw_move_op op;        /* own */
     uint64_t op_version;         /* of its record; 0: none */
-    uint64_t failover;           /* version of a failover's record; 0: none runs */
+    uint64_t failover;           /* version of a failover's record; 0: none runs, or it waits for this move */
     struct kw_move_end from, to; /* of the first leg */
     struct kw_move_progress progress;
     struct kw_move_next doing; /* the step that is under way */

@@ -29,21 +29,32 @@ static void on_answer(void *ctx KW_UNUSED, const redisReply *reply) {
 }
 
 void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index) {
-    /* Only a primary without keys may become a replica. These keys are of slots that have been others' for a while. */
+    /*
+     * Only a primary without keys may become a replica. These keys are of slots that have been others' for a while.
+     *
+     * Its offset does not show that they are gone. If the successor has all up to there (ARGV 3 and 4), it would be
+     * sent only what came later, and pass for a whole copy. So first the offset has to grow: by a FLUSHALL of its own,
+     * or by the next PING to its replicas, which are not to be emptied.
+     */
     static const char script[] =
-        "local now = redis.call('TIME')\n"
-        "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
-        "local own = redis.call('CLUSTER', 'NODES'):match('[^\\n]*myself[^\\n]*')\n"
-        "if not own:find('master') or own:match('connected.*'):find(' %d') then\n"
-        "  return redis.error_reply('ERR it is no primary without slots')\n"
-        "end\n"
-        "redis.call('FLUSHALL')\n"
-        "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
+        KW_EXPIRY_CHECK "local own = redis.call('CLUSTER', 'NODES'):match('[^\\n]*myself[^\\n]*')\n"
+                        "if not own:find('master') or own:match('connected.*'):find(' %d') then\n"
+                        "  return redis.error_reply('ERR it is no primary without slots')\n"
+                        "end\n"
+                        "local info = redis.call('INFO', 'replication')\n"
+                        "if info:match('master_replid:(%x+)') == ARGV[3] and info:match('master_repl_offset:(%d+)') - "
+                        "ARGV[4] < 0 then\n"
+                        "  return info:find('connected_slaves:0') and redis.call('FLUSHALL')\n"
+                        "end\n"
+                        "redis.call('FLUSHALL')\n"
+                        "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
     const struct kw_map_node *node = &map->nodes[index], *primary = &map->nodes[node->primary_index];
     const struct kw_probe *probe = kw_prober_find(prober, node->id);
-    char expiry[24];
+    const struct kw_node_info *successor = &kw_prober_find(prober, primary->id)->info;
+    char expiry[24], offset[24];
+    snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
-    const char *argv[] = {"EVAL", script, "0", expiry, primary->id};
+    const char *argv[] = {"EVAL", script, "0", expiry, primary->id, successor->replid2, offset};
     static struct kw_log_limit limit; /* it may refuse for a while */
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back, and is made a replica of %s:%u", node->host,
                    node->port, primary->host, primary->port);

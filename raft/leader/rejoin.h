@@ -13,7 +13,10 @@
 
 /* Whether node `index` is a replica by the map, and says itself that it is a primary; its own primary answers. */
 bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *map, unsigned index);
-/* Empties the node, if it owns no slot, and makes it the replica that the map says. A copy of the data follows. */
+/*
+ * Empties such a node, if it owns no slot, and makes it the replica that the map says. A copy of the data follows. To
+ * be repeated for as long as it is astray.
+ */
 void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index);
 
 #endif

@@ -13,9 +13,7 @@
 /* ARGV: expiry, run id, "STEP TARGET SLOT SLOT ..." of the window that is on its way, "EPOCH COUNT ,RANGES ,RANGES":
  * the slots that are expected, and those of other shards; where slots may be locked also kw_across_tags(), and the
  * function across() in front. */
-static const char script[] =
-    "local now = redis.call('TIME')\n"
-    "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
+static const char script[] = KW_EXPIRY_CHECK
     "if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then return redis.error_reply('ERR restarted') end\n"
     "local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')\n"
     "local epoch, count, expected, others = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')\n"

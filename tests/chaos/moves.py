@@ -4,7 +4,7 @@
 `rebalance`, while clients write, read and scan through two proxies, and while one process after the other dies or freezes:
 primaries, replicas, metadata nodes, proxies, the tool itself. The judgement, beside that of failover.py:
 
-* after each change every key is at one shard, with its value and its expiry, and no copies are left;
+* after each change every key is at one shard, with its value and its expiry, and no copies are left; replicas have them, too;
 * all nodes and the metadata service agree on who owns each slot, and no slot is left open;
 * a scan through a proxy gives every key that was there throughout;
 * clients get no error that slots cause (MOVED, ASK, TRYAGAIN, CLUSTERDOWN ...), and none at all where nobody dies.
@@ -299,6 +299,11 @@ class Run(failover.Run):
                     self.judge.fail("%r is at %s and at %s" % (key, seen[key], node.addr))
                     return
                 seen[key] = node.addr
+        for row, node in self.members():
+            if row["role"] == "replica":
+                primary = self.node_of({"id": row["primary"]})
+                same = lambda: set(node("KEYS", "k[0-9]*")) == set(primary("KEYS", "k[0-9]*"))  # noqa: E731
+                wait_until(same, AGREED_S, "replica %s to have the keys of its primary" % node.addr)
         left = [key for key in seen if key.startswith(b"keyway:")]
         if left:
             self.judge.fail("copies are left: %r" % left)

@@ -9,6 +9,7 @@ its expiry. The leader of the metadata service, the old owner and the new one di
 
 import json
 import os
+import pty
 import subprocess
 import threading
 import time
@@ -223,8 +224,9 @@ class Moves(harness.ProxyTest):
             self.assertEqual([node["slots"] for node in self.primaries()], [4096] * 4)
             self.check_whole(fresh)
             writers.wait_more()
-            code, out, err = self.cli("shard", "remove", fresh.addr)
+            code, out, err = self.cli("shard", "remove", fresh.addr, "--yes", "--json")
             self.assertEqual(code, 0, out + err)
+            self.assertEqual(json.loads(out)["moved"], 4096)
             self.assertEqual(sorted(node["slots"] for node in self.primaries()), [5461, 5461, 5462])
             self.assertEqual(fresh("DBSIZE"), 0)
         writers.wait_more()
@@ -297,6 +299,17 @@ class Moves(harness.ProxyTest):
         (leg,) = json.loads(out)
         self.assertEqual((leg["from"], leg["to"], leg["slot_count"]), (source["address"], target["address"], 10))
         self.assertEqual(self.primaries()[0]["slots"], source["slots"])
+
+    def test_a_terminal_is_asked(self):
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        self.addCleanup(os.close, theirs)
+        source, target = self.primaries()[:2]
+        argv = [bin_path("keyway-cli"), "reshard", "--slots", "1", "--from", source["id"], "--to", target["id"], "--meta", self.meta.addresses()[0]]
+        for typed, more, moved in ((b"\n", [], 0), (b"y\n", [], 1), (b"", ["--yes"], 2)):
+            os.write(ours, typed)
+            code = subprocess.call(argv + more, env=dict(os.environ, KEYWAY_SECRET=SECRET), stdin=theirs, stdout=theirs, stderr=theirs, timeout=120)
+            self.assertEqual((code, source["slots"] - self.share(source["id"])), (int(not moved), moved))
 
     def keys_at(self, node):
         with next(n for n in self.cluster.nodes if n.addr == node["address"]).client() as c:
@@ -383,17 +396,30 @@ class Moves(harness.ProxyTest):
         self.check_whole()
 
     def test_an_old_primary_returns_when_its_slots_are_everywhere(self):
+        self.stay_away(Server.kill, Server.start)
+
+    def test_an_old_primary_wakes_up_when_its_slots_are_everywhere(self):
+        """It drops its keys, and its offset says that it lacks nothing."""
+
+        def leave(node):
+            node("CLUSTER", "DELSLOTS", self.slots_of(self.primaries()[0])[0])  # or it would follow by itself
+            node.freeze()
+
+        self.stay_away(leave, Server.thaw)
+
+    def stay_away(self, leave, come_back):
         """Redis leaves it a primary without slots then."""
         old, other, third = self.primaries()
         node = next(node for node in self.cluster.nodes if node.addr == old["address"])
-        node.kill()
+        leave(node)
         wait_until(lambda: old["id"] not in [primary["id"] for primary in self.primaries()], 30, "the failover")
         fresh = next(primary for primary in self.primaries() if primary["id"] not in (other["id"], third["id"]))
         for source, target in ((fresh, other), (third, fresh)):
             code, out, err = self.cli("reshard", "--slots", "10", "--from", source["id"], "--to", target["id"])
             self.assertEqual((code, err), (0, ""), out)
-        node.start()
-        wait_until(lambda: node.info("replication")["role"] == "slave", 30, "the old primary to follow the new one")
+        come_back(node)
+        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the old primary to follow the new one")
+        wait_until(lambda: node("DBSIZE") == self.keys_at(fresh), 10, "it to have all keys")
         self.assertEqual("%(master_host)s:%(master_port)s" % node.info("replication"), fresh["address"])
         self.check_whole()
 

@@ -9,7 +9,7 @@ packages_run=(gcc libc6-dev cmake ninja-build ccache pkg-config libuv1-dev libhi
     libssl-dev liblua5.1-0-dev redis-server redis-tools)
 packages_test=(clang clang-format clang-tidy libclang-rt-dev libcmocka-dev libnghttp2-dev netcat-openbsd openssl python3 python3-redis python3-flask python3-flask-session nodejs npm
     python3-django-redis python3-kombu python3-rq python3-celery ruby-sidekiq php-cli php-redis php-symfony-lock php-symfony-redis-messenger php-illuminate-cache php-illuminate-redis
-    shellcheck strace valgrind lua-check)
+    gdb shellcheck strace valgrind lua-check)
 # What reads metrics-port.
 packages_test+=(prometheus prometheus-redis-exporter python3-prometheus-client chromium iproute2)
 # What `./dev bench` compares with.

@@ -224,6 +224,7 @@ stage_chaos() {
     step "locks under failures" ./dev chaos locks --seconds 240
     step "data under failovers and drains" ./dev chaos data --seconds 240
     step "slots that move while nodes die" ./dev chaos moves --seconds 240
+    step "a fault after each step of a move" ./dev chaos steps
     local cuts=()
     if ! unshare --user --net true 2>/dev/null; then
         echo "skipped partitions: no network namespaces may be made here"

@@ -642,13 +642,12 @@ void __wrap_kw_prober_ask(struct kw_prober *prober, const char *id) {
     prober->places[node].probe.asked_ms = sim.now_ms;
 }
 
-static enum command command_of(const char **argv, int argc) {
-    enum { TAKEOVER_WORDS = 7 };
-    if (strcmp(argv[0], "EVAL") == 0) return argc == TAKEOVER_WORDS ? CMD_TAKEOVER : CMD_REJOIN;
+static enum command command_of(const char **argv) {
+    if (strcmp(argv[0], "EVAL") == 0) return strstr(argv[1], "TAKEOVER") ? CMD_TAKEOVER : CMD_REJOIN;
     if (strcmp(argv[1], "PAUSE") == 0) return CMD_PAUSE;
     if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
     if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
-    KW_ASSERT(strcmp(argv[1], "BUMPEPOCH") == 0);
+    KW_ASSERT(strstr(argv[1], "BUMPEPOCH"));
     return CMD_BUMP;
 }
 
@@ -658,7 +657,7 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
     static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
     int node = watched(to, id);
     if (node == NOBODY || !to->places[node].linked || c < 2) return KW_EUNREACHABLE;
-    enum command command = command_of(v, c);
+    enum command command = command_of(v);
     sim_trace("  %d: %s to node %d", to->owner->nth, names[command], node);
     if (command == CMD_TAKEOVER) {
         struct promise *promise = &promises[(serial + 1) % PROMISES];

@@ -1,0 +1,139 @@
+#!/usr/bin/python3
+"""
+`./dev chaos steps`: one slot moves again and again, and nothing is left to chance. gdb halts the leader of the metadata service
+after the first step of the move, next time after the second, and so on; there the fault begins. Load and judgement are those of
+moves.py. Needs the right to trace processes. Ends with "N passed, N failed, N skipped".
+"""
+
+import argparse
+import itertools
+import pathlib
+import subprocess
+import sys
+import time
+
+import moves
+import harness
+from harness import wait_until
+
+TAG = "stepped"
+NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
+STEPS = "look measure record begin accept mark confirm send confirm clear record take tell settle record".split()  # cluster/moves/plan.c
+FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "replace"), ("source", "target"))] + ["kill_leader"]
+
+
+class Breakpoint:
+    """The process halts when it has done so many steps, until release()."""
+
+    def __init__(self, process, steps):
+        orders = ["break kw_moves_done_step", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
+        orders += ["shell echo halted; read line", "detach"]
+        argv = ["gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
+        argv += [word for order in orders for word in ("-ex", order)]
+        self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        said = self.hear("attached")
+        assert "Breakpoint 1 at" in said and "ptrace" not in said, said
+
+    def hear(self, word):
+        """Answers what gdb has said before."""
+        return "".join(itertools.takewhile(lambda line: line.strip() != word, self.gdb.stdout))
+
+    def wait(self):
+        said = self.hear("halted")
+        assert "Breakpoint 1" in said, said
+
+    def release(self):
+        self.gdb.communicate()
+
+
+class Run(moves.Run):
+    def __init__(self):
+        super().__init__(0, 1)
+        with self.proxies[0].client() as c:
+            c.ok("MSET", *(word for name in NAMES for word in (name, name)))
+
+    def wait_moved(self):
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), moves.COMMAND_S, "the end of the move")
+
+    def wait_replaced(self, node):
+        wait_until(lambda: node.addr not in [row["address"] for row in self.shards()], 30, "the failover")
+
+    # ---- each fault begins while the leader is halted; behind its `yield` that goes on
+
+    def kill(self, node, *_):
+        node.proc.kill()
+        yield
+        node.proc.wait()
+        if node in self.cluster.nodes:
+            self.wait_replaced(node)
+        node.start()
+
+    def freeze(self, node, *_):
+        """It wakes up as a primary of the past, with commands in its sockets."""
+        node.freeze()
+        yield
+        self.wait_replaced(node)
+        self.wait_moved()
+        log = pathlib.Path(node.log_path)
+        logged = log.stat().st_size
+        node.thaw()
+        wait_until(lambda: node.info("replication")["role"] == "slave", 30, "the old primary to give way")
+        assert b"New configEpoch" not in log.read_bytes()[logged:], "it has tried to outbid its successor"
+
+    def replace(self, node, leader, target):
+        target("CLIENT", "PAUSE", 200, "WRITE")  # or the next steps would overtake the failover
+        leader.cmd("KEYWAY", "FAILOVER", node.addr)
+        yield
+        reply = leader.read()
+        assert node.info("replication")["role"] == "slave", "the old primary has not given way: %r" % reply
+
+    def fault_after(self, steps, fault):
+        leader, slot, (how, who) = self.meta.leader(), harness.slot_of(TAG), fault.split("_")
+        owner = next(place[2].decode() for first, last, place, *_ in leader.keyway("SLOTS") if first <= slot <= last)
+        shards = self.shards()
+        at = [row["id"] for row in shards].index(owner)
+        source, target = shards[at], shards[at - 1]
+        victim = {"source": self.node_of(source), "target": self.node_of(target), "leader": leader}[who]
+        with leader.raw() as first, leader.raw() as second:
+            doing = getattr(self, how)(victim, second, self.node_of(target))
+            halt = Breakpoint(leader.proc, steps)
+            first.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", target["id"])
+            halt.wait()
+            next(doing)
+            halt.release()
+            next(doing, None)
+        self.wait_healthy()
+        assert " moved=1 " in self.meta.leader().keyway("GET", "operations", "move").decode(), "the slot has not moved"
+        self.judge_slots()
+        self.judge_keys()
+        with self.proxies[0].client() as c:
+            assert c.ok("MGET", *NAMES) == NAMES, "keys of the slot are lost"
+
+
+def main():
+    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--only", nargs="+", choices=FAULTS, default=FAULTS)
+    options.add_argument("--steps", nargs="+", type=int, default=range(1, len(STEPS) + 1), help=", ".join("%d %s" % pair for pair in enumerate(STEPS, 1)))
+    options = options.parse_args()
+    run, passed = Run(), 0
+    try:
+        run.start_load()
+        for steps, fault in itertools.product(options.steps, options.only):
+            print("%8.1f %s after step %d, %s" % (time.monotonic() - run.began, fault, steps, STEPS[steps - 1]), flush=True)
+            run.fault_after(steps, fault)
+            if run.judge.failures:
+                break
+            passed += 1
+        run.verdict()
+    except AssertionError as e:
+        run.judge.fail(str(e))
+    finally:
+        if run.judge.failures:
+            print(run.meta.tails(40))
+        run.close()
+    print("%d passed, %d failed, 0 skipped" % (passed, len(run.judge.failures)))
+    return 1 if run.judge.failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
