@@ -165,6 +165,21 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
     return gone;
 }
 
+/* Valkey meets lost peers again by itself: the node may be back under the id that the reset gave it. */
+static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                       const struct kw_cli_cluster *before, const char *address) {
+    struct kw_cli_cluster now = {0};
+    bool good = kw_cli_cluster_read(&now, link, &options->target, "node remove");
+    const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
+    if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
+        (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
+        bool emptied = reset(address, &options->login);
+        good = be_missed(link, options, kw_cli_map_text(back, "id"), &emptied);
+    }
+    kw_cli_cluster_deinit(&now);
+    return good;
+}
+
 static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                 const struct kw_cli_cluster *cluster, const redisReply *node) {
     const char *address = kw_cli_map_text(node, "address");
@@ -172,6 +187,7 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     bool emptied = reset(address, &options->login);
     if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
+    if (emptied && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied)
         kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", address);
     else
