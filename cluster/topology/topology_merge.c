@@ -12,7 +12,8 @@
  *      a later epoch. While views come from no more than half of the shards of the present topology, claims older
  *      than that topology change nothing: perhaps only nodes with old information can be reached.
  *   3. Roles. An owner of slots is a primary. For any other node the view with the highest epoch for it decides, and
- *      its own view before others.
+ *      its own view before others. One that calls itself a replica is believed: it shows the epoch of its primary,
+ *      which may be lower than what it had before.
  *   4. Failed nodes. More than half of the primaries that have a view of the node flag it FAIL. Exactly half suffice
  *      when the node does not answer us either. By Redis's rules a minority cannot set FAIL. PFAIL, a suspicion,
  *      does not count.
@@ -337,6 +338,11 @@ static void describe_nodes(struct merge *m) {
             }
             vote_address(node, line, own);
         }
+    }
+    for (size_t i = 0; i < m->entry_count; i++) {
+        const struct entry *e = &m->entries[i];
+        const struct kw_topo_view_node *line = &e->view->nodes[e->view->self];
+        if (e->used && !line->primary && !m->nodes[e->self].owns) m->nodes[e->self].role_from = line;
     }
 }
 

@@ -359,6 +359,19 @@ static void demoted_primary_becomes_replica(void **state) {
     kw_topology_unref(topo);
 }
 
+static void a_replica_is_believed_at_a_lower_epoch(void **state) {
+    struct kw_str old = {0}, own = {0};
+    (void)state;
+    line(&old, 'a', "myself,master", 0, 1, "0-16383");
+    line(&old, 'b', "master", 0, 9, "");
+    line(&own, 'a', "master", 0, 1, "0-16383");
+    line(&own, 'b', "myself,slave", 'a', 1, "");
+    struct kw_topo_view *views[] = {view_of(&old), view_of(&own)};
+    struct kw_topology *topo = merge_free(views, 2, NULL);
+    assert_false(node(topo, 'b')->primary);
+    kw_topology_unref(topo);
+}
+
 static void own_word_beats_hearsay(void **state) {
     struct kw_str out = {0};
     (void)state;
@@ -590,6 +603,7 @@ int main(void) {
         cmocka_unit_test(newest_epoch_wins),
         cmocka_unit_test(stale_minority_takes_nothing_back),
         cmocka_unit_test(demoted_primary_becomes_replica),
+        cmocka_unit_test(a_replica_is_believed_at_a_lower_epoch),
         cmocka_unit_test(own_word_beats_hearsay),
         cmocka_unit_test(ties_go_to_owner_then_votes_then_id),
         cmocka_unit_test(failed_needs_a_majority),
