@@ -486,7 +486,7 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_worl
     } else if (!progress->view_ms) {
         say(next, KW_DO_VIEW, (int)to, NULL);
     } else if (!is_primary(world, from)) {
-        give_up(next, world, from, to, "the map names another primary");
+        give_up(next, world, from, to, "it has no slots, or the map names another primary");
     } else if (progress->tried_ms && world->now_ms - progress->tried_ms < RETRY_MS) {
         wait_for(next, RETRY_MS);
     } else {

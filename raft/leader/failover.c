@@ -116,7 +116,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .health_ms = memory->health_ms,
             .relieved_ms = memory->relieved_ms,
             .asked_ms = probe ? probe->asked_ms : 0,
-            .info = probe && probe->info_ms ? &probe->info : NULL,
+            .info = probe && probe->info_ms && !memory->misled ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
         };
     }
@@ -243,6 +243,7 @@ static void conclude(struct kw_failover *failover) {
         if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
         kw_log(KW_LOG_WARNING, "failover: %s is the primary in place of %s", name_of(&failover->map->nodes[to]),
                name_of(&failover->map->nodes[from]));
+        memcpy(failover->memories[from].successor, failover->op.to, sizeof(failover->op.to));
         count_lost(failover, from, to);
     } else {
         kw_log(KW_LOG_WARNING, "failover: given up: %s",

@@ -15,9 +15,11 @@
 struct kw_failover_memory {
     enum kw_health health; /* by the majority */
     uint64_t health_ms, relieved_ms;
-    unsigned slots;                 /* that it owns by the map */
-    char tended[KW_RUN_ID_LEN + 1]; /* the run that has the settings of tend.h */
-    uint64_t astray_ms;             /* since when it does not follow its successor; 0: it does, or has none */
+    unsigned slots;                     /* that it owns by the map */
+    char tended[KW_RUN_ID_LEN + 1];     /* the run that has the settings of tend.h */
+    uint64_t astray_ms;                 /* since when it does not follow its successor; 0: it does, or has none */
+    char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has a copy of that shard; else "" */
+    bool misled;                        /* ... it has followed another shard meanwhile, and may have the keys of that */
 };
 
 struct kw_failover_waiter;

@@ -123,11 +123,6 @@ static const char *const scripts[KW_SCRIPTS] = {
                                        "  if i < #ARGV then redis.call('CLUSTER', 'SETSLOT', ARGV[i], 'STABLE') end\n"
                                        "  redis.call('CLUSTER', 'SETSLOT', ARGV[i], 'NODE', ARGV[2])\n"
                                        "end",
-    [KW_SCRIPT_ADD] = KW_EXPIRY_CHECK
-    "if not redis.call('INFO', 'replication'):find('role:master') then return {err = 'ERR it is a replica'} end\n"
-    "for i = 3, #ARGV do redis.pcall('CLUSTER', 'DELSLOTS', ARGV[i]) end\n"
-    "redis.call('CLUSTER', 'ADDSLOTS', unpack(ARGV, 3))\n"
-    "redis.call('CLUSTER', 'BUMPEPOCH')",
     [KW_SCRIPT_BUMP] = KW_EXPIRY_BUMP,
 };
 

@@ -42,7 +42,6 @@ enum kw_move_script {
     KW_SCRIPT_CLEAR,   /* spare, slots: how many keys are left */
     KW_SCRIPT_REPAIR,  /* at the target: spare, then state, key, value of the spare, ... */
     KW_SCRIPT_TAKE,    /* at the target: its id, slots; it owns them, and tells all others */
-    KW_SCRIPT_ADD,     /* the same for Valkey, without telling anybody */
     KW_SCRIPT_BUMP,    /* at the target: it gets the highest epoch */
     KW_SCRIPTS,
 };

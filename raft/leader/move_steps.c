@@ -304,22 +304,26 @@ static void clear(struct kw_moves *moves) {
 
 /* ---- who owns it */
 
-/* Its replicas still import the slots. It does not, so this raises no epoch however late it comes. */
-static void on_added(void *ctx, const redisReply *reply) {
+static void on_awake(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && moves->to.link;
+    bool good =
+        kw_moves_is_good(reply) && moves->to.link && kw_clock_us() - moves->doing_us < KW_MOVE_EXPIRE_MS * 1000ULL;
     if (good) set_slots(moves, &moves->to, &moves->op.window, "NODE", moves->to.id);
     kw_moves_answered(moves, good);
 }
 
-/* By a script, since it raises the target's epoch: see expiry.h. */
+/* By a script, since it raises the target's epoch: see expiry.h. Valkey can only be seen to be awake just before. */
 static void take(struct kw_moves *moves) {
     struct kw_move_call call = {0};
-    bool valkey = kw_moves_is_valkey(moves, &moves->to);
-    kw_moves_script(moves, &moves->to, &call, valkey ? KW_SCRIPT_ADD : KW_SCRIPT_TAKE);
+    if (kw_moves_is_valkey(moves, &moves->to)) {
+        kw_move_call_text(&call, "PING");
+        kw_moves_say(moves, &moves->to, &call, on_awake);
+        return;
+    }
+    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_TAKE);
     kw_move_call_text(&call, moves->to.id);
     kw_move_call_slots(&call, &moves->op.window);
-    kw_moves_say(moves, &moves->to, &call, valkey ? on_added : on_answer);
+    kw_moves_say(moves, &moves->to, &call, on_answer);
 }
 
 /* A node with a higher epoch would win where both claim a slot. */

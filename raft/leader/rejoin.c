@@ -3,6 +3,7 @@
 
 #include <hiredis/hiredis.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "base/base.h"
 #include "base/log.h"
@@ -60,4 +61,24 @@ void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned inde
                    node->port, primary->host, primary->port);
     (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv);
     kw_prober_ask(prober, node->id);
+}
+
+bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary) {
+    const struct kw_probe *one = kw_prober_find(prober, map->nodes[index].id);
+    const struct kw_probe *other = kw_prober_find(prober, map->nodes[primary].id);
+    return one && other && strcmp(one->info.link, "up") == 0 && strcmp(one->info.replid, other->info.replid) == 0;
+}
+
+void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary) {
+    static const char script[] = KW_EXPIRY_CHECK "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
+    static struct kw_log_limit limit;
+    const struct kw_map_node *node = &map->nodes[index], *home = &map->nodes[primary];
+    const struct kw_probe *probe = kw_prober_find(prober, node->id);
+    char expiry[24];
+    const char *argv[] = {"EVAL", script, "0", expiry, home->id};
+    if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_prober_find(prober, home->id))) return;
+    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
+    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back in another shard, and is made a replica of %s:%u",
+                   node->host, node->port, home->host, home->port);
+    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv);
 }

@@ -1,7 +1,7 @@
 /*
  * A replaced primary that is back follows its successor by itself, as Redis has it, but not where its slots have gone
  * to several others meanwhile: then it stays a primary without slots, and its shard lacks a replica that the map names.
- * So the leader makes it one.
+ * So the leader makes it one. Or it follows a new shard that has got some of its slots, and is turned back.
  */
 #ifndef KW_RAFT_LEADER_REJOIN_H
 #define KW_RAFT_LEADER_REJOIN_H
@@ -18,5 +18,10 @@ bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *ma
  * be repeated for as long as it is astray.
  */
 void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index);
+
+/* Whether node `index` is in sync with node `primary`. */
+bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary);
+/* Makes a replica follow that node. */
+void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary);
 
 #endif

@@ -233,9 +233,12 @@ class Run:
         self.freeze(self.node("primary"), 3)
 
     def planned(self):
+        node, excuses = self.node("primary"), ["did not catch up", "leadership was lost"]
+        if node not in self.cluster.nodes[:6]:  # of a shard that comes and goes: moves.py
+            excuses.append("it has no slots")
         with self.meta.raw() as c:
-            reply = c("KEYWAY", "FAILOVER", self.node("primary").addr)
-        if isinstance(reply, ReplyError) and not any(why in reply.text for why in ("did not catch up", "leadership was lost")):
+            reply = c("KEYWAY", "FAILOVER", node.addr)
+        if isinstance(reply, ReplyError) and not any(why in reply.text for why in excuses):
             self.judge.fail("a planned failover in a healthy cluster: %r" % reply)
 
     def kill_leader(self):

@@ -9,7 +9,9 @@ its expiry. The leader of the metadata service, the old owner and the new one di
 
 import json
 import os
+import pathlib
 import pty
+import re
 import subprocess
 import threading
 import time
@@ -406,6 +408,18 @@ class Moves(harness.ProxyTest):
             node.freeze()
 
         self.stay_away(leave, Server.thaw)
+
+    def test_an_old_primary_returns_to_the_wrong_shard(self):
+        """As it does when the last of its slots that it hears of are all that a new shard has."""
+
+        def come_back(node):
+            path = pathlib.Path(node.dir, "nodes.conf")
+            wrong = next(row for row in self.primaries() if re.search(row["id"] + r" \S+ master", path.read_text()))
+            path.write_text(re.sub(r"myself,master\S* - (.*connected).*", r"myself,slave %s \1" % wrong["id"], path.read_text()))
+            node.start()
+            wait_until(lambda: not wrong["address"].endswith(":" + node.info("replication")["master_port"]), 30, "it to be turned back")
+
+        self.stay_away(Server.kill, come_back)
 
     def stay_away(self, leave, come_back):
         """Redis leaves it a primary without slots then."""
