@@ -151,6 +151,7 @@ class Reader(data.Client):
 
 class Run:
     DIRECTIVES = {}  # of the proxies
+    META_DIRECTIVES = {}
 
     def __init__(self, seed, durable, network=None):
         """`network`: each process has a host of its own, and there are faults between them."""
@@ -160,7 +161,7 @@ class Run:
         self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
         machines = [network.host() for _ in range(11)] if network else [harness.LOCAL] * 11
         self.cluster = harness.Cluster(3, 1, node_timeout=GOSSIP_MS, machines=machines[:6])
-        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS}, machines=machines[6:9])
+        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[6:9])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000, **self.DIRECTIVES}
         if durable:

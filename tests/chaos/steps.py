@@ -28,7 +28,7 @@ class Breakpoint:
     def __init__(self, process, steps):
         orders = ["break kw_moves_done_step", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
         orders += ["shell echo halted; read line", "detach"]
-        argv = ["gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
+        argv = ["timeout", "60", "gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
         argv += [word for order in orders for word in ("-ex", order)]
         self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         said = self.hear("attached")
@@ -40,13 +40,15 @@ class Breakpoint:
 
     def wait(self):
         said = self.hear("halted")
-        assert "Breakpoint 1" in said, said
+        assert "Breakpoint 1" in said, "the move has not come so far: " + said
 
     def release(self):
         self.gdb.communicate()
 
 
 class Run(moves.Run):
+    META_DIRECTIVES = {"election-timeout": 3000}  # the leader stands still while gdb attaches
+
     def __init__(self):
         super().__init__(0, 1)
         with self.proxies[0].client() as c:
