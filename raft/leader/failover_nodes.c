@@ -75,8 +75,10 @@ void kw_failover_tend(struct kw_failover *failover) {
     }
 }
 
-/* Watches a replaced primary until it is a replica of its own shard. Returns the primary of that while it follows
- * another; else -1. */
+/*
+ * Watches a replaced primary until it is a replica of its own shard. Returns the primary of that shard while it follows
+ * another one; else -1.
+ */
 static int way_home(struct kw_failover *failover, unsigned index) {
     struct kw_failover_memory *memory = &failover->memories[index];
     const struct kw_map *map = failover->map;

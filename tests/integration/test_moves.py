@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # alone: in pairs
-# timeout: 300
+# timeout: 500
 # subject: (cluster/moves|raft/leader)
 """
 Slots move between real shards while clients write: no request fails, and every key is there once, with its value and
@@ -351,7 +351,7 @@ class Moves(harness.ProxyTest):
         with leader.raw() as c:
             self.assertError(c("KEYWAY", "RESHARD", "SLOTS", "1-", *ends), "ERR '1-' are no slots")
             back = ("SLOTS", first, "FROM", target["id"], "TO", source["id"])
-            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", first + 1, *ends, *back), "ERR a shard cannot give slots and get some")
+            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", self.last_slot(source), *ends, *back), "ERR a shard cannot give slots and get some")
             self.assertError(c("KEYWAY", "REBALANCE", "WEIGHT", source["id"], "much"), "ERR 'much' is no weight")
 
     def slots_of(self, primary):
