@@ -66,7 +66,8 @@ void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned inde
 bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary) {
     const struct kw_probe *one = kw_prober_find(prober, map->nodes[index].id);
     const struct kw_probe *other = kw_prober_find(prober, map->nodes[primary].id);
-    return one && other && strcmp(one->info.link, "up") == 0 && strcmp(one->info.replid, other->info.replid) == 0;
+    return one && other && kw_node_info_is_replica(&one->info) && !kw_node_info_is_replica(&other->info) &&
+           strcmp(one->info.replid, other->info.replid) == 0;
 }
 
 void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary) {

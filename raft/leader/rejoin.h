@@ -19,7 +19,7 @@ bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *ma
  */
 void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index);
 
-/* Whether node `index` is in sync with node `primary`. */
+/* Whether node `index` has copied node `primary`, which may have died since. */
 bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary);
 /* Makes a replica follow that node. */
 void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary);

@@ -418,10 +418,14 @@ class Moves(harness.ProxyTest):
             path.write_text(re.sub(r"myself,master\S* - (.*connected).*", r"myself,slave %s \1" % wrong["id"], path.read_text()))
             node.start()
             wait_until(lambda: not wrong["address"].endswith(":" + node.info("replication")["master_port"]), 30, "it to be turned back")
+            wait_until(lambda: node.info("replication")["master_link_status"] == "up", 30, "its copy")
+            (primary,) = [n for n in self.cluster.nodes if n.port == int(node.info("replication")["master_port"])]
+            primary.kill()  # before the leader has seen that copy
+            wait_until(lambda: self.share(node.id) > 0, 30, "it to take over")
 
-        self.stay_away(Server.kill, come_back)
+        self.stay_away(Server.kill, come_back, follows=False)
 
-    def stay_away(self, leave, come_back):
+    def stay_away(self, leave, come_back, follows=True):
         """Redis leaves it a primary without slots then."""
         old, other, third = self.primaries()
         node = next(node for node in self.cluster.nodes if node.addr == old["address"])
@@ -432,9 +436,10 @@ class Moves(harness.ProxyTest):
             code, out, err = self.cli("reshard", "--slots", "10", "--from", source["id"], "--to", target["id"])
             self.assertEqual((code, err), (0, ""), out)
         come_back(node)
-        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the old primary to follow the new one")
-        wait_until(lambda: node("DBSIZE") == self.keys_at(fresh), 10, "it to have all keys")
-        self.assertEqual("%(master_host)s:%(master_port)s" % node.info("replication"), fresh["address"])
+        if follows:
+            wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the old primary to follow the new one")
+            wait_until(lambda: node("DBSIZE") == self.keys_at(fresh), 10, "it to have all keys")
+            self.assertEqual("%(master_host)s:%(master_port)s" % node.info("replication"), fresh["address"])
         self.check_whole()
 
     def test_the_successor_had_missed_some_slots(self):
