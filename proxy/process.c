@@ -489,7 +489,8 @@ static void spread_databases(const struct kw_settings *settings) {
 }
 
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
-    struct kw_process *process = kw_calloc(1, sizeof(*process));
+    static struct kw_process only; /* a start that fails leaves its parts to the end of the process */
+    struct kw_process *process = &only;
     process->server.cfg = cfg;
     process->server.meta_nodes = settings->meta_nodes;
     process->server.meta_secret = settings->meta_secret;
@@ -557,6 +558,6 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_free(process->server.workers);
     uv_mutex_destroy(&process->server.mailbox_lock);
     uv_loop_close(&process->loop);
-    kw_free(process);
+    memset(process, 0, sizeof(*process)); /* so that a leak checker sees what was forgotten */
     return 0;
 }
