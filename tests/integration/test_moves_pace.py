@@ -90,6 +90,11 @@ class Pace(harness.ProxyTest):
         names = self.source("CLUSTER", "GETKEYSINSLOT", self.slot, KEYS)
         self.expected -= self.source("DEL", *(name for name in names if name.startswith(b"{late}")))
 
+    def test_values_travel_uncompressed(self):
+        self.begin("plain")
+        (spare,) = self.source("KEYS", "keyway:*")
+        self.assertIn(b"compressible" * 9, b"".join(self.source("HVALS", spare)))
+
     def test_a_full_node_gives_its_keys_away(self):
         self.addCleanup(lambda: self.source("CONFIG", "SET", "maxmemory", 0))
         self.begin("full", full=True)
