@@ -6,6 +6,12 @@
 #include <string.h>
 #include <strings.h>
 
+long long kw_signed_digits(const char *at, const char *end) {
+    char text[24] = "";
+    for (size_t i = 0; at < end && i < sizeof(text) - 1; i++) text[i] = *at++;
+    return strtoll(text, NULL, 10);
+}
+
 bool kw_arg_is(const struct kw_arg *arg, const char *word) {
     return arg->data && arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
 }

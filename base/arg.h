@@ -28,6 +28,9 @@ static inline size_t kw_digits(const char *at, const char *end) {
     return at > first ? number : SIZE_MAX;
 }
 
+/* As strtoll(), for bytes that need not end with a NUL: the number that begins at `at`, or 0. */
+long long kw_signed_digits(const char *at, const char *end);
+
 /* Whether the argument is `word`, ignoring case. */
 bool kw_arg_is(const struct kw_arg *arg, const char *word);
 /* The same as a server compares the options of a command: whatever follows a NUL does not count. */

@@ -350,9 +350,9 @@ void kw_prober_ask(struct kw_prober *prober, const char *id) {
 }
 
 int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
-                      const char **argv) {
+                      const char **argv, const size_t *argv_len) {
     struct place *place = find(prober, id);
-    return place && place->link ? kw_control_link_command(place->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
+    return place && place->link ? kw_control_link_command(place->link, fn, ctx, argc, argv, argv_len) : KW_EUNREACHABLE;
 }
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {

@@ -55,7 +55,7 @@ const struct kw_probe *kw_prober_find(const struct kw_prober *prober, const char
 void kw_prober_ask(struct kw_prober *prober, const char *id);
 /* Sends a command on the node's connection; see kw_control_link_command. KW_EUNREACHABLE also for an unknown node. */
 int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
-                      const char **argv);
+                      const char **argv, const size_t *argv_len);
 /* `closed` runs from the loop, when all memory is freed. */
 void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
 

@@ -2,7 +2,6 @@
 #include "lua/across/calls.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -154,7 +153,7 @@ static char take_header(struct cursor *in, long long *number, const char **line)
     }
     char type = *in->at;
     *line = in->at + 1;
-    *number = strtoll(in->at + 1, NULL, 10);
+    *number = kw_signed_digits(in->at + 1, lf);
     in->at = lf + 1;
     return type;
 }
@@ -185,7 +184,7 @@ static struct kw_arg take(struct cursor *in) {
 
 static long long take_number(struct cursor *in) {
     struct kw_arg arg = take(in);
-    return in->bad ? 0 : strtoll(arg.data, NULL, 10);
+    return in->bad ? 0 : kw_signed_digits(arg.data, arg.data + arg.len);
 }
 
 /* Room for `count` items, if the rest of the reply may have so many. */

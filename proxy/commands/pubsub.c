@@ -2,7 +2,6 @@
  * SUBSCRIBE and related commands. PUBSUB asks every node for its subscriptions, and counts the clients of this proxy in
  * place of its own subscriptions.
  */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -81,7 +80,7 @@ static char *flat_reply(const struct kw_request *part, size_t *len) {
 static long long take_number(const char **at, const char *end) {
     const char *lf = memchr(*at, '\n', (size_t)(end - *at));
     if (!lf) return -1;
-    long long value = strtoll(*at + 1, NULL, 10);
+    long long value = kw_signed_digits(*at + 1, lf);
     *at = lf + 1;
     return value;
 }

@@ -5,7 +5,6 @@
  */
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -217,7 +216,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     } else if (reply[0] != ':') {
         fail(follow, reply + 1, len - 1);
     } else {
-        change->version = strtoull(reply + 1, NULL, 10);
+        change->version = kw_digits(reply + 1, reply + len);
         change->step = KW_CHANGE_ASKS;
         ask(follow);
     }

@@ -10,7 +10,6 @@
 #include "proxy/request/abandoned.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -102,7 +101,7 @@ static struct kw_arg *scalars(const char *text, size_t len, size_t *count) {
         const char *lf = memchr(at, '\n', (size_t)(end - at));
         if (!lf) break;
         struct kw_arg word = {at + 1, (size_t)(lf - at) - 2};
-        long long number = strtoll(at + 1, NULL, 10);
+        long long number = kw_signed_digits(at + 1, lf);
         at = lf + 1;
         if (type == '$') {
             if (number < 0 || end - at < number + 2) break;

@@ -13,6 +13,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/resp_cursor.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/recipe/recipe.h"
 
@@ -66,21 +67,12 @@ void kw_api_recipe_tick(struct kw_api *api) {
 
 /* ---- answers ---- */
 
-/* The next of the bulk strings at `*at`, own. */
-static char *take_text(const char **at) {
-    size_t len = kw_digits(*at + 1, *at + 24);
-    const char *text = strchr(*at, '\n') + 1;
-    *at = text + len + 2;
-    return kw_strndup(text, len);
-}
-
 static void publish(struct kw_api *api, const struct kw_recipe_answer *answer) {
-    const char *at = answer->messages.data;
-    for (unsigned i = 0; i < answer->message_count; i++) {
-        char *channel = take_text(&at), *text = take_text(&at);
-        kw_failover_publish(api->failover, channel, text);
-        kw_free(channel);
-        kw_free(text);
+    if (answer->message_count == 0) return;
+    struct kw_resp_cursor messages = {answer->messages.data, answer->messages.data + answer->messages.len};
+    struct kw_resp_item channel, text;
+    while (kw_resp_next(&messages, &channel) && kw_resp_next(&messages, &text)) {
+        kw_failover_publish(api->failover, &channel.at, &text.at);
     }
 }
 

@@ -366,7 +366,7 @@ const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, con
 
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv) {
-    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv)
+    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)
                                         : KW_EUNREACHABLE;
 }
 
@@ -401,12 +401,14 @@ static void on_published(void *ctx, const redisReply *reply) {
     (void)ctx, (void)reply;
 }
 
-void kw_failover_publish(struct kw_failover *failover, const char *channel, const char *text) {
-    const char *argv[] = {"PUBLISH", channel, text};
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
+    const char *argv[] = {"PUBLISH", channel->data, text->data};
+    const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
     if (!failover || !failover->prober) return;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const char *id = failover->map->nodes[i].id;
-        if (kw_prober_command(failover->prober, id, on_published, NULL, KW_ARRAY_LEN(argv), argv) == 0) return;
+        if (kw_prober_command(failover->prober, id, on_published, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0)
+            return;
     }
 }
 

@@ -13,6 +13,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "base/arg.h"
 #include "cluster/topology/prober.h"
 
 struct kw_failover;
@@ -67,7 +68,7 @@ const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
 
 /* Publishes at a Redis node that is connected, for all of them. Where there is none the message is lost. */
-void kw_failover_publish(struct kw_failover *failover, const char *channel, const char *text);
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
 
 /* Sends a command on the connection by which the node is watched; as kw_prober_command. */
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,

@@ -129,7 +129,7 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
     const char *script = KW_EXPIRY_BUMP, *argv[] = {"EVAL_RO", script, "0", expiry}; /* also while writes are paused */
     if (!probe) return false;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
-    return kw_prober_command(failover->prober, id, on_answer, failover, KW_ARRAY_LEN(argv), argv) == 0;
+    return kw_prober_command(failover->prober, id, on_answer, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
@@ -154,7 +154,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     }
     const char *argv[KW_ARRAY_LEN(commands[0].argv)];
     memcpy(argv, commands[action].argv, sizeof(argv));
-    return kw_prober_command(failover->prober, id, on_answer, failover, commands[action].argc, argv) == 0;
+    return kw_prober_command(failover->prober, id, on_answer, failover, commands[action].argc, argv, NULL) == 0;
 }
 
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {

@@ -59,7 +59,7 @@ void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned inde
     static struct kw_log_limit limit; /* it may refuse for a while */
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back, and is made a replica of %s:%u", node->host,
                    node->port, primary->host, primary->port);
-    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv);
+    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
     kw_prober_ask(prober, node->id);
 }
 
@@ -81,5 +81,5 @@ void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back in another shard, and is made a replica of %s:%u",
                    node->host, node->port, home->host, home->port);
-    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv);
+    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }

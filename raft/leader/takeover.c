@@ -83,7 +83,7 @@ int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct
     kw_str_append_text(&text, script);
     const char *argv[] = {"EVAL",        text.data,       "0", expiry, probe->info.run_id, window.data,
                           expected.data, kw_across_tags()};
-    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv) - !locks, argv);
+    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv) - !locks, argv, NULL);
     kw_str_deinit(&text);
     kw_str_deinit(&window);
     kw_str_deinit(&expected);

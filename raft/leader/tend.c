@@ -31,6 +31,6 @@ static void on_reply(void *ctx, const redisReply *reply) {
 void kw_tend(struct kw_prober *prober, const struct kw_probe *probe, bool ours) {
     for (size_t i = 0; i < KW_ARRAY_LEN(settings); i++) {
         const char *argv[] = {"CONFIG", "SET", settings[i].name, ours ? settings[i].ours : settings[i].theirs};
-        kw_prober_command(prober, probe->id, on_reply, (void *)&settings[i], KW_ARRAY_LEN(argv), argv);
+        kw_prober_command(prober, probe->id, on_reply, (void *)&settings[i], KW_ARRAY_LEN(argv), argv, NULL);
     }
 }

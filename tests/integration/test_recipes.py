@@ -119,8 +119,9 @@ class Commands(RecipeTest):
     def test_messages_reach_subscribers(self):
         listener = self.client(1)
         listener.ok("SUBSCRIBE", "released")
-        self.assertEqual(self.c("EVAL", "redis.call('publish', KEYS[2], ARGV[1]) return 7", 2, "lock:m", "released", "it"), 7)
-        self.assertEqual(listener.read(10), [b"message", b"released", b"it"])
+        for text in (b"it", b"packed\0\r\n\xff", b""):
+            self.assertEqual(self.c("EVAL", "redis.call('publish', KEYS[2], ARGV[1]) return 7", 2, "lock:m", "released", text), 7)
+            self.assertEqual(listener.read(10), [b"message", b"released", text])
 
     def test_a_proxy_with_another_prefix_ends(self):
         for prefix in ("locks:", ""):

@@ -652,8 +652,11 @@ static enum command command_of(const char **argv) {
 }
 
 typedef kw_control_link_reply_fn reply_fn;
-int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v);
-int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v) {
+int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
+                             const size_t *lens);
+int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
+                             const size_t *lens) {
+    (void)lens;
     static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
     int node = watched(to, id);
     if (node == NOBODY || !to->places[node].linked || c < 2) return KW_EUNREACHABLE;
