@@ -329,7 +329,8 @@ static void start_leader_work(struct kw_meta_server *server) {
 }
 
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings) {
-    struct kw_meta_server *server = kw_calloc(1, sizeof(*server));
+    static struct kw_meta_server only; /* a start that fails leaves its parts to the end of the process */
+    struct kw_meta_server *server = &only;
     server->cfg = cfg;
     server->settings = settings;
     uv_loop_init(&server->loop);
@@ -348,6 +349,6 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     kw_pidfile_remove(settings->pidfile);
     kw_tls_stop();
     uv_loop_close(&server->loop);
-    kw_free(server);
+    memset(server, 0, sizeof(*server)); /* so that a leak checker sees what was forgotten */
     return 0;
 }
