@@ -917,6 +917,14 @@ class Cluster:
 _REPORTS = ("AddressSanitizer", "LeakSanitizer", "ThreadSanitizer", "UndefinedBehaviorSanitizer", "runtime error:")
 
 
+def check_reports(who, log):
+    """Fails with the first report of a sanitizer in the log: its head, for that names the fault and the place."""
+    lines = log.splitlines()
+    for at, line in enumerate(lines):
+        if any(sign in line for sign in _REPORTS):
+            raise AssertionError("sanitizer report of %s:\n%s" % (who, "\n".join(lines[at:at + 60])))
+
+
 class Proxy:
     """
     keyway-proxy as a process. Directives are given as a dict (value: one string, or a list for several words of
@@ -1004,9 +1012,7 @@ class Proxy:
         return self.proc.wait(timeout * TIME_SCALE)
 
     def check_reports(self):
-        found = [line for line in self.log().splitlines() if any(r in line for r in _REPORTS)]
-        if found:
-            raise AssertionError("sanitizer report:\n%s" % self.log()[-8000:])
+        check_reports("keyway-proxy", self.log())
 
     def stop(self):
         """Ends it in an orderly way; the exit code must be 0 and the sanitizers must have nothing to say."""

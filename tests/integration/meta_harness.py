@@ -204,9 +204,7 @@ class MetaNode:
         return text
 
     def check_reports(self):
-        found = [line for line in self.log().splitlines() if any(r in line for r in harness._REPORTS)]
-        if found:
-            raise AssertionError("sanitizer report of node %d:\n%s" % (self.id, self.log()[-8000:]))
+        harness.check_reports("node %d" % self.id, self.log())
 
 
 class MetaCluster:

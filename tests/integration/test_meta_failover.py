@@ -303,6 +303,19 @@ class CutOff(Base):
     # Requests are held until the service is back, which a busy machine can delay.
     PROXY_DIRECTIVES = {"request-timeout": 15000}
 
+    @staticmethod
+    def wait_until_held(c, key):
+        """A GET of the client is left without an answer. The line in the log comes first: the workers hear of it after that."""
+        def held():
+            c.cmd("GET", key)
+            try:
+                c.read(0.5)
+            except socket.timeout:
+                return True
+            return False
+
+        wait_until(held, 20, "requests to be held")
+
     def test_a_proxy_that_may_be_cut_off_holds_writes(self):
         """Without the service, and with one primary of three: that one may have been replaced on the other side."""
         with self.proxy.client() as c:
@@ -315,10 +328,13 @@ class CutOff(Base):
             for node in others:
                 node.freeze()
             wait_until(lambda: "may be cut off" in self.proxy.log(), 20, "the proxy to notice")
+            self.wait_until_held(c, key)
             c.cmd("INCR", key)
+            with self.assertRaises(socket.timeout):
+                c.read(0.5)
             self.assertEqual(self.cluster.primary_of(0)("GET", key), b"2")
             others[0].thaw()
-            self.assertEqual(c.read(20), 3)
+            self.assertEqual((c.read(20), c.read(20)), (b"2", 3))
 
     def test_without_a_leader_a_metadata_node_is_no_proof(self):
         """The proxy follows one that is cut off as it is itself: neither of them hears what the others do."""
@@ -334,12 +350,13 @@ class CutOff(Base):
                 node.freeze()
             wait_until(lambda: "may be cut off" in proxy.log(), 20, "the proxy to notice")
             wait_until(lambda: proxy.info()["meta_node"] == self.meta.nodes[0].addr, 20, "it to follow the node that is left")
+            self.wait_until_held(c, key)
             c.cmd("INCR", key)
             with self.assertRaises(socket.timeout):
                 c.read(1)
             self.assertEqual(self.cluster.primary_of(0)("GET", key), b"1")
             others[0].thaw()
-            self.assertEqual(c.read(20), 2)
+            self.assertEqual((c.read(20), c.read(20)), (b"1", 2))
 
     def test_a_fence_outlives_the_service(self):
         """The next leader may go on, and promote another: what the old primary answers when it wakes up must be nobody's."""

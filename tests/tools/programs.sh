@@ -18,6 +18,7 @@ unsteady=()
 show_failure() {
     printf 'FAILED  %s (%s)\n' "$1" "${2#"$root"/}"
     grep -E -A 3 '^not ok |^(FAIL|ERROR): ' "$2" | head -n 20
+    grep -E -m 1 -A 12 'Sanitizer|runtime error:' "$2" | cut -c 1-200
     if [ -f "$2.end" ]; then printf 'exit code %s\n' "$(cut -d ' ' -f 1 "$2.end")"; fi
     grep -vE '^(ok [0-9]+|.* \.\.\. ok$)' "$2" | tail -n 60
 }
