@@ -140,12 +140,13 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
     } else if (pending->session) {
         bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
         KW_ASSERT(ok);
-        if (!is_idle(pending->api, call, &reply)) {
+        bool idle = is_idle(pending->api, call, &reply);
+        if (idle) append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
+        kw_str_deinit(&reply);
+        if (!idle) {
             submit(pending);
             return;
         }
-        append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
-        kw_str_deinit(&reply);
     }
     kw_api_pending_done(pending);
 }
