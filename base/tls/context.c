@@ -5,6 +5,7 @@
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/ssl.h>
+#include <openssl/x509v3.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -154,7 +155,19 @@ static bool set_common(struct build *build, const struct kw_tls_identity *identi
     return set_protocols(build) && set_ciphers(build) && set_authorities(build) && set_identity(build, identity);
 }
 
+/* OpenSSL notes a certificate's extensions in it at its first use: better now than when threads share it. */
+static void cache_extensions(SSL_CTX *ctx) {
+    STACK_OF(X509_OBJECT) *authorities = X509_STORE_get0_objects(SSL_CTX_get_cert_store(ctx));
+    for (int i = 0; i < sk_X509_OBJECT_num(authorities); i++) {
+        X509 *authority = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(authorities, i));
+        if (authority) (void)X509_get_extension_flags(authority);
+    }
+    X509 *own = SSL_CTX_get0_certificate(ctx);
+    if (own) (void)X509_get_extension_flags(own);
+}
+
 static SSL_CTX *finish(struct build *build, bool good) {
+    if (good) cache_extensions(build->ctx);
     ERR_clear_error(); /* what stayed in the queue would be blamed on the next connection of this thread */
     if (good) return build->ctx;
     SSL_CTX_free(build->ctx);
