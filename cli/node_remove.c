@@ -98,11 +98,30 @@ static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const st
     return missed;
 }
 
-/* Empties the removed node, and gives it a new id, so that it can be used again at once. */
-static bool reset(const char *address, const struct kw_cli_login *login) {
+/* The address of a dead node may have passed to another server. One that is alone and without slots has nothing to
+ * lose. */
+static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
+    unsigned self;
+    struct kw_topology *view = kw_cli_redis_node_topology(node, &self, NULL);
+    if (view == NULL) return false;
+    bool may = strcmp(view->nodes[self].id, id) == 0 || (view->node_count == 1 && view->nodes[self].slot_count == 0);
+    if (!may)
+        kw_report_progress("Another node answers at %s now, %s: it is left as it is.", node->name,
+                           view->nodes[self].id);
+    kw_topology_unref(view);
+    return may;
+}
+
+/* Empties the removed node, and gives it a new id, so that it can be used again at once. `id` NULL: whoever is there.
+ */
+static bool reset(const char *address, const char *id, const struct kw_cli_login *login) {
     char error[256];
     struct kw_cli_redis_node node;
     if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return false;
+    if (id != NULL && !may_be_reset(&node, id)) {
+        kw_cli_redis_node_close(&node);
+        return false;
+    }
     bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD");
     if (good)
         (void)kw_cli_redis_node_release(&node);
@@ -122,7 +141,7 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     bool ours = view != NULL && kw_cli_cluster_is_seen(cluster, view, self);
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
-    if (ours && reset(options->address, &options->login)) {
+    if (ours && reset(options->address, NULL, &options->login)) {
         kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", options->address);
         return KW_EXIT_OK;
     }
@@ -154,7 +173,7 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
         if (!gone && !*emptied && kw_cli_map_int(node, "reachable", 0) == 1)
-            *emptied = reset(options->address, &options->login);
+            *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
         if (!gone && kw_clock_ms() >= again_ms) {
             forget_again(&now, &options->login, id);
             again_ms = kw_clock_ms() + AGAIN_MS;
@@ -173,7 +192,7 @@ static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
         (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
-        bool emptied = reset(address, &options->login);
+        bool emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
         good = be_missed(link, options, kw_cli_map_text(back, "id"), &emptied);
     }
     kw_cli_cluster_deinit(&now);
@@ -185,7 +204,7 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
     unsigned missed = forget_everywhere(cluster, &options->login, id);
-    bool emptied = reset(address, &options->login);
+    bool emptied = reset(address, id, &options->login);
     if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied)

@@ -221,6 +221,22 @@ class Nodes(FailoverTest):
         self.good(self.remove(server), "is out of the cluster. It did not answer")
         self.assertNotIn(server.addr, self.primary(1)[1])
 
+    def test_who_has_the_address_of_a_dead_replica_is_left_alone(self):
+        stranger = Cluster(primaries=1, replicas=1)
+        self.addCleanup(stranger.stop)
+        stranger.nodes[0]("SET", "theirs", 1)
+        server, heir = self.fresh(), stranger.nodes[1]
+        self.good(self.add(server))
+        known = heir("CLUSTER", "MYID")
+        server.kill(signal.SIGKILL)
+        heir.kill()
+        heir.port = server.port  # its bus port is its own: the nodes do not meet it
+        heir.start()
+        wait_until(lambda: heir("DBSIZE") == 1, 20, "it to have its data")
+        done = self.remove(server)
+        self.assertEqual((heir("CLUSTER", "MYID"), heir("DBSIZE")), (known, 1))
+        self.good(done, "Another node answers at %s" % server.addr, "is out of the cluster")
+
     def test_what_is_no_new_node(self):
         primary, (replica,) = self.primary(1)
         self.gives(self.cli("node", "add", primary, "--replica-of", 1), FAILED, "is the primary of that shard itself")
