@@ -3,7 +3,7 @@ add_link_options(${KEYWAY_LINK_PARTS})
 # A test or target that defines __wrap_FUNCTION has it called wherever FUNCTION is, so that a part can be tried without
 # the process that it asks.
 function(kw_wrap target source)
-  file(STRINGS ${source} wrapped REGEX "__wrap_[a-z0-9_]+\\(.*{$")
+  file(STRINGS ${source} wrapped REGEX "^[a-z].*__wrap_[a-z0-9_]+\\(.*[{,]$")
   foreach(line ${wrapped})
     string(REGEX REPLACE ".*__wrap_([a-z0-9_]+).*" "\\1" function "${line}")
     target_link_options(${target} PRIVATE -Wl,--wrap=${function})
