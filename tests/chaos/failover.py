@@ -9,7 +9,7 @@ everything that was answered:
   taken its place: two primaries would have done that;
 * a counter lies between its acknowledged increments and those plus the ones in doubt; who reads it never sees less than what was
   acknowledged before;
-* after each fault each shard has one primary and a replica in sync, no failover is left, and both proxies serve all shards soon.
+* after each fault each shard has one primary and its replicas in sync, no failover is left, and both proxies serve all shards soon.
 
 The proxies run with `durable 1`, so that nothing acknowledged may be lost by any single failure; with --durable 0 losses are
 counted and shown, which proves that the faults are real. The seed is printed; it fixes which faults come. Ends with
@@ -152,6 +152,7 @@ class Reader(data.Client):
 class Run:
     DIRECTIVES = {}  # of the proxies
     META_DIRECTIVES = {}
+    REPLICAS = 1  # of each shard
 
     def __init__(self, seed, durable, network=None):
         """`network`: each process has a host of its own, and there are faults between them."""
@@ -159,14 +160,15 @@ class Run:
         self.judge, self.stop = self.make_judge(durable), threading.Event()
         self.net = network
         self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
-        machines = [network.host() for _ in range(11)] if network else [harness.LOCAL] * 11
-        self.cluster = harness.Cluster(3, 1, node_timeout=GOSSIP_MS, machines=machines[:6])
-        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[6:9])
+        self.founders = 3 * (1 + self.REPLICAS)  # Redis nodes at the start
+        machines = [network.host() if network else harness.LOCAL for _ in range(self.founders + 5)]
+        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, machines=machines[:-5])
+        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000, **self.DIRECTIVES}
         if durable:
             settings["durable"] = durable
-        self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[9:]]
+        self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[-2:]]
         self.clients = self.make_clients()
         self.done = dict.fromkeys(self.faults, 0)
         self.slowest = (0, "no fault")
@@ -187,14 +189,14 @@ class Run:
         nodes = self.nodes()
         return (
             self.meta.leader().keyway("OPS") == []
-            and sorted(node["role"] for node in nodes) == ["primary"] * 3 + ["replica"] * 3
+            and sorted(node["role"] for node in nodes) == ["primary"] * 3 + ["replica"] * 3 * self.REPLICAS
             and all(node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
             and all(n.info("replication").get("master_link_status", "up") == "up" for n in self.cluster.nodes)
             and all(n.info("persistence")["aof_rewrite_in_progress"] == "0" for n in self.cluster.nodes)
         )
 
     def wait_healthy(self):
-        wait_until(self.healthy, 60, "each shard to have a primary and a replica in sync")
+        wait_until(self.healthy, 60, "each shard to have a primary and its replicas in sync")
 
     def served(self):
         """Each proxy writes to each shard."""
@@ -235,7 +237,7 @@ class Run:
 
     def planned(self):
         node, excuses = self.node("primary"), ["did not catch up", "leadership was lost"]
-        if node not in self.cluster.nodes[:6]:  # of a shard that comes and goes: moves.py
+        if node not in self.cluster.nodes[:self.founders]:  # of a shard that comes and goes: moves.py
             excuses.append("it has no slots")
         with self.meta.raw() as c:
             reply = c("KEYWAY", "FAILOVER", node.addr)
@@ -292,9 +294,11 @@ class Run:
 
     def close(self):
         self.stop.set()
-        for proxy in self.proxies:
-            proxy.stop()
-        self.meta.close(check=False)
+        for end in [proxy.stop for proxy in self.proxies] + [self.meta.close]:
+            try:
+                end()
+            except AssertionError as e:
+                self.judge.fail(str(e))
         self.cluster.stop()
 
 
@@ -312,9 +316,11 @@ def main(run_of=Run, description=__doc__):
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--durable", type=int, default=1)
+    options.add_argument("--replicas", type=int, default=1, help="of each shard")
     options.add_argument("--no-cuts", action="store_true", help="no partitions: needs no rights")
     options.add_argument("--only", help="these faults, with commas between them")
     options = options.parse_args()
+    run_of.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)
     try:
         run = run_of(options.seed, options.durable, None if options.no_cuts else net.Net())

@@ -476,7 +476,12 @@ class Run:
 
     def close(self):
         self.stop.set()
-        self.cluster.close(check=False)
+        try:
+            for node in self.cluster.nodes:
+                node.check_reports()
+        except AssertionError as e:
+            self.judge.fail(str(e))
+        self.cluster.close(check=False)  # one whose disk was bad may end with an error
         self.relay.close()
 
 
@@ -509,6 +514,7 @@ def main(run_of=Run, about=__doc__):
     finally:
         run.close()
     judge = run.judge
+    good = good and not judge.failures
     print("%s, %d attempts repeated, %d bytes lost in partitions" % (judge.summary(), judge.retries, run.relay.lost_bytes))
     print("%d passed, %d failed, %d skipped" % (sum(run.done.values()) if good else 0, len(judge.failures), skipped))
     return 0 if good else 1

@@ -104,7 +104,7 @@ class Run(failover.Run):
         super().__init__(seed, durable)
         self.judge = MovesJudge(durable)
         self.clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
-        self.spares = [self.spare(name) for name in ("spare", "spare replica")]
+        self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
         self.command = None  # the tool, as long as it runs
         self.faults = FAULTS
@@ -115,7 +115,7 @@ class Run(failover.Run):
             assert set(written) == {b"OK"}, written
 
     def spare(self, name):
-        folder = os.path.join(self.cluster.dir, name.replace(" ", "-"))
+        folder = os.path.join(self.cluster.dir, name)
         os.mkdir(folder)
         return harness.Server(None, folder, self.cluster.nodes[0].config, cluster=True).start()
 
@@ -132,13 +132,13 @@ class Run(failover.Run):
         replicas = [row["primary"] for row, _ in members if row["role"] == "replica"]
         return (
             self.meta.leader().keyway("OPS") == []
-            and sorted(primaries) == sorted(replicas)
+            and sorted(primaries * self.REPLICAS) == sorted(replicas)
             and all(row["reachable"] == 1 and row["failed"] == 0 for row, _ in members)
             and harness.replicas_online([node for _, node in members]) == len(replicas)
         )
 
     def has_spares(self):
-        return len(self.nodes()) > 6
+        return len(self.nodes()) > self.founders
 
     def node_of(self, row):
         return next(node for other, node in self.members() if other["id"] == row["id"])
@@ -149,10 +149,11 @@ class Run(failover.Run):
         return [row for row in self.nodes() if row["role"] == "primary"]
 
     def add(self):
-        return ["shard", "add", self.spares[0].addr, "--replica", self.spares[1].addr, "--large"]
+        replicas = [word for spare in self.spares[1:] for word in ("--replica", spare.addr)]
+        return ["shard", "add", self.spares[0].addr, *replicas, "--large"]
 
     def remove(self):
-        """Of the two spares whichever leads; they are empty afterwards."""
+        """Of the spares whichever leads; they are empty afterwards."""
         return ["shard", "remove", self.spares[0].addr, "--large"]
 
     def reshard(self):
@@ -324,8 +325,10 @@ def main():
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--durable", type=int, default=1)
+    options.add_argument("--replicas", type=int, default=1, help="of each shard")
     options.add_argument("--only", help="these faults, with commas between them")
     options = options.parse_args()
+    Run.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)
     run = Run(options.seed, options.durable)
     if options.only:

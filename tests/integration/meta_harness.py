@@ -69,6 +69,7 @@ class MetaNode:
         self.program = bin_path("keyway-meta")
         self.proc = None
         self.frozen = False
+        self.crashes = []  # of earlier processes: heal() starts whatever is dead, and must not hide why
         os.makedirs(directory, exist_ok=True)
 
     @property
@@ -105,6 +106,7 @@ class MetaNode:
     def start(self, wait=True):
         """Starts the process; with `wait` until it answers."""
         assert not self.alive()
+        self.crashes += self.crash()
         with open(os.path.join(self.dir, "stderr"), "ab") as err:
             self.proc = self.machine.spawn(self.argv(), err, err, cwd=self.dir, env=self.env)
         self.frozen = False
@@ -203,8 +205,18 @@ class MetaNode:
                     text += f.read()
         return text
 
+    def crash(self):
+        """How the process has crashed, as a list of one text or none."""
+        if self.proc is None or -(self.proc.poll() or 0) not in (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE):
+            return []
+        return ["node %d ended with %d: %s" % (self.id, self.proc.returncode, self.log()[-2000:])]
+
     def check_reports(self):
+        """None of its processes has crashed, and the sanitizers are silent."""
         harness.check_reports("node %d" % self.id, self.log())
+        crashes = self.crashes + self.crash()
+        if crashes:
+            raise AssertionError(crashes[0])
 
 
 class MetaCluster:
