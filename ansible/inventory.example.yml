@@ -36,7 +36,7 @@ all:
         two: { keyway_meta_id: 2 }
         three: { keyway_meta_id: 3 }
 
-    # Better on machines of their own: a primary that dies together with a proxy is replaced five seconds later.
+    # Better on machines of their own: a primary that dies together with a proxy is replaced 1.4 s later.
     keyway_proxies:
       hosts:
         four:

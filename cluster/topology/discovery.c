@@ -22,6 +22,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/topology/discovery_internal.h"
+#include "cluster/topology/lease.h"
 #include "cluster/topology/topology_internal.h"
 
 enum {
@@ -40,6 +41,7 @@ enum {
 
 static void on_round(uv_timer_t *timer);
 static void on_merge(uv_timer_t *timer);
+static void schedule_merge(struct kw_discovery *d);
 
 /* ---- peers ---- */
 
@@ -160,6 +162,7 @@ static void on_round(uv_timer_t *timer) {
     /* Who ordered the fence seems to be gone for good. */
     bool forgotten = d->fenced[0] && d->majority && d->round_began_ms - d->majority_ms >= FENCE_MAX_MS;
     if (forgotten) kw_discovery_fence(d, NULL, false, NULL, NULL);
+    if (d->unconfirmed) schedule_merge(d);
     d->soon = false;
     d->waiting = 0;
     if (count_views(d) == 0) ensure_seeds(d);
@@ -223,12 +226,32 @@ static struct kw_topology *standalone_map(const struct kw_discovery *d) {
     return topo;
 }
 
-static void mark_fenced(const struct kw_discovery *d, struct kw_topology *topo) {
-    unsigned answer = 0;
-    for (unsigned i = 0; i < topo->node_count; i++) {
-        answer += topo->nodes[i].slot_count > 0 && topo->nodes[i].reachable;
+static bool has_answered_since(const struct kw_discovery *d, const struct kw_topo_node *node, uint64_t since_ms) {
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        const struct kw_disc_peer *peer = d->peers[i];
+        if (peer->view && peer->answered_ms >= since_ms && strcmp(kw_topo_view_self_id(peer->view), node->id) == 0)
+            return true;
     }
-    bool cut_off = d->majority && 2 * answer <= topo->primary_count;
+    return false;
+}
+
+/* That a link is dead shows only after its timeout, which is too late for the lease. So the nodes must answer anew. */
+static bool is_cut_off(struct kw_discovery *d, const struct kw_topology *topo) {
+    unsigned reachable = 0, confirmed = 0;
+    d->unconfirmed = false;
+    if (!d->majority) return false;
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        if (topo->nodes[i].slot_count == 0 || !topo->nodes[i].reachable) continue;
+        reachable++;
+        confirmed += topo->standalone || has_answered_since(d, &topo->nodes[i], d->majority_ms);
+    }
+    if (2 * reachable <= topo->primary_count) return true;
+    d->unconfirmed = 2 * confirmed <= topo->primary_count;
+    return d->unconfirmed && kw_clock_ms() - d->majority_ms >= KW_LEASE_CONFIRM_MS;
+}
+
+static void mark_fenced(struct kw_discovery *d, struct kw_topology *topo) {
+    bool cut_off = is_cut_off(d, topo);
     for (unsigned i = 0; i < topo->node_count; i++) {
         bool named = strcmp(topo->nodes[i].id, d->fenced) == 0;
         topo->nodes[i].fenced = cut_off || (named && !d->leaving);

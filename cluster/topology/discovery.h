@@ -82,7 +82,8 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
 
 /*
  * While `on`, nothing is sent to any node unless a majority of the primaries answers: then a primary that was replaced
- * meanwhile cannot be the only one that is heard. For times without the metadata service.
+ * meanwhile cannot be the only one that is heard. For times without the metadata service. The first answers must
+ * come within KW_LEASE_CONFIRM_MS (lease.h).
  */
 void kw_discovery_need_majority(struct kw_discovery *d, bool on);
 

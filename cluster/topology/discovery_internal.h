@@ -27,6 +27,7 @@ struct kw_disc_peer {
     bool complained; /* the present failure is in the log */
     bool closing;
     uint64_t asked_round;
+    uint64_t answered_ms;       /* when CLUSTER NODES was answered last */
     uint64_t left_out_since_ms; /* since when it is not in the topology; 0: it is */
     struct kw_topo_view *view;  /* own; its latest view; NULL while the link is down */
     char server_name[16];
@@ -53,6 +54,7 @@ struct kw_discovery {
     bool leaving;                    /* it is only that */
     bool majority;                   /* see kw_discovery_need_majority */
     uint64_t majority_ms;            /* since when */
+    bool unconfirmed;                /* most primaries have not answered since then: each round ends with a merge */
     void (*fence_done)(void *ctx);   /* NULL: nobody waits for it */
     void *fence_ctx;
     uint64_t version;

@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
@@ -111,6 +112,7 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     if (peer->asked_round == peer->d->round) peer->d->waiting--;
     if (!reply) return; /* the link is down: on_down reports it, or we are closing */
     peer->decided = true;
+    peer->answered_ms = kw_clock_ms();
     if (peer->stranger) return;
     bool changed = take_nodes(peer, reply);
     kw_disc_peer_done(peer, changed);

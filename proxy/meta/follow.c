@@ -255,7 +255,7 @@ static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
     watch_leader(facts);
     /* A node without a leader does not hear of fences either. */
-    kw_discovery_need_majority(follow->discovery, !facts->up || facts->leader_id == 0);
+    kw_discovery_need_majority(follow->discovery, !facts->up || facts->overdue || facts->leader_id == 0);
     uv_mutex_lock(&follow->lock);
     follow->facts = *facts;
     uv_mutex_unlock(&follow->lock);

@@ -1,6 +1,6 @@
 /*
  * Opening and closing the API, its listeners, and its part in each loop turn: replies are written in the prepare phase,
- * before the loop waits again. Once a second it sends heartbeats to watchers, removes proxies that have gone silent,
+ * before the loop waits again. It sends heartbeats to watchers; once a second it removes proxies that have gone silent,
  * and gives memory back.
  */
 #include "raft/api/api.h"
@@ -17,6 +17,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
+#include "cluster/topology/lease.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/status/status.h"
 
@@ -53,13 +54,17 @@ static void on_tick(uv_timer_t *timer) {
     kw_api_unslow(api);
     if (!api->replica) return;
     watch_leader(api);
-    kw_api_watch_alive(api);
     kw_api_proxies_tick(api);
     kw_api_recipe_tick(api);
     kw_api_scripts_tick(api);
     kw_api_families_tick(api);
     kw_api_counts_tick(api);
     kw_api_reports_tick(api);
+}
+
+static void on_heartbeat(uv_timer_t *timer) {
+    struct kw_api *api = timer->data;
+    if (api->replica && api->watchers) kw_api_watch_alive(api);
 }
 
 static void take_connection(uv_stream_t *listener, int status, bool tls) {
@@ -142,8 +147,9 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     uv_prepare_init(loop, &api->flush);
     uv_idle_init(loop, &api->awake);
     uv_timer_init(loop, &api->tick);
-    api->flush.data = api->awake.data = api->tick.data = api;
-    api->open_handles = 3;
+    uv_timer_init(loop, &api->heartbeat);
+    api->flush.data = api->awake.data = api->tick.data = api->heartbeat.data = api;
+    api->open_handles = 4;
     *out = api;
     int err = open_port(api, options->settings->port, on_plain_connection, why, why_size);
     return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
@@ -159,6 +165,7 @@ void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_obse
     if (leases) kw_leases_listen(leases, kw_api_lock_event, api);
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
+    uv_timer_start(&api->heartbeat, on_heartbeat, KW_LEASE_ALIVE_MS, KW_LEASE_ALIVE_MS);
     kw_api_applied(api);
     kw_api_role(api);
 }
@@ -227,4 +234,5 @@ void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx) {
     uv_close((uv_handle_t *)&api->flush, on_handle_closed);
     uv_close((uv_handle_t *)&api->awake, on_handle_closed);
     uv_close((uv_handle_t *)&api->tick, on_handle_closed);
+    uv_close((uv_handle_t *)&api->heartbeat, on_handle_closed);
 }

@@ -174,7 +174,7 @@ struct kw_api {
     unsigned listener_count;
     uv_prepare_t flush;
     uv_idle_t awake; /* active: the loop must not block, something is to be written */
-    uv_timer_t tick;
+    uv_timer_t tick, heartbeat;
     struct kw_api_options options;
     struct kw_replica *replica;   /* borrowed; NULL: not yet, or not any more */
     struct kw_observer *observer; /* borrowed */

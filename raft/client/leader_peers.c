@@ -3,9 +3,9 @@
  *
  *   AWAY --timer--> CONNECTING --open--> GREETING (HELLO 3, KEYWAY TAGGED) --both answered--> UP
  *
- * Every node that is up says who leads, once a second and when that changes. The highest term is right: a leader that
- * is frozen or cut off does not know of the next one. What can fail: a node is down, silent, or refuses the secret; it
- * is tried again after a pause that grows. Everything else is the business of leader_client.c.
+ * Every node that is up says who leads, as a sign of life and when that changes. The highest term is right: a leader
+ * that is frozen or cut off does not know of the next one. What can fail: a node is down, silent, or refuses the
+ * secret; it is tried again after a pause that grows. Everything else is the business of leader_client.c.
  */
 #include <string.h>
 
@@ -21,7 +21,7 @@ enum {
     PAUSE_MIN_MS = 10,
     PAUSE_MAX_MS = 1000,
     CONNECT_MS = 1000,
-    SILENT_MS = 3500, /* a node is heard once a second */
+    SILENT_MS = 3500, /* many signs of life have not come by then */
     FORGETFUL_MS =
         3000, /* without a leader for so long, terms may count from the beginning: the service is a new one */
 };

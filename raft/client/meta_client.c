@@ -7,7 +7,8 @@
  * bytes that are no map. A round through all nodes takes 50 ms a step at first, later up to 1 s. One timer serves all
  * deadlines. Registering finds the leader: after a NOTLEADER the client moves its link there, once no reply is awaited
  * on the old one. It moves at most about once a second and avoids for a while an address that did not answer, so that
- * two nodes that name each other, or an address that cannot be reached from here, do no harm.
+ * two nodes that name each other, or an address that cannot be reached from here, do no harm. It also moves on from a
+ * node that knows no leader, or whose signs of life are overdue.
  *
  * HELLO 3 marks pushes with ">"; for callers that want RESP2 replies are
  * converted.
@@ -23,6 +24,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/backoff.h"
+#include "cluster/topology/lease.h"
 #include "raft/client/meta_calls.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_link.h"
@@ -63,10 +65,10 @@ struct kw_meta_client {
     uv_timer_t timer;
     struct kw_meta_link *link; /* own; NULL: none */
     enum state state;
-    uint64_t due_ms;        /* WAITING: next attempt; CONNECTING, GREETING, LEAVING: deadline */
-    uint64_t up_since_ms;   /* FOLLOWING */
-    uint64_t silent_due_ms; /* FOLLOWING: when it counts as dead */
-    bool silent;            /* that time has passed once; the next look is final */
+    uint64_t due_ms;      /* WAITING: next attempt; CONNECTING, GREETING, LEAVING: deadline */
+    uint64_t up_since_ms; /* FOLLOWING */
+    uint64_t pushed_ms;   /* FOLLOWING: the last sign of life */
+    bool silent;          /* silent_due_ms() has passed once; the next look is final */
     uint64_t register_due_ms;
     bool register_sent, status_sent, registered;
     uint64_t leaderless_due_ms; /* 0: it knows a leader */
@@ -104,10 +106,15 @@ static uint64_t earlier(uint64_t a, uint64_t b) {
     return a < b ? a : b;
 }
 
+/* When the node is overdue; if it is, when it counts as dead. */
+static uint64_t silent_due_ms(const struct kw_meta_client *c) {
+    return c->pushed_ms + (c->facts.overdue ? c->opts.alive_timeout_ms : c->opts.overdue_ms);
+}
+
 static uint64_t next_due(const struct kw_meta_client *c) {
     uint64_t due = kw_meta_calls_due_ms(&c->calls);
     if (c->state != FOLLOWING) return earlier(due, c->due_ms);
-    due = earlier(due, c->silent ? c->silent_due_ms + SECOND_LOOK_MS : c->silent_due_ms);
+    due = earlier(due, silent_due_ms(c) + (c->silent ? SECOND_LOOK_MS : 0));
     due = earlier(due, c->register_due_ms);
     if (c->calls.sent.head) due = earlier(due, c->calls.sent.head->deadline_ms + UNANSWERED_MS);
     if (c->leaderless_due_ms) due = earlier(due, c->leaderless_due_ms);
@@ -286,6 +293,8 @@ static void on_map_push(struct kw_meta_client *c, const struct kw_meta_push *pus
 static void note_leader(struct kw_meta_client *c, const struct kw_meta_push *push) {
     uint64_t now = kw_clock_ms();
     struct kw_meta_client_facts *facts = &c->facts;
+    if (facts->overdue && !c->move_hinted) c->move_to = -1; /* it was only late */
+    facts->overdue = false;
     facts->applied_index = push->number;
     if (push->leader_id != facts->leader_id && push->leader_id != 0) {
         /* The new leader does not know this client yet: it registers soon, but not all clients at once. */
@@ -401,7 +410,7 @@ static void on_following(struct kw_meta_client *c) {
     c->state = FOLLOWING;
     c->up_since_ms = now;
     c->silent = false;
-    c->silent_due_ms = now + c->opts.alive_timeout_ms;
+    c->pushed_ms = now;
     c->leaderless_due_ms = 0;
     c->hinted = false;
     kw_meta_nodes_trust(&c->nodes, c->nodes.at);
@@ -497,7 +506,7 @@ static void on_value(void *ctx, char type, const char *bytes, size_t len) {
         lose(c, KW_ELIMIT, "its push is too large");
     } else {
         c->silent = false;
-        c->silent_due_ms = c->facts.last_seen_ms + c->opts.alive_timeout_ms;
+        c->pushed_ms = c->facts.last_seen_ms;
         on_push(c, bytes, len);
     }
     move_if_due(c);
@@ -566,14 +575,22 @@ static void lose(struct kw_meta_client *c, int err, const char *why) {
 
 /* ---- deadlines ---- */
 
+static void plan_move_on(struct kw_meta_client *c) {
+    plan_move(c, (int)((c->nodes.at + 1) % c->nodes.count), false);
+}
+
 static void check_following(struct kw_meta_client *c, uint64_t now) {
     const struct kw_meta_call *oldest = c->calls.sent.head;
-    if (now >= c->silent_due_ms) {
-        if (c->silent && now >= c->silent_due_ms + SECOND_LOOK_MS) {
-            lose(c, KW_ETIMEOUT, "it has gone silent");
-            return;
-        }
-        c->silent = true;
+    if (!c->silent || now < silent_due_ms(c) + SECOND_LOOK_MS) {
+        c->silent = now >= silent_due_ms(c);
+    } else if (c->facts.overdue) {
+        lose(c, KW_ETIMEOUT, "it has gone silent");
+        return;
+    } else { /* its machine may be gone, and a primary with it: another node will tell of the fence */
+        c->silent = false;
+        c->facts.overdue = true;
+        plan_move_on(c);
+        tell_facts(c);
     }
     if (oldest && now >= oldest->deadline_ms + UNANSWERED_MS) {
         lose(c, KW_ETIMEOUT, "it does not answer commands");
@@ -582,7 +599,7 @@ static void check_following(struct kw_meta_client *c, uint64_t now) {
     if (now >= c->register_due_ms) sign_of_life(c);
     if (c->leaderless_due_ms && now >= c->leaderless_due_ms) {
         c->leaderless_due_ms = now + kw_backoff_next(&c->leaderless, kw_clock_us());
-        plan_move(c, (int)((c->nodes.at + 1) % c->nodes.count), false);
+        plan_move_on(c);
     }
     move_if_due(c);
 }
@@ -639,6 +656,7 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     copy_identity(c, opts->identity);
     if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
     or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);
+    or_default(&c->opts.overdue_ms, KW_LEASE_OVERDUE_MS);
     or_default(&c->opts.alive_timeout_ms, ALIVE_TIMEOUT_MS);
     or_default(&c->opts.register_ms, REGISTER_MS);
     or_default(&c->opts.ask_timeout_ms, ASK_TIMEOUT_MS);

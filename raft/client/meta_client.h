@@ -40,6 +40,7 @@ struct kw_meta_client_identity {
 /* What is known of the link. Texts are "" where not known. */
 struct kw_meta_client_facts {
     bool up;                                  /* a node is being followed */
+    bool overdue;                             /* signs of life fail to come: news may not arrive either */
     bool refused;                             /* the last attempt failed because a node did not take the secret */
     char node[KW_META_CLIENT_ADDRESS_SIZE];   /* being followed, or tried last */
     char leader[KW_META_CLIENT_ADDRESS_SIZE]; /* as that node last reported */
@@ -56,7 +57,8 @@ struct kw_meta_client_options {
     const char *secret;                             /* NULL or "": none */
     const struct kw_meta_client_identity *identity; /* NULL: does not register */
     unsigned connect_timeout_ms;                    /* resolve, connect and greet together; 0: 1000 */
-    unsigned alive_timeout_ms;                      /* a node silent for longer is left; 0: 3000 */
+    unsigned overdue_ms;                            /* a node silent for longer is left for another; 0: see lease.h */
+    unsigned alive_timeout_ms;                      /* ... and in any case; 0: 3000 */
     unsigned register_ms;                           /* between registrations; 0: 5000 */
     unsigned ask_timeout_ms;                        /* 0: 5000 */
     /* A map, borrowed: kw_map_ref() to keep it. Without nodes: the service knows of no cluster. */

@@ -18,9 +18,10 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
+#include "cluster/topology/lease.h"
 #include "raft/leader/handover.h"
 
-enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, LEASE_MS = 5000, NEWS_MS = 1000 };
+enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -160,20 +161,12 @@ static void act(struct kw_failover *failover, const struct kw_failover_next *nex
     if (next->wait_ms) look_soon(failover, next->wait_ms);
 }
 
-/*
- * A proxy that cannot be told anything has by then seen for itself that it is cut off (kw_discovery_need_majority). It
- * may follow a metadata node that is cut off too, and that notices after two election timeouts at most.
- */
-static unsigned lease_ms(const struct kw_failover *failover) {
-    unsigned noticed_ms = 2 * failover->options.election_ms + NEWS_MS;
-    return noticed_ms > LEASE_MS ? noticed_ms : LEASE_MS;
-}
-
+/* A proxy that cannot be told anything has seen for itself that it is cut off when its lease is over. */
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
     bool told = failover->options.fenced(failover->options.ctx, failover->op_version);
-    if (!told && now - progress->since_ms < lease_ms(failover)) return;
+    if (!told && now - progress->since_ms < kw_lease_ms(failover->options.election_ms)) return;
     progress->fenced_ms = now;
 }
 

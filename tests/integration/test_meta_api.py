@@ -209,7 +209,7 @@ class Connections(MetaTest):
         self.assertEqual(c.read_n(2), [b"OK", b"OK"])
         self.assertEqual([c.read()[1], c.read()[1]], [b"map", b"alive"])
         reply = c.read()
-        while isinstance(reply, Push):  # a sign of life comes every second
+        while isinstance(reply, Push):  # a sign of life may come at any time
             reply = c.read()
         self.assertEqual(reply, 1)
 

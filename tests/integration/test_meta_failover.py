@@ -384,5 +384,47 @@ class CutOff(Base):
             self.assertEqual(c.read(20), 2)
 
 
+class Lease(Base):
+    """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; tests/hosts/run has the exact one."""
+
+    META_DIRECTIVES = {"election-timeout": 300}  # as delivered: the lease grows with it
+    PROXY_DIRECTIVES = CutOff.PROXY_DIRECTIVES
+
+    def test_a_proxy_stops_writing_soon_after_it_is_cut_off(self):
+        """Nobody closes a connection. One primary stays on its side."""
+        writer = self.writer(0, "leased")
+        writer.wait_more()
+        others = [self.cluster.primary_of(shard) for shard in (1, 2)]
+        for node in self.meta.nodes:
+            node.stop()
+        for node in others:
+            node.freeze()
+        cut = time.monotonic()
+        try:
+            wait_until(lambda: time.monotonic() - writer.good[-1][0] > 1, 10, "writes to be held")
+            self.assertLess(writer.good[-1][0] - cut, 1.9)
+        finally:
+            for node in others:
+                node.thaw()
+            self.meta.heal()
+        writer.wait_more()
+
+    def test_a_machine_with_a_primary_a_proxy_and_the_leader_is_gone(self):
+        silent = self.new_proxy()
+        self.addCleanup(silent.stop)
+        wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
+        writer, old, leader = self.writer(1, "machine"), self.primary(1), self.meta.leader()
+        writer.wait_more()
+        self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+        self.addCleanup(leader.cont)
+        silent.proc.send_signal(signal.SIGSTOP)
+        leader.stop()
+        old.freeze()
+        writer.wait_more(200)
+        print("note: a machine is gone: %.2f s without a write" % writer.gap)
+        self.assertGreater(writer.gap, 2.0, "down-after, and the lease of the proxy that says nothing")
+        self.assertLess(writer.gap, 5.0)
+
+
 if __name__ == "__main__":
     harness.main()

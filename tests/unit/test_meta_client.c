@@ -435,6 +435,7 @@ static void run_for(unsigned ms) {
 }
 
 static void begin(struct kw_meta_client_options *opts) {
+    if (!opts->overdue_ms) opts->overdue_ms = hasty ? 300 : PATIENCE_MS * 10;
     if (!opts->alive_timeout_ms) opts->alive_timeout_ms = hasty ? 400 : PATIENCE_MS * 10;
     if (!opts->register_ms) opts->register_ms = asking ? PATIENCE_MS * 10 : 100;
     if (!opts->connect_timeout_ms) opts->connect_timeout_ms = hasty ? 300 : PATIENCE_MS * 10;
@@ -634,6 +635,29 @@ static void test_silence_is_the_end_of_a_link(void **state KW_UNUSED) {
         if (stood_ms < 200) break; /* a machine that stands still is silent, too */
     }
     assert_int_equal(nodes[0].connects, connects);
+}
+
+/* Long before the link counts as dead. */
+static void test_an_overdue_node_is_left_for_another(void **state KW_UNUSED) {
+    char both[160];
+    snprintf(both, sizeof(both), "%s %s", nodes[0].address, nodes[1].address);
+    begin(&(struct kw_meta_client_options){.nodes = both, .overdue_ms = 200});
+    RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
+    struct node *first = followed();
+    first->not_alive = true;
+    RUN_UNTIL(seen.last.overdue);
+    RUN_UNTIL(seen.last.up && !seen.last.overdue && followed() != first);
+    assert_int_equal(seen.downs, 0);
+}
+
+static void test_the_only_node_is_kept_while_it_is_overdue(void **state KW_UNUSED) {
+    begin(&(struct kw_meta_client_options){.nodes = nodes[0].address, .overdue_ms = 200});
+    RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
+    nodes[0].not_alive = true;
+    RUN_UNTIL(seen.last.overdue);
+    nodes[0].not_alive = false;
+    RUN_UNTIL(!seen.last.overdue);
+    assert_int_equal(nodes[0].connects, 1);
 }
 
 static void test_a_node_that_takes_connections_only(void **state KW_UNUSED) {
@@ -1277,6 +1301,8 @@ int main(void) {
         CASE(test_who_was_gone_is_asked_for_the_whole_map),
         CASE(test_attempts_become_rarer),
         CASE(test_silence_is_the_end_of_a_link),
+        CASE(test_an_overdue_node_is_left_for_another),
+        CASE(test_the_only_node_is_kept_while_it_is_overdue),
         CASE(test_a_node_that_takes_connections_only),
         CASE(test_the_secret_is_given),
         CASE(test_a_wrong_secret_is_told),

@@ -5,9 +5,8 @@
  */
 #include <string.h>
 
+#include "cluster/topology/lease.h"
 #include "sim_events.h"
-
-enum { LEASE_MS = 4900 };
 
 static event_fn write_next;
 
@@ -86,7 +85,7 @@ static void take_map(int nth, int shard, uint64_t epoch) {
 }
 
 static uint64_t slow(void) {
-    if (sim_chance(sim.loss)) return sim_pick(LEASE_MS);
+    if (sim_chance(sim.loss)) return sim_pick(kw_lease_ms(0) - 100);
     return sim_chance(50) ? sim_pick(1000) : 1 + sim_pick(8);
 }
 
