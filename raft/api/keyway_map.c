@@ -130,6 +130,7 @@ static void add_observed(struct kw_api_call *call, const struct kw_map *map, con
 
 void kw_api_nodes(struct kw_api_call *call) {
     struct picture p;
+    kw_observer_refresh(call->api->observer); /* `keyway-cli` asks until a node that joins or leaves has done so */
     picture_init(&p, call->api);
     kw_str_resp_array(call->out, p.map->node_count);
     for (unsigned i = 0; i < p.map->node_count; i++) {

@@ -312,6 +312,10 @@ void kw_observer_set_auth(struct kw_observer *observer, const char *user, const 
     if (observer->discovery) kw_discovery_set_auth(observer->discovery, user, password);
 }
 
+void kw_observer_refresh(struct kw_observer *observer) {
+    if (observer && observer->discovery) kw_discovery_refresh_soon(observer->discovery);
+}
+
 void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx) {
     observer->closing = true;
     observer->closed = closed;

@@ -28,6 +28,9 @@ struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_replica *replica,
 void kw_observer_update(struct kw_observer *observer, bool leader);
 void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password);
 
+/* Asks the nodes again soon: somebody may be waiting for a change to show. `observer` may be NULL. */
+void kw_observer_refresh(struct kw_observer *observer);
+
 /* No callback but `closed` runs afterwards; `observer` is gone then. */
 void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx);
 
