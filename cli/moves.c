@@ -138,7 +138,7 @@ void kw_cli_moves_describe(struct kw_str *out, const char *text) {
     else if (strstr(text, " cancelled=yes") != NULL)
         kw_str_append_text(out, "; cancelled, slots that are half moved are finished");
     unsigned long long pace = kw_cli_moves_number(text, "pace");
-    if (pace > 0) kw_str_printf(out, "; slowed to %llu %% by the clients' p99", pace);
+    if (pace > 0) kw_str_printf(out, "; slowed to %llu %% for the clients' sake", pace);
     if (waits != NULL) kw_str_printf(out, "; it waits: %s", waits + strlen(" waits="));
 }
 

@@ -123,9 +123,12 @@ static void begin_stop(struct kw_worker *worker) {
 static void on_tick(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     struct kw_session *next;
+    uint32_t now_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
+    size_t active = 0;
     kw_evict_begin(worker);
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
+        active += now_s - session->last_s <= 1;
         if (KW_UNLIKELY(session->rare && session->rare->leases)) kw_lock_tick(session);
         kw_session_tick(session);
     }
@@ -136,7 +139,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_tracking_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
-    kw_move_latency_tick(worker);
+    kw_move_latency_tick(worker, active);
     if (kw_worker_now_us(worker) >= worker->trim_due_us) {
         worker->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
         kw_pool_trim(worker->pool);

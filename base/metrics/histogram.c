@@ -1,6 +1,8 @@
 /* See histogram.h. */
 #include "base/metrics/histogram.h"
 
+#include <math.h>
+
 void kw_histogram_add(struct kw_histogram *sum, const struct kw_histogram *more) {
     for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) sum->counts[i] += more->counts[i];
     sum->sum_us += more->sum_us;
@@ -26,6 +28,19 @@ uint64_t kw_histogram_quantile_us(const struct kw_histogram *histogram, double q
         uint64_t lower_us = (UINT64_C(1) << i) / 2; /* also the width of the bucket */
         if (here > 0 && rank <= here) return lower_us + (uint64_t)((double)lower_us * rank / here);
         rank -= here;
+    }
+    return 0;
+}
+
+uint64_t kw_histogram_tail_quantile_us(const struct kw_histogram *histogram, double quantile) {
+    /* How many lie above the bucket's lower edge, and above the quantile; plus a half, since 0 has no logarithm. */
+    double from = (double)kw_histogram_count(histogram) + 0.5, beyond = (1 - quantile) * (from - 0.5) + 0.5;
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
+        double above = from - (double)histogram->counts[i];
+        uint64_t lower_us = (UINT64_C(1) << i) / 2;
+        if (above < from && above <= beyond)
+            return lower_us + (uint64_t)((double)lower_us * log(from / beyond) / log(from / above));
+        from = above;
     }
     return 0;
 }

@@ -26,5 +26,10 @@ uint64_t kw_histogram_count(const struct kw_histogram *histogram);
 
 /* The quantile (0.99 for p99), interpolated within its bucket as Prometheus does it; 0 for an empty histogram. */
 uint64_t kw_histogram_quantile_us(const struct kw_histogram *histogram, double quantile);
+/*
+ * The same for a high quantile, where durations get rarer the longer they are: as if their number fell exponentially
+ * within the bucket. An even spread makes a p99 just above a power of two up to twice too high.
+ */
+uint64_t kw_histogram_tail_quantile_us(const struct kw_histogram *histogram, double quantile);
 
 #endif

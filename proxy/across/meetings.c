@@ -25,7 +25,8 @@ static void vote(struct kw_across_engine *engine, uint16_t slot, uint16_t anchor
     struct kw_across_partner *partner = &engine->partners[slot];
     if (partner->score == ENOUGH) return;
     if (partner->anchor == anchor) {
-        if (++partner->score == ENOUGH) kw_worker_leader_tell(engine->worker, "TOGETHER", slot, anchor);
+        if (++partner->score == ENOUGH)
+            kw_worker_leader_tell(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
     } else if (partner->score > STRANGER) {
         partner->score -= STRANGER;
     } else {

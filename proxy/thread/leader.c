@@ -21,16 +21,16 @@ static bool on_told(void *ctx KW_UNUSED, const char *reply KW_UNUSED, size_t len
     return true;
 }
 
-void kw_worker_leader_tell(struct kw_worker *worker, const char *subcommand, unsigned first, unsigned second) {
-    enum { TELL_MS = 1000 };
-    char words[2][16];
+void kw_worker_leader_tell(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count) {
+    enum { TELL_MS = 1000, NUMBERS_MAX = 3 };
+    char words[NUMBERS_MAX][16];
     struct kw_leader_client *leader = worker->draining ? NULL : kw_worker_leader(worker);
-    const struct kw_arg argv[] = {{"KEYWAY", 6},
-                                  {subcommand, strlen(subcommand)},
-                                  {words[0], (size_t)snprintf(words[0], sizeof(words[0]), "%u", first)},
-                                  {words[1], (size_t)snprintf(words[1], sizeof(words[1]), "%u", second)}};
-    struct kw_leader_ask ask = {
-        .argv = argv, .argc = KW_ARRAY_LEN(argv), .resp = 2, .timeout_ms = TELL_MS, .fn = on_told};
+    struct kw_arg argv[2 + NUMBERS_MAX] = {{"KEYWAY", 6}, {subcommand, strlen(subcommand)}};
+    KW_ASSERT(count <= NUMBERS_MAX);
+    for (size_t i = 0; i < count; i++) {
+        argv[2 + i] = (struct kw_arg){words[i], (size_t)snprintf(words[i], sizeof(words[i]), "%u", numbers[i])};
+    }
+    struct kw_leader_ask ask = {.argv = argv, .argc = 2 + count, .resp = 2, .timeout_ms = TELL_MS, .fn = on_told};
     if (leader) kw_leader_ask(leader, &ask);
 }
 

@@ -15,7 +15,7 @@ struct kw_leader_client *kw_worker_leader(struct kw_worker *worker);
 /* The worker ends. */
 void kw_worker_leader_close(struct kw_worker *worker);
 
-/* Sends KEYWAY `subcommand` with two numbers, if there is a service. For news that is repeated: it may get lost. */
-void kw_worker_leader_tell(struct kw_worker *worker, const char *subcommand, unsigned first, unsigned second);
+/* Sends KEYWAY `subcommand` with up to three numbers, if there is a service. It may get lost: for repeated news. */
+void kw_worker_leader_tell(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * While slots move, a worker reports the p99 of its requests to the leader of the metadata service, which sets the pace
- * by it (cluster/moves/pace.h). At other times it only remembers what is usual. Thread of the worker.
+ * While slots move, a worker reports how long its clients wait to the leader of the metadata service, which sets the
+ * pace by it (cluster/moves/pace.h). At other times it only remembers what is usual. Thread of the worker.
  */
 #ifndef KW_PROXY_THREAD_MOVE_LATENCY_H
 #define KW_PROXY_THREAD_MOVE_LATENCY_H
@@ -17,7 +17,7 @@ struct kw_move_latency {
     unsigned quiet_us;        /* moving average of the p99 while no slot moved; 0: not known */
 };
 
-/* To be called a few times a second. */
-void kw_move_latency_tick(struct kw_worker *worker);
+/* To be called a few times a second. `active`: clients that have sent something in the last second or two. */
+void kw_move_latency_tick(struct kw_worker *worker, size_t active);
 
 #endif

@@ -74,7 +74,7 @@ static const struct kw_api_row rows[] = {
     {"keyway|nodes", 2, READ, 0, kw_api_nodes, "", "Return the Redis nodes with role, offset and lag."},
     {"keyway|ops", -2, READ, 0, kw_api_ops, "[ENDED]", "Return the operations that are running. ENDED: how the last slots moved."},
     {"keyway|overview", 2, LOCAL, 0, kw_api_overview, "", "Return what a status page shows: STATUS, OPS, PROXIES and the locks with most waiters, as this node has them."},
-    {"keyway|pace", 4, WRITE, KW_API_NO_ID, kw_api_pace, "<p99-us> <quiet-us>", "Say what the p99 of a proxy is while slots move, and what it was before: they may move more slowly."},
+    {"keyway|pace", 5, WRITE, KW_API_NO_ID, kw_api_pace, "<p99-us> <quiet-us> <waiting-percent>", "Say what the p99 of a proxy is while slots move, what it was before, and how much its clients wait: slots may move more slowly."},
     {"keyway|pause", 3, WRITE, 0, kw_api_halt, "move", "Move no further slots until KEYWAY RESUME."},
     {"keyway|proxies", 2, READ, 0, kw_api_proxies, "", "Return the proxies that are registered."},
     {"keyway|proxy", -3, GROUP, 0, NULL, NULL, NULL},

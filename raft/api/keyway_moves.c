@@ -300,15 +300,16 @@ void kw_api_together(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
-/* PACE p99-us quiet-us */
+/* PACE p99-us quiet-us waiting-percent */
 void kw_api_pace(struct kw_api_call *call) {
-    uint64_t p99_us, quiet_us;
+    struct kw_pace_report report;
     if (!is_new(call)) return;
-    if (!kw_api_u64(&call->args[0], &p99_us) || !kw_api_u64(&call->args[1], &quiet_us)) {
+    if (!kw_api_u64(&call->args[0], &report.p99_us) || !kw_api_u64(&call->args[1], &report.quiet_us) ||
+        !kw_api_u64(&call->args[2], &report.waiting_percent)) {
         kw_api_syntax(call);
         return;
     }
-    kw_moves_hear_latency(call->api->moves, p99_us, quiet_us);
+    kw_moves_hear_latency(call->api->moves, &report);
     kw_str_resp_simple(call->out, "OK");
 }
 

@@ -332,6 +332,7 @@ static void take_op(struct kw_moves *moves) {
     if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
     moves->op_version = version;
     log_change(moves, &before);
+    if (before.step == KW_MOVE_ENDED) kw_pace_begin(&moves->pace, kw_clock_us());
     if (moves->op.step == KW_MOVE_ENDED) {
         moves->survey.begun = 0;
         moves->unasked = (struct kw_slot_set){0};
@@ -365,6 +366,7 @@ void kw_moves_update(struct kw_moves *moves) {
     if (leads != moves->leads) {
         moves->leads = leads;
         moves->together.count = 0;
+        kw_pace_begin(&moves->pace, kw_clock_us());
         kw_moves_doubt(moves); /* the leader before may have sent something */
     }
     take_op(moves);
@@ -386,12 +388,12 @@ void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned ancho
     look_soon(moves, AGAIN_MS); /* its fellows are heard of at the same moment */
 }
 
-void kw_moves_hear_latency(struct kw_moves *moves, uint64_t p99_us, uint64_t quiet_us) {
-    if (moves) kw_pace_observe(&moves->pace, moves->options.limits, p99_us, quiet_us, kw_clock_us());
+void kw_moves_hear_latency(struct kw_moves *moves, const struct kw_pace_report *report) {
+    if (moves) kw_pace_observe(&moves->pace, moves->options.limits, report, kw_clock_us());
 }
 
 unsigned kw_moves_pace(const struct kw_moves *moves) {
-    return moves ? kw_pace_percent(&moves->pace, kw_clock_us()) : 100;
+    return moves ? kw_pace_speed(&moves->pace, moves->options.limits, kw_clock_us()) : 100;
 }
 
 void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots) {

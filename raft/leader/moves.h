@@ -42,7 +42,7 @@ void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx
 /* A proxy says that these slots keep meeting: see together.h. `moves` may be NULL, here and below. */
 void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor);
 /* A proxy reports its latency: see kw_pace_observe. */
-void kw_moves_hear_latency(struct kw_moves *moves, uint64_t p99_us, uint64_t quiet_us);
+void kw_moves_hear_latency(struct kw_moves *moves, const struct kw_pace_report *report);
 /* Percent of the full pace. */
 unsigned kw_moves_pace(const struct kw_moves *moves);
 /* Adds the slots that are kept together to `slots`. */

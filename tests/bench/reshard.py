@@ -22,7 +22,7 @@ DESCRIPTION = """Three shards become four under load: how long it takes, and wha
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 GOSSIP_MS = 15000
 CONNECTIONS = 16
-QUIET_CHUNKS = 3
+QUIET_CHUNKS = 7
 CHUNK_S = 1  # the load runs in pieces of this length until the slots have moved
 
 
@@ -30,6 +30,7 @@ def parse(words):
     parser = argparse.ArgumentParser("./dev bench reshard", description=DESCRIPTION)
     parser.add_argument("--runs", type=int, default=3, help="of each way (%(default)s)")
     parser.add_argument("--keys", type=int, default=1000000, help="(%(default)s)")
+    parser.add_argument("--load", type=int, default=50, help="percent of the requests a second that the machine can do (%(default)s)")
     parser.add_argument("--size", type=int, default=100, help="bytes of a value (%(default)s)")
     parser.add_argument("--mixed-mb", type=int, default=20, help="of strings, hashes, lists, sets, sorted sets and streams beside them (%(default)s)")
     parser.add_argument("--json", default=JSON, help="where the figures go (%(default)s)")
@@ -139,7 +140,7 @@ def run(way_class, options):
             load = Load(way.proxy, options)
             fill_mixed(way.proxy, options.mixed_mb)
             most = load.run("--fill", "--seconds", CHUNK_S)
-            rate = int(most["per_second"] / 2)
+            rate = int(most["per_second"] * options.load / 100)
             after = census(cluster.nodes)
             for what, name in way.names.items():
                 quiet = [load.run("--seconds", CHUNK_S, "--rate", rate) for _ in range(QUIET_CHUNKS)]
@@ -223,8 +224,8 @@ def main(words):
             for one in run(way, options):
                 runs.append(one)
                 print("%(way)s: %(seconds).1f s, p99 %(p99_us).0f us, %(errors)d errors" % one, flush=True)
-    stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "runs": runs, "one_slot_ms": one_slot_ms()}
+    stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "load": options.load, "runs": runs, "one_slot_ms": one_slot_ms()}
     with open(options.json, "w") as f:
         json.dump(stored, f, indent=1)
-    print("\n%d keys of %d bytes and %d MB of mixed types, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.runs))
+    print("\n%d keys of %d bytes and %d MB of mixed types, %d %% load, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.load, options.runs))
     print(render(stored))

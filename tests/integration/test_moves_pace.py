@@ -5,6 +5,7 @@ What holds a move back: clients whose requests get slow, a replica that lacks th
 The nodes are Valkey, whose WAIT knows only the writes of its own connection, as that of Redis from 7.2 on.
 """
 
+import re
 import shutil
 
 import harness
@@ -60,6 +61,19 @@ class Pace(harness.ProxyTest):
         self.assertNotIn("pace=", self.detail())
         wait_until(lambda: c.pipeline(slow) and "pace=" in self.detail(), 20, "the move to slow down")
         wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace")
+
+    def test_clients_that_wait_all_the_time_keep_most_of_a_node(self):
+        self.begin("crowded")
+        (replica,) = self.cluster.replicas_of(self.target)
+        replica.freeze()  # so that the move lasts
+        self.addCleanup(replica.thaw)
+        self.addCleanup(self.leader, "CONFIG", "SET", "move-max-p99-ms", 3)
+        self.leader("CONFIG", "SET", "move-share", 100, "move-max-p99-ms", 60000)
+        wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace")
+        c = self.client()
+        busy = [("GET", "{crowded}absent")] + [("GET", "other")] * 5000
+        wait_until(lambda: c.pipeline(busy) and re.search(r"pace=[45]\d ", self.detail()), 20, "a lower pace")
+        wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace again")
 
     def test_keys_wait_for_a_replica_of_their_new_shard(self):
         self.begin("copied")
