@@ -103,13 +103,19 @@ static void job_home(struct kw_worker *worker, struct kw_message *message) {
     kw_free(job);
 }
 
+static void job_in_force(void *ctx, bool good) {
+    (void)good;
+    struct job *job = ctx;
+    job->message.run = job_home;
+    bool posted = kw_worker_post(job->home, &job->message);
+    KW_ASSERT(posted);
+}
+
 static void job_run(struct kw_worker *worker, struct kw_message *message) {
     (void)worker;
     struct job *job = KW_CONTAINER_OF(message, struct job, message);
     job->run(job->server, job->argv, job->argc, job->resp, &job->out);
-    message->run = job_home;
-    bool posted = kw_worker_post(job->home, message);
-    KW_ASSERT(posted);
+    kw_server_barrier(job->server, NULL, job_in_force, job);
 }
 
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,

@@ -30,7 +30,10 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
 /* Starts at once; completes `req` (asynchronous) on `home`. */
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round);
 
-/* Runs `run` on the main thread with a copy of the arguments, then completes `req` on `home`. */
+/*
+ * Runs `run` on the main thread with a copy of the arguments. Completes `req` on `home` when all workers have heard
+ * of what it has changed: whoever reads the reply may turn to another one at once.
+ */
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                   void (*run)(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp,
                               struct kw_str *out));

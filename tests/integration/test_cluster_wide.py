@@ -686,6 +686,15 @@ class Acl(Wide):
             self.c[2].ok("CONFIG", "SET", "requirepass", ""), self.j[2].ok("CONFIG", "SET", "requirepass", "")
         self.same(["ACL", "LIST"])
 
+    def test_a_password_holds_at_every_worker_when_it_is_confirmed(self):
+        self.addCleanup(self.c[2].ok, "CONFIG", "SET", "requirepass", "")
+        for n in range(100):
+            self.c[3].cmd("COMMAND", "DOCS")  # its worker is busy meanwhile, and looks at this client before its mail
+            self.c[2].ok("CONFIG", "SET", "requirepass", "word%d" % n)
+            self.c[3].cmd("AUTH", "word%d" % n)
+            self.c[3].read()
+            self.assertEqual(self.c[3].read(), b"OK")
+
     def test_categories(self):
         self.same(["ACL", "CAT"], ["ACL", "CAT", "nosuch"], ["ACL", "CAT", "geo", "x"], ["ACL", "CAT", ""])
         for category in self.judge("ACL", "CAT"):
