@@ -25,7 +25,7 @@ import threading
 import time
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "integration")]
+sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
 import cuts  # noqa: E402
 import data  # noqa: E402

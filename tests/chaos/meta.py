@@ -20,9 +20,10 @@ import threading
 import time
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "integration")]
+sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
 import harness  # noqa: E402
+import processes  # noqa: E402
 import meta_harness  # noqa: E402
 import relay as relays  # noqa: E402
 
@@ -477,8 +478,7 @@ class Run:
     def close(self):
         self.stop.set()
         try:
-            for node in self.cluster.nodes:
-                node.check_reports()
+            processes.check()
         except AssertionError as e:
             self.judge.fail(str(e))
         self.cluster.close(check=False)  # one whose disk was bad may end with an error

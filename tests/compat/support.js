@@ -1,6 +1,6 @@
 'use strict';
 /*
- * What the JavaScript programs share: the addresses that tests/compat/run hands over, the limiter scripts, values with no
+ * What the JavaScript programs share: the addresses that test_clients.py hands over, the limiter scripts, values with no
  * short period, and the errors that every client must see. A program is a flat list of node:test cases; run reads TAP.
  */
 
@@ -16,7 +16,7 @@ const port = Number(process.env.KEYWAY_PORT);
 const clusterPort = Number(process.env.KEYWAY_CLUSTER_PORT);
 const auth = { port: Number(process.env.KEYWAY_AUTH_PORT), password: process.env.KEYWAY_AUTH_PASSWORD };
 
-if (!port || !auth.port) throw new Error('KEYWAY_PORT and KEYWAY_AUTH_PORT are set by tests/compat/run');
+if (!port || !auth.port) throw new Error('KEYWAY_PORT and KEYWAY_AUTH_PORT are set by test_clients.py');
 
 const script = (name) => fs.readFileSync(path.join(__dirname, `${name}.lua`), 'utf8');
 

@@ -1,5 +1,5 @@
 """
-What the Python programs share: the addresses that tests/compat/run hands over, the limiter scripts, values with no short
+What the Python programs share: the addresses that test_clients.py hands over, the limiter scripts, values with no short
 period, threads, waiting on conditions, and a main() that ends with the counted line.
 """
 

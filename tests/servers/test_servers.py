@@ -1,4 +1,3 @@
-#!/usr/bin/python3
 """
 Keyway in front of a server that need not be the one it was built with (KEYWAY_REDIS_SERVER). `./dev compat-servers` runs
 it against the servers of other Debian releases.
@@ -11,11 +10,9 @@ server that runs it all the same would lose writes while slots move, and Keyway 
 import os
 import sys
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "integration"))
-
-import command_generator  # noqa: E402
-import harness  # noqa: E402
-from test_every_command import Run, sample_payloads, specs_of  # noqa: E402
+import command_generator
+import harness
+from command_comparison import Run, sample_payloads, specs_of
 
 STEPS = int(os.environ.get("KEYWAY_SERVERS_COMMANDS", "10000"))
 
@@ -127,7 +124,3 @@ class Servers(harness.ProxyTest):
                         wrong.add(name)
         run.helper.close()
         self.assertEqual(wrong - GUARDED, set(), "run by a node that does not own the slot")
-
-
-if __name__ == "__main__":
-    harness.main()

@@ -1,0 +1,141 @@
+"""
+Counts the instructions and system calls that the proxy spends per request, next to the baseline in cost_baseline.json.
+
+    ./dev bench cost [ROW ...]              Print all workloads (cost_workloads.py), or the given ones
+    ./dev bench cost --profile ROW [-n N]   Also print the N most expensive functions of one workload
+    ./dev bench cost --rewrite              Measure all workloads and save the result as the new baseline
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import re
+import sys
+
+import cost_meter
+import cost_workloads
+import harness
+
+BASELINE = os.path.join(os.path.dirname(__file__), "cost_baseline.json")
+METERS = (cost_meter.Instructions, cost_meter.SystemCalls)
+ALLOWED = 1.10
+ALLOWED_ELSEWHERE = 1.30
+WORTH_A_NOTE = 0.90
+# Which of the surroundings a figure depends on.
+DEPENDS = {
+    "instructions": ("libc6", "libuv1", "libjemalloc2", "valgrind", "node", "compiler", "avx2"),
+    "calls": ("libc6", "libuv1", "libjemalloc2", "node"),
+}
+
+
+def load_baseline():
+    try:
+        with open(BASELINE) as f:
+            return json.load(f)
+    except FileNotFoundError:
+        return {"surroundings": {}, "rows": {}}
+
+
+def save_baseline(rows):
+    """One line a row, so that a diff shows what moved."""
+    lines = ",\n".join("    %s: %s" % (json.dumps(name), json.dumps(figures)) for name, figures in rows.items())
+    where = json.dumps(cost_meter.surroundings(), indent=2).replace("\n", "\n  ")
+    with open(BASELINE, "w") as f:
+        f.write('{\n  "surroundings": %s,\n  "rows": {\n%s\n  }\n}\n' % (where, lines))
+
+
+def upstream(version):
+    """Without epoch and Debian's revision: security updates of a library do not change what a request costs."""
+    return re.sub(r"^\d+:", "", version).split("-")[0]
+
+
+def differences(figure, here, there):
+    """What differs of the things that this figure depends on, as text; '' when nothing does."""
+    return ", ".join(
+        "%s %s (baseline: %s)" % (name, here[name], there.get(name, "unknown"))
+        for name in DEPENDS[figure]
+        if upstream(here[name]) != upstream(there.get(name, "unknown"))
+    )
+
+
+def judge(name, figure, found, baseline, allowed):
+    """(failure, note) about what one row costs, each a text or ''. found and baseline are dicts of figures."""
+    row = cost_workloads.ROWS[name]
+    if figure not in baseline:
+        return "%s: there is no baseline of its %s; ./dev bench cost --rewrite makes it" % (name, figure), ""
+    ratio = found[figure] / baseline[figure]
+    text = "%s (%s): %.6g %s a %s, baseline %.6g, ratio %.3f" % (
+        name, row.title, found[figure], figure, row.unit, baseline[figure], ratio)
+    if ratio > allowed:
+        kinds = ["%s %.6g (%.6g)" % (kind, n, baseline.get(kind, 0)) for kind, n in found.items() if kind != figure]
+        kinds = ": " + ", ".join(kinds) if kinds else ""
+        return "%s, allowed %.2f%s" % (text, allowed, kinds), ""
+    if ratio < WORTH_A_NOTE:
+        return "", "%s: lower the baseline with ./dev bench cost --rewrite" % text
+    return "", ""
+
+
+@contextlib.contextmanager
+def running(meters):
+    """The meters, each a proxy of its own in front of one cluster."""
+    with contextlib.ExitStack() as stack:
+        cluster = harness.Cluster()
+        stack.callback(cluster.stop)
+        proxies = []
+        for meter in meters:
+            if meter.missing():
+                sys.exit(meter.missing())
+            proxies.append(meter(cluster))
+            stack.callback(proxies[-1].stop)
+        cost_workloads.fill(proxies[0])
+        yield proxies
+
+
+def show(names, proxies):
+    """Measures rows and prints them as it goes, with the ratio to the baseline; answers their figures."""
+    known = load_baseline()["rows"]
+    measured = {}
+    print("%-13s %-27s %12s %6s %9s %6s  " % ("row", "", "instructions", "ratio", "calls", "ratio"),
+          *("%6s" % kind for kind in cost_meter.KINDS))
+    for name in names:
+        row = cost_workloads.ROWS[name]
+        figures = {}
+        for proxy in proxies:
+            figures.update({kind: round(n, 4) for kind, n in proxy.measure(row).items()})
+        ratios = {f: "%.3f" % (figures[f] / known[name][f]) if name in known else "-" for f in DEPENDS}
+        print("%-13s %-27s %12.1f %6s %9.4f %6s  " % (
+            name, row.title, figures["instructions"], ratios["instructions"], figures["calls"], ratios["calls"]),
+            *("%6.3f" % figures[kind] for kind in cost_meter.KINDS), flush=True)
+        measured[name] = figures
+    return measured
+
+
+def show_profile(name, lines, proxy):
+    print("\ninstructions a %s of %s, by function:" % (cost_workloads.ROWS[name].unit, name))
+    costs = proxy.profile(cost_workloads.ROWS[name])
+    total = sum(n for n, _ in costs)
+    for n, function in costs[:lines]:
+        print("%10.1f %5.1f%%  %s" % (n, 100 * n / total, function))
+
+
+def main(words):
+    options = argparse.ArgumentParser(prog="./dev bench cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS))
+    options.add_argument("--rewrite", action="store_true")
+    options.add_argument("-n", type=int, default=40, dest="lines")
+    options.add_argument("rows", nargs="*", help=", ".join(cost_workloads.ROWS))
+    options = options.parse_args(words)
+    names = options.rows or ([options.profile] if options.profile else list(cost_workloads.ROWS))
+    for name in names:
+        if name not in cost_workloads.ROWS:
+            sys.exit("no row '%s'; there are: %s" % (name, ", ".join(cost_workloads.ROWS)))
+    if options.rewrite and (options.rows or options.profile):
+        sys.exit("--rewrite takes all rows")
+    with running(METERS) as proxies:
+        measured = show(names, proxies)
+        if options.profile:
+            show_profile(options.profile, options.lines, proxies[0])
+    if options.rewrite:
+        save_baseline(measured)
+        print("written: %s" % os.path.relpath(BASELINE))

@@ -1,0 +1,140 @@
+"""
+Real client libraries, frameworks and tools against the proxy.
+
+Each program in this directory contains the test cases for one client and runs as one pytest test. JavaScript programs
+use node:test and print TAP. The other programs end with the line "N passed, N failed, N skipped".
+"""
+
+import os
+import re
+import subprocess
+import sys
+import warnings
+
+import pytest
+
+import harness
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+
+PROGRAMS = [
+    "ioredis.js",
+    "ioredis_edges.js",
+    "ioredis_6.js",
+    "ioredis_flows.js",
+    "ioredis_pubsub.js",
+    "node_redis_4.js",
+    "node_redis_5.js",
+    "node_redis_5_resp3.js",
+    "node_redis_6.js",
+    "node_redis_6_resp2.js",
+    "node_redis_flows.js",
+    "node_redis_pubsub.js",
+    "node_redis_cache.js",
+    "cluster_clients.js",
+    "bullmq.js",
+    "bullmq_database.js",
+    "sessions.js",
+    "rate_limiter_flexible.js",
+    "graphql_subscriptions.js",
+    "socket_io.js",
+    "redlock.js",
+    "patterns.js",
+    "redis_py.py",
+    "redis_py_pubsub.py",
+    "redis_py_locks.py",
+    "redis_py_admin.py",
+    "redis_py_asyncio.py",
+    "redis_py_cluster.py",
+    "flask_sessions.py",
+    "rq_database.py",
+    "celery_database.py",
+    "sidekiq_database.py",
+    "messenger_database.py",
+    "redis_cli.py",
+    "hiredis_client.py",
+    "patterns.py",
+    "library.py",
+]
+# These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
+ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}
+MIN_NODE = (20, 14)
+PASSWORD = "s3cret-word"
+
+
+def tap_counts(output):
+    """(passed, failed, skipped) from the summary of node:test, or None. Canceled tests count as failed."""
+    rows = {name: int(n) for name, n in re.findall(r"^# (pass|fail|cancelled|skipped|todo) (\d+)$", output, re.M)}
+    if "pass" not in rows or "fail" not in rows:
+        return None
+    return rows["pass"], rows["fail"] + rows.get("cancelled", 0), rows.get("skipped", 0) + rows.get("todo", 0)
+
+
+def last_line_counts(output):
+    """(passed, failed, skipped) from the last line of the output, or None."""
+    match = re.fullmatch(r"(\d+) passed, (\d+) failed, (\d+) skipped", output.rstrip("\n").rpartition("\n")[2])
+    return tuple(map(int, match.groups())) if match else None
+
+
+def without_passed_cases(tap):
+    parts = re.split(r"^(?=# Subtest: )", tap, flags=re.M)
+    return "".join(part for part in parts if not re.search(r"^ok \d+ - ", part, re.M) or "\n1.." in part)
+
+
+def command_for(program):
+    path = os.path.join(HERE, program)
+    if not program.endswith(".js"):
+        return [sys.executable, "-B", path]
+    harness.ensure_node_packages()
+    version = tuple(int(n) for n in subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[:2])
+    if version >= MIN_NODE:
+        # Without --test-force-exit, a failed case that leaves a connection open would keep the program running.
+        return ["node", "--test-reporter=tap", "--test-force-exit", path]
+    if program not in ANY_NODE:
+        pytest.skip("needs Node.js %d.%d or newer" % MIN_NODE)
+    return ["node", "--test-reporter=tap", path]
+
+
+@pytest.fixture
+def environment(cluster_pool):
+    """The variables that point a program to an empty cluster with two proxies. The second one requires a password."""
+    cluster = cluster_pool.acquire(primaries=3, node_timeout=15000)
+    harness.at_end(lambda: cluster_pool.release(cluster))
+    proxy = harness.Proxy(cluster, {"workers": 2, "cluster-port": harness.free_port()})
+    protected = harness.Proxy(cluster, {"workers": 1, "requirepass": PASSWORD, "cluster-port": harness.free_port()})
+    yield dict(
+        os.environ,
+        KEYWAY_PORT=str(proxy.port),
+        KEYWAY_CLUSTER_PORT=str(proxy.cluster_port),
+        KEYWAY_AUTH_PORT=str(protected.port),
+        KEYWAY_AUTH_CLUSTER_PORT=str(protected.cluster_port),
+        KEYWAY_AUTH_PASSWORD=PASSWORD,
+        KEYWAY_NODE_PORTS=" ".join(str(node.port) for node in cluster.nodes),
+        KEYWAY_TIME_SCALE=str(harness.TIME_SCALE),
+    )
+    proxy.stop()
+    protected.stop()
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_client(program, environment, tmp_path, record_property):
+    log_path = tmp_path / "output"
+    with open(log_path, "wb") as log:
+        process = harness.spawn(command_for(program), log, log, cwd=HERE, env=environment)
+    try:
+        status = process.wait(180 * harness.TIME_SCALE)
+    except subprocess.TimeoutExpired:
+        status = "timed out"
+    output = log_path.read_text(errors="replace")
+    if program.endswith(".js"):
+        counts, output = tap_counts(output), without_passed_cases(output)
+    else:
+        counts = last_line_counts(output)
+    passed, failed, skipped = counts or (0, 0, 0)
+    record_property("cases", passed + failed + skipped)
+    if status != 0 or failed or not passed + skipped:
+        pytest.fail("%s: exit status %s, %d passed, %d failed\n%s" % (program, status, passed, failed, output), pytrace=False)
+    if not passed:
+        pytest.skip("%s skipped all of its cases" % program)
+    if skipped:
+        warnings.warn("%s skipped %d of its cases" % (program, skipped))

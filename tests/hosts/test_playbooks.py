@@ -1,0 +1,420 @@
+"""
+The playbooks in ansible/ on real systemd hosts (hosts.py), under a steady load whose acknowledged writes are verified.
+
+The steps build on each other and run in order. `./dev test ci` omits those that are marked slow, and runs the long
+playbooks through Mitogen, which halves their time. With KEYWAY_KEEP=1 the hosts stay up for inspection with hosts.py.
+"""
+
+import json
+import os
+import pathlib
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+import pytest
+
+import hosts
+import processes
+import tls_harness
+
+pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
+
+ROOT = hosts.ROOT
+PACKAGES = ROOT / "build-package/packages"
+INVENTORY = hosts.STATE / "inventory.json"
+SECRETS = {"keyway_secret": "metadata secret", "keyway_redis_password": 'no"des # 1', "keyway_requirepass": "clients"}
+SHARDS, FIRST = 3, 6  # the first six hosts: three shards with a replica each
+ADDRESS = hosts.NETWORK + ".200"
+SETTINGS = {"redis_maxmemory": "200mb", "keyway_address": ADDRESS, "keyway_proxy_settings": {"cross-slot": "yes"}}
+BACKUP = hosts.STATE / "backup"
+CERTIFICATES = hosts.STATE / "certificates"
+BY_MITOGEN = set()
+
+
+def write_inventory(count):
+    """Hosts 1 to 3 are metadata nodes, 4, 5 and 7 have proxies; a shard is two hosts."""
+    names = ["h%d" % (n + 1) for n in range(count)]
+    of = {name: {"ansible_host": hosts.Host(name).address} for name in names}
+    inventory = {
+        "all": {
+            "vars": {**hosts.connection(), **SECRETS, **SETTINGS},
+            "hosts": of,
+            "children": {
+                "keyway_shards": {"hosts": {n: {"keyway_shard": shard_of(i)} for i, n in enumerate(names)}},
+                "keyway_meta": {"hosts": {n: {"keyway_meta_id": i + 1} for i, n in enumerate(names[:3])}},
+                "keyway_proxies": {"hosts": {n: {} for n in names[3:5] + names[6:7]}},
+            },
+        }
+    }
+    INVENTORY.write_text(json.dumps(inventory, indent=1))
+
+
+def shard_of(index):
+    return index % SHARDS + 1 if index < FIRST else SHARDS + 1 + (index - FIRST) // 2
+
+
+def play(name, *words, refusal=None):
+    """Answers how much has changed, and the output. `refusal`: it has to stop with these words."""
+    environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
+    environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
+    environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
+    argv = ["ansible-playbook", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
+    done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
+    if (done.returncode != 0) != bool(refusal) or (refusal or "") not in done.stdout:
+        raise AssertionError("%s failed:\n%s" % (name, done.stdout[-6000:]))
+    return sum(int(n) for n in re.findall(r"changed=(\d+)", done.stdout)), done.stdout
+
+
+class Load:
+    """load.py on the hosts' network."""
+
+    def __init__(self, virtual):
+        self.report = hosts.STATE / "load.json"
+        self.report.unlink(missing_ok=True)
+        proxies = [ADDRESS + ":7379"] if virtual else ["%s:7379" % hosts.Host(name).address for name in ("h4", "h5")]
+        argv = hosts.on_switch(sys.executable, str(pathlib.Path(__file__).with_name("load.py")), str(self.report), *proxies)
+        self.process = subprocess.Popen(argv, env={**os.environ, "PATIENCE_S": "1" if virtual else "15"})
+
+    def finish(self):
+        self.process.send_signal(signal.SIGTERM)
+        self.process.wait(120)
+        return json.loads(self.report.read_text())
+
+
+def cli(*words):
+    first = hosts.Host("h1")
+    if "keyway_tls" in SETTINGS:
+        words += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
+    return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *words, "--meta", first.address + ":7380"))
+
+
+def status():
+    return json.loads(cli("status", "--json") or "{}")
+
+
+def wait_for(condition, what):
+    end = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < end, "waited in vain for %s: %s" % (what, status().get("reasons"))
+        time.sleep(0.2)
+
+
+def wait_healthy():
+    wait_for(lambda: status().get("state") == "healthy", "the whole to be well")
+
+
+def assert_no_crashes():
+    """systemd restarts a service that crashes, so only the journal shows it."""
+    for host in (host for host in hosts.all_hosts() if host.pid()):
+        journal = hosts.text_of(*host.inside("journalctl", "--no-pager", "--unit", "keyway-*"))
+        assert not re.search(r"Main process exited, code=(dumped|killed, status=\d+/(SEGV|ABRT|BUS|ILL|FPE|SYS))", journal), journal[-6000:]
+
+
+def redis(*words, host=ADDRESS, port=7379, password="clients"):
+    login = ["-a", password] if password else []
+    return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *words)).strip()
+
+
+def under_load(work, sudden=False, virtual_ms=0):
+    """
+    No request may fail, and no acknowledged write be lost, while `work` is done. When a machine is gone of a `sudden`, each of the
+    four clients may have a write in doubt, and may lose its last one: replicas get them a moment later. With `virtual_ms` they go
+    to the virtual address, and wait no longer than that.
+    """
+
+    def check():
+        load = Load(virtual_ms > 0)
+        try:
+            wait_for(lambda: redis("EXISTS", "load:%d:0:100" % load.process.pid) == "1", "the load to begin")
+            work()
+        finally:
+            figures = load.finish()
+        print("        %s" % ", ".join("%s %s" % pair for pair in {**figures, "errors": len(figures["errors"])}.items()))
+        assert max(len(figures["errors"]), figures["lost"]) <= 4 * sudden and all("INDOUBT" in e for e in figures["errors"]), figures
+        assert not virtual_ms or figures["longest_ms"] < virtual_ms, figures
+
+    return check
+
+
+# ---- the steps, in order
+
+
+def dry_run():
+    write_inventory(FIRST)
+    play("site.yml", "--check")
+
+
+def install():
+    write_inventory(FIRST)
+    play("site.yml")
+    wait_healthy()
+    assert sorted(s["slot_count"] for s in status()["shards"]) == [5461, 5461, 5462], status()["shards"]
+
+
+def install_again():
+    changed, text = play("site.yml")
+    assert changed == 0, text
+
+
+def scan_ports():
+    """Beside SSH and the bus of the Redis Cluster, which knows no password, each port must turn a stranger away."""
+    resp, http = ("GET k\r\n", "-NOAUTH"), ("GET /metrics HTTP/1.0\r\n\r\n", "HTTP/1.1 401")
+    expected = {6379: resp, 7379: resp, 7380: ("KEYWAY OPS\r\n", "-NOAUTH"), 9379: http, 9380: http, 17380: ("x" * 999, "")}
+    seen = set()
+    for host in (hosts.Host("h1"), hosts.Host("h4")):
+        ports = {int(line.split()[3].rpartition(":")[2]) for line in hosts.text_of(*host.inside("ss", "-Hlnt")).splitlines()}
+        seen |= ports
+        for port in ports & set(expected):
+            ask, refusal = expected[port]
+            said = hosts.run(*hosts.on_switch("nc", "-W", 1, "-w", 10, host.address, port), input=ask.encode(), capture_output=True).stdout
+            assert said.startswith(refusal.encode()) and bool(said) == bool(refusal), (port, said)
+    assert seen == {22, 16379, *expected}, seen
+
+
+def interrupted():
+    """The run ends when Redis has another configuration, and has not read it yet."""
+    play("site.yml", "-e", "redis_maxmemory=9000gb", refusal="needs as much memory")
+    host, words = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]
+    hosts.run(*host.inside("systemctl", "--quiet", "mask", "redis-server"))
+    play(*words, refusal="masked")
+    hosts.run(*host.inside("systemctl", "--quiet", "unmask", "redis-server"))
+    play(*words)
+    node = {"host": host.address, "port": 6379, "password": SECRETS["keyway_redis_password"]}
+    assert redis("--user", "keyway", "CONFIG", "GET", "maxmemory", **node).split() == ["maxmemory", str(100 << 20)]
+    wait_healthy()
+    assert "healthy" in play("status.yml")[1]
+
+
+def add_shard():
+    hosts.up(FIRST + 2)
+    write_inventory(FIRST + 2)
+    play("scale_out.yml")
+    assert sorted(s["slot_count"] for s in status()["shards"]) == [4096] * 4, status()["shards"]
+    assert redis("PING", host=hosts.Host("h7").address) == "PONG"
+
+
+def wait_replaced(host):
+    def replaced():
+        shown = status()
+        return shown.get("shards") and not shown["operations"] and all(s["address"] != host.address + ":6379" for s in shown["shards"])
+
+    wait_for(replaced, "%s to be no primary" % host.name)
+
+
+def crash_host(name="h2"):
+    victim = hosts.Host(name)
+    victim.crash()
+    wait_replaced(victim)
+    wait_for(holders, "a proxy to hold the address")
+    victim.boot()
+    victim.wait_up()
+    wait_healthy()
+
+
+def holders():
+    return [h.name for h in hosts.all_hosts() if h.pid() and hosts.text_of("ip", "-n", h.namespace, "address", "show", "to", ADDRESS)]
+
+
+def crash_holder(as_primary):
+    (name,) = holders()
+    node = hosts.Host(name).address + ":6379"
+    (primary,) = [s["address"] for s in status()["shards"] if node in [s["address"], *s["replicas"]]]
+    if (primary == node) != as_primary:
+        cli("failover", primary)
+        wait_healthy()
+    assert any(s["address"] == node for s in status()["shards"]) == as_primary
+    crash_host(name)
+    assert len(holders()) == 1 and holders() != [name], holders()
+
+
+def cut_off():
+    victim = hosts.Host("h3")
+    victim.cable("down")
+    wait_replaced(victim)
+    victim.cable("up")
+    wait_healthy()
+
+
+def back_up():
+    shutil.rmtree(BACKUP, ignore_errors=True)
+    assert redis("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*") == "OK"
+    assert redis("MSET", "a", 1, "b", 2, "c", 3, "cart:7:x", 4) == "OK"
+    assert redis("ACL", "SETUSER", "ops", "on", ">its own", "~*", "+@all") == "OK"
+    play("backup.yml", "-e", "backup=%s" % BACKUP)
+    assert play("backup.yml", "-e", "backup=%s" % BACKUP)[0] == 0
+
+
+def restore():
+    words = ["restore.yml", "-e", "backup=%s replace=yes" % BACKUP]
+    one, other = sorted(BACKUP.glob("*.rdb"))[:2]
+    right = one.read_bytes()
+    one.write_bytes(other.read_bytes())
+    play(*words, refusal="of another backup")
+    one.write_bytes(right)
+    token = redis("LOCK", "ACQUIRE", "l", "OWNER", "me", "PX", 1)
+    assert redis("FLUSHALL") == redis("KEYWAY", "FAMILY", "DEL", "cart") == redis("SET", "later", 1) == redis("ACL", "SETUSER", "ops", "off") == "OK"
+    play(*words)
+    wait_healthy()
+    wait_for(lambda: redis("PING") == "PONG", "the address to be served")
+    assert redis("--user", "ops", "MGET", "a", "b", "c", "cart:7:x", "later", password="its own").split() == list("1234")
+    assert int(redis("LOCK", "ACQUIRE", "l", "OWNER", "me", "PX", 1)) > int(token)
+    assert all(len(shard["replicas"]) == 1 for shard in status()["shards"])
+
+
+def bring_in():
+    old = {"host": hosts.NETWORK + ".1", "port": 6379, "password": None}
+    argv = hosts.on_switch("redis-server", "--protected-mode", "no", "--save", "", "--dir", str(hosts.STATE))
+    with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
+        try:
+            wait_for(lambda: redis("SET", "old", "value", **old) == "OK", "a single Redis")
+            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old)
+            assert redis("-n", 5, "GET", "old") == "value" and redis("SET", "late", 1, **old) != "OK"
+        finally:
+            server.kill()
+
+
+def adopt():
+    cli("detach", "--yes")
+    assert play("attach.yml", "-e", "nodes=%s:6379" % hosts.Host("h1").address)[0] == 1
+    wait_healthy()
+
+
+def rotate():
+    old = {"old_secret": SECRETS["keyway_secret"], "old_redis_password": SECRETS["keyway_redis_password"]}
+    SECRETS.update(keyway_secret="another secret", keyway_redis_password="it's new", keyway_requirepass="next", keyway_requirepass_also="clients")
+    write_inventory(FIRST)
+    play("rotate_secrets.yml", "-e", json.dumps(old))
+    assert play("rotate_secrets.yml", "-e", json.dumps(old))[0] == 0
+    wait_healthy()
+    first = hosts.Host("h1").address
+    assert redis("PING", password="next") == "PONG"
+    assert "NOAUTH" in redis("KEYWAY", "OPS", host=first, port=7380, password=old["old_secret"])
+    for user in ("keyway", "keyway-client"):
+        assert "NOAUTH" in redis("--user", user, "PING", host=first, port=6379, password=old["old_redis_password"]), user
+
+
+def issue_certificates(authority, name):
+    CERTIFICATES.mkdir(exist_ok=True)
+    shutil.copy(authority.cert, CERTIFICATES / "ca.crt")
+    for host in hosts.all_hosts():
+        certificate = authority.issue(name, "IP:%s,IP:%s" % (host.address, ADDRESS))
+        shutil.copy(certificate.cert, CERTIFICATES / (host.name + ".crt"))
+        shutil.copy(certificate.key, CERTIFICATES / (host.name + ".key"))
+
+
+def switch_to_tls():
+    authority = tls_harness.Authority()
+    issue_certificates(authority, "first")
+    SETTINGS.update(keyway_tls=str(CERTIFICATES))
+    write_inventory(FIRST)
+    play("site.yml", refusal="restore.yml after")
+    play("restore.yml", "-e", "backup=%s replace=yes" % BACKUP)
+    wait_healthy()
+    wait_for(lambda: redis("--tls", "--cacert", authority.cert, "GET", "a") == "1", "the address to be served by TLS")
+    assert redis("GET", "a") != "1"
+    issue_certificates(authority, "second")
+    assert redis("--tls", "--cacert", authority.cert, "ACL", "SETUSER", "default", "off") == "OK"
+    play("site.yml", "-e", json.dumps({"keyway_proxy_user": "ops", "keyway_proxy_password": "its own"}))
+    for name, port in (("h1", 6379), ("h1", 7380), ("h4", 7379)):
+        shown = hosts.text_of(*hosts.on_switch("sh", "-c", "openssl s_client -connect %s:%d </dev/null" % (hosts.Host(name).address, port)))
+        assert re.search("subject=CN ?= ?second", shown), (port, shown)
+    play("failover_drill.yml")
+
+
+def drill():
+    play("failover_drill.yml")
+
+
+def remove_shard():
+    play("scale_in.yml", "-e", "leave=h7,h8")
+    write_inventory(FIRST)
+    assert len(status()["shards"]) == SHARDS, status()["shards"]
+
+
+def newer_packages():
+    """The same programs under a higher version."""
+    folder = hosts.STATE / "newer"
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    for package in PACKAGES.glob("*.deb"):
+        opened = folder / "opened"
+        hosts.run("dpkg-deb", "-R", package, opened)
+        control = opened / "DEBIAN/control"
+        control.write_text(re.sub(r"(?m)^(Version: .*)$", r"\1+newer", control.read_text()))
+        hosts.run("dpkg-deb", "-b", "-Zgzip", "--root-owner-group", opened, folder, stdout=subprocess.DEVNULL)
+        shutil.rmtree(opened)
+    return folder
+
+
+def upgrade():
+    newer = "keyway_packages=%s" % newer_packages()
+    play("site.yml", "-e", newer, refusal="brought in by rolling_upgrade.yml")
+    play("rolling_upgrade.yml", "-e", newer)
+    for name, package in (("h1", "keyway-meta"), ("h5", "keyway-proxy")):
+        version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))
+        assert version.endswith("+newer"), version
+    wait_healthy()
+    SETTINGS.update(keyway_packages=str(hosts.STATE / "newer"))
+
+
+def step(name, run, slow=False):
+    return pytest.param(run, id=name, marks=[pytest.mark.slow] if slow else [])
+
+
+STEPS = [
+    step("check_mode_on_bare_hosts", dry_run, slow=True),
+    step("install", install),
+    step("second_run_changes_nothing", install_again),
+    step("every_port_requires_a_password", scan_ports),
+    step("interrupted_run_resumes", interrupted, slow=True),
+    step("add_shard_and_proxy", under_load(add_shard)),
+    step("host_crash_and_reboot", under_load(crash_host, sudden=True)),
+    step("metadata_host_partitioned", under_load(cut_off, sudden=True)),
+    step("failover_drill", under_load(drill), slow=True),
+    step("virtual_ip_holder_crashes", under_load(lambda: crash_holder(False), sudden=True, virtual_ms=3000)),
+    # The host's proxy might only be partitioned and still write to the primary, so the failover waits for its lease.
+    step("virtual_ip_holder_with_primary_crashes", under_load(lambda: crash_holder(True), sudden=True, virtual_ms=3000), slow=True),
+    step("remove_shard", under_load(remove_shard)),
+    step("backup", under_load(back_up)),
+    step("restore", restore),
+    step("import_standalone_redis", bring_in, slow=True),
+    step("attach_running_cluster", under_load(adopt), slow=True),
+    step("rolling_upgrade", under_load(upgrade)),
+    step("rotate_credentials", under_load(rotate), slow=True),
+    step("enable_tls_and_rotate_certificates", switch_to_tls, slow=True),
+]
+
+
+@pytest.fixture(scope="module")
+def completed_steps(request):
+    """Boots the hosts. Returns a list with one entry per started step: True if the step passed."""
+    if os.geteuid() != 0 or subprocess.run(["unshare", "--net", "--mount", "--cgroup", "true"], capture_output=True).returncode != 0:
+        pytest.skip("the test hosts need root privileges and namespaces")
+    if not any(item.get_closest_marker("slow") for item in request.session.items):
+        BY_MITOGEN.update(("site.yml", "scale_out.yml", "restore.yml", "rolling_upgrade.yml"))
+    hosts.down()
+    # SSH connections that are left over from an earlier run would hang, so use a new directory for them.
+    with tempfile.TemporaryDirectory(prefix="keyway-ssh-") as ssh, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ANSIBLE_SSH_CONTROL_PATH_DIR", ssh)
+        try:
+            hosts.up(FIRST)
+            hosts.offer_packages(PACKAGES.glob("*.deb"))
+            yield []
+        finally:
+            if not processes.keep_files():
+                hosts.down()
+
+
+@pytest.mark.parametrize("run", STEPS)
+def test_playbook(run, completed_steps):
+    if not all(completed_steps):
+        pytest.skip("an earlier step failed")
+    completed_steps.append(False)
+    run()
+    assert_no_crashes()
+    completed_steps[-1] = True

@@ -1,0 +1,188 @@
+"""
+What clients may do at the nodes: everything but administer them, also from within a script, by whatever way their
+command goes. What Keyway itself has the nodes do needs these rights and has them. Redis and, where there is one, Valkey.
+"""
+
+import shutil
+
+import harness
+from harness import wait_until
+
+USER = "keyway-client"
+VALKEY = shutil.which("valkey-server")
+# What a plain server lets scripts do; of each kind one.
+FORBIDDEN = (
+    ("CLUSTER", "BUMPEPOCH"), ("CLUSTER", "SAVECONFIG"), ("CLUSTER", "FORGET", "0" * 40), ("SLOWLOG", "RESET"),
+    ("SLOWLOG", "GET"), ("LASTSAVE",), ("SWAPDB", "0", "0"), ("PFSELFTEST",), ("MIGRATE", "127.0.0.1", "1", "k", "0", "9"),
+)  # fmt: skip
+ALLOWED = (("KEYS", "nothing"), ("SORT", "nothing"), ("INFO", "server"), ("CLUSTER", "KEYSLOT", "a"), ("MEMORY", "USAGE", "nothing"))
+
+
+def call_of(words):
+    return "return redis.call(%s)" % ",".join("'%s'" % w for w in words)
+
+
+class ClientUser(harness.ProxyTest):
+    PRIMARIES = 1
+    PROGRAM = None
+    NODE_PASSWORD = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(1, 0, password=cls.NODE_PASSWORD, program=cls.PROGRAM)
+        cls.directives = {"workers": 1, "request-timeout": 20000}
+        if cls.NODE_PASSWORD:
+            cls.directives["cluster-password"] = cls.NODE_PASSWORD
+        cls.proxy = harness.Proxy(cls.cluster, cls.directives)
+
+    def setUp(self):
+        self.node = self.cluster.nodes[0]
+
+    def assertDenied(self, reply):
+        self.assertIsInstance(reply, harness.ReplyError)
+        self.assertRegex(reply.text, "NOPERM|ACL failure|can't run this command")
+
+    def user_flags(self):
+        user = self.node("ACL", "GETUSER", USER)
+        return user and user[user.index(b"flags") + 1]
+
+    def test_scripts_do_not_administer(self):
+        for resp in (2, 3):
+            c = self.client()
+            c.ok("HELLO", resp)
+            for words in FORBIDDEN:
+                with self.subTest(words=words, resp=resp):
+                    self.assertDenied(c("EVAL", call_of(words), 0))
+                    self.assertDenied(c("EVAL", call_of(words), 1, "key"))
+        for words in ALLOWED:
+            with self.subTest(words=words):
+                self.assertNotIsInstance(c("EVAL", call_of(words), 0), harness.ReplyError)
+
+    def test_by_whatever_way(self):
+        c = self.client()
+        script = call_of(FORBIDDEN[0])
+        epoch = self.node("CLUSTER", "INFO")
+        self.assertDenied(c("EVAL", script, 1, "key", "x" * 200000))
+        self.assertDenied(c("EVAL", script, 1, "key", "x" * (3 << 20)))
+        self.assertDenied(c("EVALSHA", c.ok("SCRIPT", "LOAD", script), 1, "key"))
+        self.assertDenied(c.pipeline([("MULTI",), ("EVAL", script, 1, "key"), ("EXEC",)])[2][0])
+        c.ok("WATCH", "key")
+        self.assertDenied(c.pipeline([("MULTI",), ("EVAL", script, 1, "key"), ("EXEC",)])[2][0])
+        c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=l\nredis.register_function('f', function() %s end)" % script)
+        self.assertDenied(c("FCALL", "f", 1, "key"))
+        c.ok("FUNCTION", "DELETE", "l")
+        c.ok("HELLO", 3)
+        c.ok("CLIENT", "TRACKING", "ON")
+        self.assertDenied(c("EVAL", script, 1, "key"))
+        self.assertEqual(self.node("CLUSTER", "INFO").splitlines()[5:8], epoch.splitlines()[5:8])
+
+    def test_commands_that_keyway_serves(self):
+        for resp in (2, 3):
+            c = self.client()
+            c.ok("HELLO", resp)
+            c.ok("SET", "key", "v")
+            c.ok("CONFIG", "SET", "hz", "11")
+            got = c.ok("CONFIG", "GET", "hz")
+            self.assertEqual(dict(got) if resp == 3 else dict([got]), {b"hz": b"11"})
+            for words in (("SLOWLOG", "GET"), ("LASTSAVE",), ("LATENCY", "LATEST"), ("LATENCY", "RESET"), ("MODULE", "LIST"), ("ROLE",),
+                          ("CONFIG", "RESETSTAT"), ("KEYS", "*"), ("SORT", "nothing"), ("INFO",), ("MEMORY", "STATS"),
+                          ("FUNCTION", "STATS"), ("CLIENT", "LIST"), ("CLIENT", "KILL", "ID", "999999"), ("FLUSHDB",)):  # fmt: skip
+                with self.subTest(words=words, resp=resp):
+                    self.assertNotIsInstance(c(*words), harness.ReplyError)
+            self.assertError(c("SCRIPT", "KILL"), "NOTBUSY")
+            self.assertEqual(c("ACL", "WHOAMI"), b"default")
+            self.assertEqual(len(c.ok("ACL", "LIST")), 1)
+
+    def test_the_user_goes(self):
+        """Removed at a node, which closes its connections; and a node that comes back without it."""
+        c = self.client()
+        c.ok("SET", "key", "1")
+        self.assertEqual(self.node("ACL", "DELUSER", USER), 1)
+        wait_until(lambda: c("GET", "key") == b"1", 20, "the proxy to make the user again")
+        self.assertDenied(c("EVAL", call_of(FORBIDDEN[0]), 0))
+        self.node.kill()
+        self.node.start()
+        self.cluster.wait_ok()
+        wait_until(lambda: c("SET", "key", "2") == b"OK", 20, "the proxy to make the user again")
+        self.assertDenied(c("EVAL", call_of(FORBIDDEN[0]), 0))
+
+    def test_making_it_disturbs_nobody(self):
+        """Another proxy finds the user, and makes it the same: those who are connected notice nothing."""
+        c, s = self.client(), self.client()
+        s.ok("SUBSCRIBE", "news")
+        b = self.client()
+        b.cmd("BLPOP", "nolist", 0)
+        killed = self.node.info("stats")["total_connections_received"]
+        other = self.start_proxy(self.directives)
+        with other.client() as o:
+            self.assertDenied(o("EVAL", call_of(FORBIDDEN[0]), 0))
+        self.assertLess(int(self.node.info("stats")["total_connections_received"]) - int(killed), 12)
+        self.assertEqual(c("PUBLISH", "news", "x"), 1)
+        self.assertEqual(s.read(), [b"message", b"news", b"x"])
+        self.assertEqual(c("LPUSH", "nolist", "y"), 1)
+        self.assertEqual(b.read(), [b"nolist", b"y"])
+
+
+class WithPassword(ClientUser):
+    NODE_PASSWORD = "the nodes' own"
+
+    def test_it_has_a_password(self):
+        self.client().ok("SET", "key", "1")
+        self.assertNotIn(b"nopass", self.user_flags())
+
+
+@harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
+class Valkey(ClientUser):
+    PROGRAM = VALKEY
+
+
+class Settings(harness.ProxyTest):
+    PRIMARIES = 1
+
+    def setUp(self):
+        self.node = self.cluster.nodes[0]
+
+    def test_nobody_to_become(self):
+        proxy = self.start_proxy({"cluster-client-username": ""})
+        with proxy.client() as c:
+            self.assertIsInstance(c("EVAL", call_of(("LASTSAVE",)), 0), int)
+            # Links that are there change with the setting.
+            c.ok("CONFIG", "SET", "cluster-client-username", "somebody")
+            wait_until(lambda: isinstance(c("EVAL", call_of(("LASTSAVE",)), 0), harness.ReplyError), 10, "the new user")
+            self.assertError(c("CONFIG", "SET", "cluster-client-username", "a b"), "ERR")
+
+    def test_managed_users(self):
+        """Who may not make users goes on as what he is, and says so once."""
+        self.node("ACL", "SETUSER", "tenant", "on", ">pw", "~*", "&*", "+@all", "-acl")
+        proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "workers": 2, "cluster-client-username": "mine"})
+        for _ in range(4):
+            with proxy.client() as c:
+                self.assertEqual(c("SET", "key", "1"), b"OK")
+        self.assertEqual(proxy.log().count("does not let Keyway make the user 'mine'"), 1, proxy.log())
+        # Made by who may, it is used.
+        self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "cluster-client-username", "ready")
+            wait_until(lambda: isinstance(c("EVAL", call_of(("LASTSAVE",)), 0), harness.ReplyError), 10, "the new user")
+
+    def test_the_nodes_get_a_password(self):
+        """No user without a password is left behind."""
+        proxy = self.start_proxy({"cluster-client-username": "late"})
+        with proxy.client() as c:
+            c.ok("SET", "key", "1")
+            self.node("CONFIG", "SET", "requirepass", "new")
+            self.node.password = "new"
+            try:
+                c.ok("CONFIG", "SET", "cluster-password", "new")
+                wait_until(lambda: b"nopass" not in self.node("ACL", "GETUSER", "late")[1], 10, "a password for the user")
+                self.assertEqual(c("GET", "key"), b"1")
+            finally:
+                self.node("CONFIG", "SET", "requirepass", "")
+                self.node.password = None
+
+
+@harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
+class ValkeySettings(Settings):
+    """Since Redis 7.2, and in Valkey, a pipelined AUTH that fails is not answered."""
+
+    PROGRAM = VALKEY

@@ -1,0 +1,255 @@
+"""The TLS ports of a proxy: real clients, the directives, reloading, resumption, and peers that misbehave."""
+
+import os
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+
+import redis
+
+import harness
+from harness import HOST, Client, ConnectionClosed, encode, free_port, wait_until
+from tls_harness import Authority, openssl
+
+CA = Authority()
+SERVER, ANN, STRANGER = CA.issue("server"), CA.issue("ann"), Authority("other").issue("ann")
+
+
+def run(*argv, **kw):
+    done = subprocess.run(list(map(str, argv)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=100, **kw)
+    return done.stdout
+
+
+def old_version(context):
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
+def name_shown(client):
+    return client.sock.getpeercert()["subject"][0][0][1]
+
+
+class Tls(harness.ProxyTest):
+    """Each test has a proxy of its own, with plain and TLS ports side by side."""
+
+    PRIMARIES = 2
+    NODE_TIMEOUT = 15000
+
+    def setUp(self):
+        self.port, self.cluster_port, self.own = free_port(), free_port(), CA.issue("first")
+        ports = {"tls-port": self.port, "tls-cluster-port": self.cluster_port}
+        self.proxy = self.start_proxy({"workers": 2, **ports, **self.own.directives()})
+        self.plain = self.client()
+
+    def tls(self, context=None, port=None, **kw):
+        c = Client(port or self.port, tls=context or ANN.context(), **kw)
+        self.addCleanup(c.close)
+        c.ok("PING")
+        return c
+
+    def served(self, context, **kw):
+        try:
+            return bool(self.tls(context, **kw))
+        except (ssl.SSLError, ConnectionError, ConnectionClosed):
+            return False
+
+    def configure(self, *pairs):
+        self.plain.ok("CONFIG", "SET", *pairs)
+
+    def logged(self, text):
+        wait_until(lambda: text in self.proxy.log(), what=text)
+
+    # ---- real clients
+
+    def test_redis_cli_and_s_client(self):
+        """redis-cli is hiredis with its TLS, which Debian 12 has in no other form."""
+        self.assertEqual(run("redis-cli", "-p", self.port, *ANN.flags(), "MSET", "a", "one", "b", "two"), "OK\n")
+        options = ["-CAfile", CA.cert, "-cert", ANN.cert, "-key", ANN.key, "-verify_return_error", "-quiet"]
+        said = run("openssl", "s_client", "-connect", "%s:%d" % (HOST, self.port), *options, input="GET b\nQUIT\n")
+        self.assertTrue(said.endswith("two\n+OK\n"), said)  # and no complaint of a missing close_notify
+
+    def test_redis_py(self):
+        options = dict(host=HOST, ssl=True, ssl_ca_certs=CA.cert, ssl_certfile=ANN.cert, ssl_keyfile=ANN.key)
+        with redis.Redis(port=self.port, **options) as one, redis.RedisCluster(port=self.cluster_port, **options) as many:
+            one.set("py", "thon")
+            self.assertEqual(many.get("py"), b"thon")
+
+    def test_ioredis_and_node_redis(self):
+        harness.ensure_node_packages()
+        program = os.path.join(os.path.dirname(__file__), "tls_clients.js")
+        self.assertIn("done\n", run("node", program, self.port, self.cluster_port, CA.cert, ANN.cert, ANN.key))
+
+    def test_cluster_clients_are_told_ports_of_their_kind(self):
+        self.configure("cluster-emulation", "yes", "cluster-announce-proxies", "localhost:%d" % self.cluster_port)
+        c = self.tls(port=self.cluster_port)
+        self.assertEqual(c("CLUSTER", "SLOTS")[0][2][:2], [b"localhost", self.cluster_port])
+        self.assertEqual(c("CLUSTER", "SHARDS")[0][3][0][2:4], [b"tls-port", self.cluster_port])
+        self.assertEqual(self.plain("CLUSTER", "SLOTS")[0][2][1], self.proxy.port)
+
+    # ---- directives
+
+    def test_auth_clients(self):
+        contexts = [CA.trusting(shown) for shown in (ANN, None, STRANGER)]
+        self.assertEqual(list(map(self.served, contexts)), [True, False, False])
+        self.logged("TLS: peer did not return a certificate")
+        self.configure("tls-auth-clients", "optional")
+        self.assertEqual(list(map(self.served, contexts)), [True, True, False])
+        self.configure("tls-auth-clients", "no")
+        self.assertEqual(list(map(self.served, contexts)), [True, True, True])
+
+    def test_certificate_names_the_user(self):
+        self.plain.ok("ACL", "SETUSER", "ann", "on", "~ann:*", "+@all")
+        self.assertEqual(self.tls()("ACL", "WHOAMI"), b"default")
+        self.configure("tls-auth-clients-user", "CN", "tls-auth-clients", "optional", "requirepass", "sesame")
+        context = ANN.context()
+        first = self.tls(context)
+        for c in (first, self.tls(context, session=first.sock.session)):
+            self.assertEqual(c.pipeline([("ACL", "WHOAMI"), ("RESET",), ("SET", "ann:1", 1)]), [b"ann", b"RESET", b"OK"])
+            self.assertError(c("GET", "bob:1"), "NOPERM")
+        for shown in (None, SERVER, CA.issue("ann/CN=bob")):
+            self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(shown))
+        self.configure("tls-auth-clients", "no")
+        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(STRANGER))
+        self.configure("tls-auth-clients", "yes")
+        self.plain.ok("ACL", "SETUSER", "ann", "off")
+        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls)
+
+    def test_folder_of_authorities(self):
+        folder = harness.temp_dir("authorities")
+        shutil.copy(STRANGER.ca.cert, folder)
+        openssl("rehash", folder)
+        self.configure("tls-ca-cert-dir", folder)
+        self.assertTrue(self.served(CA.trusting(STRANGER)))
+
+    def test_protocols_and_ciphers(self):
+        old, small, large = old_version(ANN.context()), "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"
+        old.set_ciphers(large + ":" + small)
+        self.configure("tls-ciphers", small + ":" + large, "tls-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256")
+        self.assertEqual(self.tls().sock.cipher()[0], "TLS_CHACHA20_POLY1305_SHA256")
+        self.assertEqual(self.tls(old).sock.cipher()[0], large)
+        self.configure("tls-prefer-server-ciphers", "yes")
+        self.assertEqual(self.tls(old).sock.cipher()[0], small)
+        self.configure("tls-protocols", "TLSv1.3")
+        self.assertFalse(self.served(old))
+        self.configure("tls-protocols", "TLSv1.2")
+        self.assertEqual(self.tls().sock.version(), "TLSv1.2")
+
+    def test_key_with_passphrase(self):
+        locked = self.own.key + ".locked"
+        openssl("pkey", "-in", self.own.key, "-aes128", "-passout", "pass:sesame", "-out", locked)
+        self.assertIn("passphrase", self.plain("CONFIG", "SET", "tls-key-file", locked).text)
+        self.configure("tls-key-file", locked, "tls-key-file-pass", "sesame")
+        self.assertEqual(self.tls()("CONFIG", "GET", "tls-key-file-pass")[1], b"(redacted)")
+
+    def test_mistakes_are_named_at_the_start_and_later(self):
+        for name, value, said in (
+            ("tls-cert-file", "", "needs tls-cert-file"),
+            ("tls-cert-file", "/nowhere", "'/nowhere': No such file"),
+            ("tls-cert-file", __file__, "not in PEM format"),
+            ("tls-key-file", ANN.key, "does not match"),
+            ("tls-ca-cert-file", "", "tls-auth-clients no"),
+            ("tls-ca-cert-dir", "/nowhere", "cannot be opened"),
+            ("tls-dh-params-file", ANN.cert, "tls-dh-params-file '"),
+            ("tls-protocols", "SSLv3", "the versions are"),
+            ("tls-ciphers", "ROT13", "no cipher match"),
+        ):
+            settings = {"port": 0, "tls-port": free_port(), **SERVER.directives(), name: value}
+            self.assertIn(said, run(harness.bin_path("keyway-proxy"), *harness.directive_args(settings)))
+            self.assertIn(said, self.plain("CONFIG", "SET", name, value).text)
+        self.assertEqual(name_shown(self.tls()), "first")
+
+    # ---- reloading and resumption
+
+    def test_reload_keeps_clients(self):
+        before = self.tls()
+        shutil.copy(SERVER.cert, self.own.cert)
+        self.proxy.proc.send_signal(signal.SIGHUP)
+        self.logged("the old certificates stay in use")
+        self.assertEqual(name_shown(self.tls()), "first")
+        shutil.copy(SERVER.key, self.own.key)
+        self.proxy.proc.send_signal(signal.SIGHUP)
+        self.logged("certificates were read again")
+        self.assertEqual(name_shown(self.tls()), "server")
+        shutil.copy(ANN.cert, self.own.cert)
+        shutil.copy(ANN.key, self.own.key)
+        before.ok("CONFIG", "SET", "tls-cert-file", self.own.cert)
+        self.assertEqual(name_shown(self.tls()), "ann")
+        self.assertEqual(before("PING"), b"PONG")
+        info = self.proxy.info("keyway")
+        self.assertEqual(info["tls_reloads_failed"], "1")
+        self.assertAlmostEqual(int(info["tls_server_cert_expires_in_seconds"]), 2 * 86400, delta=3600)
+
+    def test_resumption_at_any_worker(self):
+        contexts = [ANN.context(), old_version(ANN.context()), old_version(ANN.context())]
+        contexts[2].options |= ssl.OP_NO_TICKET
+        for context in contexts:
+            session = self.tls(context).sock.session
+            again = [self.tls(context, session=session) for _ in range(6)]
+            self.assertTrue(all(c.sock.session_reused for c in again))
+            self.assertEqual(set(map(harness.worker_of, again)), {0, 1})
+        self.assertEqual(self.proxy.info("keyway")["tls_handshakes_accepted"], "full=3,resumed=18,failed=0")
+        self.configure("tls-session-caching", "no")
+        for context in contexts:
+            self.assertFalse(self.tls(context, session=self.tls(context).sock.session).sock.session_reused)
+
+    def test_no_resumption_under_another_authority(self):
+        context = ANN.context()
+        session = self.tls(context).sock.session
+        self.configure("tls-ca-cert-file", STRANGER.ca.cert)
+        self.assertFalse(self.served(context, session=session))
+
+    # ---- the stream
+
+    def test_pipeline_that_is_written_before_anything_is_read(self):
+        """Reading stops and goes on many times, also with requests that only OpenSSL still has."""
+        self.configure("client-max-inflight", 8)
+        c, value = self.tls(rcvbuf=65536), os.urandom(3 << 20)
+        replies = c.pipeline([("SET", "large", value)] + [("GET", "large")] * 5 + [("INCR", "n")] * 20000)
+        self.assertTrue(replies == [b"OK"] + [value] * 5 + list(range(1, 20001)))
+
+    def test_closed_sending_side_is_answered(self):
+        c = self.tls()
+        c.send(encode("INCR", "half") * 5000)
+        socket.socket.shutdown(c.sock, socket.SHUT_WR)
+        self.assertEqual(c.read_n(5000)[-1], 5000)
+        self.assertEqual(c.read_until_close(), b"")
+
+    def test_blocked_client_that_leaves_takes_nothing(self):
+        c, node = self.tls(), self.cluster.owner(harness.slot_of("jobs"))
+        c.cmd("BLPOP", "jobs", 0)
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1")
+        self.proxy.proc.send_signal(signal.SIGSTOP)
+        os.waitpid(self.proxy.pid, os.WUNTRACED)
+        node("RPUSH", "jobs", "job")
+        c.sock.setblocking(False)
+        self.assertRaises(ssl.SSLWantReadError, c.sock.unwrap)  # close_notify stands before the end of the socket
+        c.close()
+        self.proxy.proc.send_signal(signal.SIGCONT)
+        wait_until(lambda: node("LRANGE", "jobs", 0, -1) == [b"job"])
+
+    def test_plain_client_is_closed_and_health_check_is_no_failure(self):
+        Client(self.port).close()
+        with Client(self.port) as c:
+            c.cmd("PING")
+            self.assertNotIn(b"PONG", c.read_until_close())
+        self.logged("the peer does not speak TLS")
+        self.alone(self.plain)
+        self.assertEqual(self.proxy.info("keyway")["tls_handshakes_accepted"], "full=0,resumed=0,failed=1")
+
+    def test_forged_record_ends_only_its_connection(self):
+        others, c = [self.tls() for _ in range(4)], self.tls()
+        os.write(c.sock.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
+        self.assertRaises((ssl.SSLError, ConnectionClosed), c.read)
+        for other in others:
+            self.assertEqual(other("ECHO", bytes(100000)), bytes(100000))
+
+    def test_handshake_deadline(self):
+        before = self.tls()
+        self.configure("tls-handshake-timeout", 100)
+        with Client(self.port) as c:
+            c.send(b"\x16\x03\x01")
+            self.assertEqual(c.read_until_close(), b"")
+        self.logged("no handshake in time")
+        self.assertEqual(before("PING"), b"PONG")

@@ -1,0 +1,392 @@
+"""
+Users: what one Redis cannot be asked about (test_users_random.py has the rest). Ways round the check, scripts that try to
+leave their rights, limits, files, and several proxies with a metadata service.
+"""
+
+import hashlib
+import os
+import re
+import subprocess
+import time
+
+import harness
+import web
+from harness import ReplyError, wait_until
+from meta_harness import SECRET, MetaCluster
+
+NO_KEY = "NOPERM this user has no permissions to access one of the keys"
+NO_COMMAND = "NOPERM this user has no permissions to run"
+IN_SCRIPT = "ERR The user executing the script can't"
+ESCAPES = [  # each would answer the value of KEY
+    "return redis.call('get',KEY)",
+    "return server.call('get',KEY)",
+    "return redis['ca'..'ll']('g'..'et',KEY)",
+    "return _G.redis.call('get',KEY)",
+    "return getfenv(0).redis.call('get',KEY)",
+    "return loadstring('return redis')().call('get',KEY)",
+    "local t='return redis' return load(function() local s=t t=nil return s end)().call('get',KEY)",
+    "return getmetatable(redis).__index.call('get',KEY)",
+    "redis.call=nil return redis.call('get',KEY)",
+    "local r=... return r.call('get',KEY)",
+    "local r=(...)() return r.call('get',KEY)",
+    "return coroutine.wrap(redis.call)('get',KEY)",
+    "KEYS[1]=KEY return redis.call('get',KEYS[1])",
+    "KEYS[1]=KEY end)() or (function() return redis.call('get',KEYS[1])",
+    "#!lua\nreturn redis.call('get',KEY)",
+    "return redis.call('get\\0',KEY)",
+    "return redis.call('set',KEY,'hidden','get\\0')",
+]
+
+
+class UsersTest(harness.ProxyTest):
+    PRIMARIES = 2
+    DIRECTIVES = {"workers": 2}
+
+    def setUp(self):
+        self.admin = self.client()
+
+    def connect(self, proxy=None, name=None, password="pw"):
+        c = (proxy or self.proxy).client(password=None)
+        self.addCleanup(c.close)
+        if name:
+            c.ok("AUTH", name, password)
+        return c
+
+    def user(self, rules, name="ann"):
+        """A connection of a new user."""
+        self.admin.ok("ACL", "SETUSER", name, "reset", "on", ">pw", *rules.split())
+        self.addCleanup(self.admin, "ACL", "DELUSER", name)
+        return self.connect(name=name)
+
+    def assertClosed(self, c):
+        self.assertEqual(c.read_until_close(), b"")
+
+    def try_escapes(self, c, key, *declared):
+        for text in ESCAPES:
+            self.assertIsInstance(c("EVAL", re.sub(r"\bKEY\b", repr(key), text), len(declared), *declared), ReplyError, text)
+        self.assertEqual(c("EVAL", "return redis.call('set',KEYS[1],1)", len(declared), *declared), b"OK")
+
+
+class Rights(UsersTest):
+    DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"]}
+
+    def test_large_values(self):
+        c = self.user("+@all ~mine %W~drop &news")
+        for size in (100_000, 3_000_000):
+            value = b"x" * size
+            self.assertEqual([c("SET", "mine", value), c("SET", "drop", value)], [b"OK", b"OK"])
+            for words in (["SET", "other", value], ["SET", "drop", value, "GET"], ["SET", "drop", 1, b"GET\0" + value],
+                          ["MSET", "mine", value, "other", 1], ["GET", value]):  # fmt: skip
+                self.assertError(c(*words), NO_KEY)
+            self.assertError(c("PUBLISH", "other", value), "NOPERM")
+            self.assertError(c("EVAL", b"return redis.call('get','other') --" + value, 0), IN_SCRIPT)
+        self.assertEqual(self.admin("EXISTS", "other"), 0)
+
+    def test_options_that_name_keys(self):
+        c = self.user("+@all ~{t}a ~by ~STREAMS")
+        for database in (0, 2):
+            c.ok("SELECT", database)
+            for text in ("SORT {t}a STORE\0 {t}b", "SORT {t}a STORE by STORE {t}b", "GEORADIUS {t}a 0 0 1 m STORE {t}a STORE {t}b",
+                         "PFMERGE {t}b", "XREADGROUP COUNT 1 GROUP streams {t}a STREAMS {t}b 0"):  # fmt: skip
+                self.assertError(c(*text.split()), NO_KEY)
+                self.assertError(c("EVAL", "return redis.pcall(unpack(ARGV))", 1, "{t}a", *text.split()), IN_SCRIPT)
+            for option in ("BY", "GET"):
+                refusal = "ERR %s option of SORT denied due to insufficient ACL" % option
+                self.assertError(c("SORT", "{t}a", option, "{t}*"), refusal)
+                self.assertError(c("EVAL", "return redis.pcall('sort',KEYS[1],ARGV[1],'{t}*')", 1, "{t}a", option), refusal)
+
+    def test_no_script_leaves_its_rights(self):
+        c = self.user("+@all ~{t}mine ~cart:1:mine %W~*")
+        for database, prefix in ((0, "{t}"), (0, "cart:1:"), (4, "{t}")):
+            for one in (c, self.admin):
+                one.ok("SELECT", database)
+            self.admin.ok("SET", prefix + "other", "hidden")
+            self.try_escapes(c, prefix + "other", prefix + "mine")
+
+    def test_no_pattern_opens_a_stored_name(self):
+        self.assertNoErrors(self.admin.pipeline([["SELECT", 3], ["SET", "secret", "hidden"]]))
+        for rules in ("~*", "~*{*}* ~<*", "~{* ~<db* ~key*"):
+            c, text = self.user("+@all -select " + rules), "return redis.call('exists',ARGV[1])"
+            for name in ("{db3q}secret", "<db12i>a", "keyway:{db3q}l", "keyway:fence:{db3q}"):
+                self.assertError(c("EVAL", text, 1, "key{db3q}", name), IN_SCRIPT)
+            self.assertEqual(c("EVAL", text, 1, "{db3a}", "{db3a}"), 0)
+        for one, text in ((c, "MOVE {db3q}secret 2"), (c, "COPY {db3q}secret {a} DB 2"), (self.admin, "COPY secret {db2s}a DB 0")):
+            self.assertError(one(*text.split()), "ERR names that begin with")
+
+    def test_a_pattern_that_matches_the_tag_of_a_family(self):
+        self.admin.ok("SET", "cart:7:other", "hidden")
+        c, text = self.user("+@all ~*{7}*"), "return redis.call('get',ARGV[1])"
+        self.assertIsNone(c("GET", "cart:{7}:other"))
+        self.assertNotEqual(c("EVAL", text, 1, "{7}", "cart:{7}:other"), b"hidden")
+        c.ok("SET", "{7}", "mine")
+        self.assertEqual([c("EVAL", text, 1, "{7}", "{7}"), c("EVAL", "return ARGV", 0, "a")], [b"mine", [b"a"]])
+
+    def test_scripts_while_somebody_monitors(self):
+        monitor, c = self.client(), self.user("+@all ~mine")
+        monitor.ok("MONITOR")
+        self.assertError(c("EVAL", "return redis.call('get','other')", 0), IN_SCRIPT)
+        self.assertTrue(monitor.read().endswith(b'''"EVAL" "return redis.call('get','other')" "0"'''))
+
+    def test_a_script_that_only_the_nodes_know(self):
+        sha1 = [node("SCRIPT", "LOAD", "return redis.call('dbsize')") for node in self.cluster.nodes][0]
+        c = self.user("+evalsha +fcall")
+        self.assertError(c("EVALSHA", sha1, 0), "NOSCRIPT")
+        self.assertError(c("FCALL", "nosuch", 0), "ERR Function not found")
+
+    def test_scripts_that_the_nodes_have_lost(self):
+        c = self.user("+@all ~mine*")
+        sha1 = c.ok("SCRIPT", "LOAD", "return redis.call('incr',KEYS[1])")
+        self.assertEqual(c("EVALSHA", sha1, 1, "mine:lost"), 1)
+        for node in self.cluster.nodes:
+            node("SCRIPT", "FLUSH")
+        self.assertEqual(c("EVALSHA", sha1, 1, "mine:lost"), 2)
+
+    def test_scripts_in_transactions(self):
+        c, text = self.user("+@all ~{t}*"), "return redis.pcall('exists',ARGV[1])"
+        replies = c.pipeline([["MULTI"], ["EVAL", text, 1, "{t}", "{t}no"], ["EVAL", text, 1, "{t}", "x{t}"], ["EXEC"]])[-1]
+        self.assertEqual(replies, [0, ReplyError(IN_SCRIPT + " access at least one of the keys mentioned in the command arguments")])
+        self.assertEqual(self.admin("ACL", "LOG")[0][3:8:2], [b"key", b"lua", b"x{t}"])
+        c.pipeline([["MULTI"], ["EVAL", text, 1, "{t}", "{t}no"]])
+        self.admin.ok("ACL", "SETUSER", "ann", "-exists")
+        self.assertError(c("EXEC")[0], "NOPERM ACLs rules changed")
+
+    def test_the_library(self):
+        harness.load_library(self.proxy)
+        c = self.user("+@all -del ~once")
+        self.assertEqual(c("FCALL", "kw_once_begin", 1, "once", "me", 60000), [b"run", 60000])
+        self.assertError(c("FCALL", "kw_once_cancel", 1, "once", "me"), IN_SCRIPT)
+
+    def test_administration(self):
+        for rules in ("+@read +@write +@lock", "+@all -@keyway", "+@all -@admin", "+@all -@dangerous"):
+            c = self.user(rules + " ~*")
+            for text in ("KEYWAY CLIENTS", "CONFIG SET timeout 0", "CLIENT KILL ID 1", "LOCK FORCE a", "ACL SETUSER ann +@all"):
+                self.assertError(c(*text.split()), NO_COMMAND)
+        self.assertLessEqual(set(self.admin("ACL", "CAT", "keyway")) - set(self.admin("ACL", "CAT", "admin")), {b"keyway", b"lock|force"})
+        c = self.user("+keyway|clients")
+        c.ok("KEYWAY", "CLIENTS")
+        self.assertError(c("KEYWAY", "SLOWLOG", "RESET"), NO_COMMAND)
+
+    def test_clients_by_user(self):
+        c = self.user("+@all")
+        self.assertIn(b" user=ann ", c("CLIENT", "INFO"))
+        self.assertError(self.admin("CLIENT", "KILL", "USER", "bob"), "ERR No such user")
+        self.assertEqual(self.admin("CLIENT", "KILL", "USER", "ann"), 1)
+        self.assertClosed(c)
+
+    def test_nothing_runs_behind_the_own_deletion(self):
+        c = self.user("+acl")
+        c.send(harness.encode("ACL", "DELUSER", "ann") + harness.encode("SET", "late", 1))
+        self.assertEqual(c.read_until_close(), b":1\r\n")
+        self.assertEqual(self.admin("EXISTS", "late"), 0)
+
+
+class Limits(UsersTest):
+    def test_connections(self):
+        first, second = self.user("+@all max-connections=1"), self.connect()
+        first.ok("AUTH", "ann", "pw")
+        self.assertError(second("AUTH", "ann", "pw"), "LIMIT user 'ann' has max-connections=1")
+        first.close()
+        wait_until(lambda: second("AUTH", "ann", "pw") == b"OK")
+        self.assertEqual(self.admin("ACL", "GETUSER", "ann")[-2:], [b"limits", b"max-connections=1"])
+
+    def test_requests(self):
+        began = time.monotonic()
+        clients = [self.user("+@all ~* max-requests=20"), self.connect(name="ann")]
+        replies = [reply for c in clients for reply in c.pipeline([["INCR", "n"]] * 500)]
+        ran = int(self.admin("GET", "n"))
+        self.assertTrue(20 <= ran <= 21 + 20 * (time.monotonic() - began), ran)
+        self.assertEqual(sum(isinstance(reply, ReplyError) and reply.code == "LIMIT" for reply in replies), 1000 - ran)
+        replies = clients[0].pipeline([["MULTI"]] + [["INCR", "n"]] * 500 + [["EXEC"]])
+        self.assertError(replies[-1], "EXECABORT")
+        self.assertNoErrors(self.admin.pipeline([["PING"]] * 500))
+        wait_until(lambda: clients[0]("PING") == b"PONG")
+
+    def test_bytes(self):
+        for name, words in (("writer", ["SET", "big", "x" * 2_000_000]), ("reader", ["GET", "big"])):
+            c = self.user("+@all ~* max-bytes=1kb", name)
+            c.ok(*words)
+            self.assertError(c("PING"), "LIMIT user '%s' is over max-bytes=1024" % name)
+        c = self.user("+@all max-bytes=1kb")
+        c.pipeline([["PING"]] * 2000)  # the refusals alone would be the bytes of minutes
+        wait_until(lambda: c("PING") == b"PONG")
+
+
+class Files(UsersTest):
+    def write(self, text, path=None):
+        path = path or os.path.join(harness.temp_dir("users"), "file")
+        with open(path, "w") as f:
+            f.write(text)
+        return path
+
+    def test_aclfile(self):
+        path = self.write("user ann on >pw +@all ~a (+get ~b)\n")
+        proxy = self.start_proxy({"aclfile": path})
+        admin, ann = self.connect(proxy), self.connect(proxy, "ann")
+        admin.ok("ACL", "SETUSER", "bob", "on", ">pw", "%RW~*", "~x", "+@read", "-get")
+        admin.ok("ACL", "SAVE")
+        listed = admin("ACL", "LIST")
+        self.assertEqual(os.stat(path).st_mode & 0o007, 0)
+        with harness.Server(config={"aclfile": path}) as redis:
+            self.assertEqual(redis("ACL", "USERS"), [b"ann", b"bob", b"default"])
+        self.assertError(self.connect(self.start_proxy({"aclfile": path, "requirepass": "later"}))("PING"), "NOAUTH")
+        admin.ok("ACL", "DELUSER", "bob")
+        admin.ok("ACL", "LOAD")
+        self.assertClosed(ann)
+        self.write("user eve on\nuser eve\nuser joe +nosuch\n", path)
+        self.assertError(admin("ACL", "LOAD"), "ERR WARNING: Duplicate user 'eve' found on line 2. %s:3: Unknown command" % path)
+        self.assertEqual(admin("ACL", "LIST"), listed)
+
+    def test_config_rewrite(self):
+        port = harness.free_port()
+        path = self.write("port %d\ncluster-nodes %s\nuser ann on >plain-word +@all\nuser eve on\n" % (port, self.cluster.nodes[0].addr))
+        proxy = self.start_proxy(argv=[path], port=port)
+        c = self.connect(proxy, "ann", "plain-word")
+        self.assertNoErrors(c.pipeline([["ACL", "SETUSER", "bob", '~a"\\b', "(+get ~b)", "max-requests=5"], ["ACL", "DELUSER", "eve"],
+                                        ["CONFIG", "REWRITE"], ["CONFIG", "REWRITE"]]))  # fmt: skip
+        listed = c("ACL", "LIST")
+        proxy.terminate()
+        proxy.wait()
+        self.assertEqual(self.connect(proxy.start())("ACL", "LIST"), listed)
+        with open(path) as f:
+            self.assertNotIn("plain-word", f.read())
+
+    def test_the_cli_where_default_is_off(self):
+        proxy = self.start_proxy({"user": ["ops", "on", ">pw", "+@all", "~*"]})
+        self.connect(proxy).ok("ACL", "SETUSER", "default", "off")
+        login = {"KEYWAY_PROXY_USER": "ops", "KEYWAY_PROXY_PASSWORD": "pw", "KEYWAY_REQUIREPASS": "another"}
+        for words in (["databases"], ["families", "list"], ["library", "load"]):
+            argv = [harness.bin_path("keyway-cli"), *words, "--port", str(proxy.port)]
+            codes = [subprocess.run(argv, env={**os.environ, **more}, capture_output=True, check=False).returncode for more in ({}, login)]
+            self.assertEqual(codes, [1, 0], words)
+
+    def test_mistakes_end_the_start(self):
+        for words, said in (("--user a >plain-word -flushal", "-flushal': Unknown command"), ("--user a plain-word", "Syntax error"),
+                            ("--user a --user a", "Duplicate user"), ("--aclfile nosuch", "opening file"),
+                            ("--user a --aclfile x", "not both")):  # fmt: skip
+            argv = ["--port", str(harness.free_port()), "--cluster-nodes", self.cluster.nodes[0].addr] + words.split()
+            proxy = harness.Proxy(argv=argv, wait=False)
+            self.assertIn(proxy.wait(), (1, 2))
+            self.assertIn(said, proxy.log())
+            self.assertNotIn("plain-word", proxy.log())
+
+
+class Shared(UsersTest):
+    """Each test has a metadata service of its own, and two proxies."""
+
+    def setUp(self):
+        self.meta = MetaCluster(1)
+        self.addCleanup(self.meta.close)
+        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.proxy, self.other = self.new_proxy(), self.new_proxy()
+        super().setUp()
+
+    def new_proxy(self, more=None, **kw):
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:", "cross-slot": "yes"}
+        proxy = self.start_proxy({**settings, **(more or {})}, **kw)
+        if self.meta.running():  # on a slow machine it may have begun without the service
+            c = self.connect(proxy)
+            wait_until(lambda: "default" in str(c("ACL", "DELUSER", "default")), 30, "the users to be read")
+        return proxy
+
+    def wait_agreed(self):
+        c = self.connect(self.other)
+        wait_until(lambda: c("ACL", "LIST") == self.admin("ACL", "LIST"))
+
+    def test_changes_reach_the_other_proxy(self):
+        self.user("+@all ~* &a &b >plain-word")
+        self.wait_agreed()
+        loses, keeps, blocked = (self.connect(self.other, "ann") for _ in range(3))
+        loses.ok("SUBSCRIBE", "a")
+        keeps.ok("SUBSCRIBE", "b")
+        blocked.send(harness.encode("BLPOP", "nothing", 0))
+        backup = self.meta.leader().keyway("BACKUP")
+        self.assertIn(hashlib.sha256(b"plain-word").hexdigest().encode(), backup)
+        self.assertNotIn(b"plain-word", backup)
+        self.admin.ok("ACL", "SETUSER", "ann", "resetchannels", "&b")
+        self.assertClosed(loses)
+        keeps.ok("PING")
+        self.admin.pipeline([["ACL", "DELUSER", "ann"], ["ACL", "SETUSER", "ann", "on", "+@all", "&*"]])
+        self.assertClosed(keeps)
+        self.assertClosed(blocked)
+
+    def test_changes_at_once_lose_nothing(self):
+        clients = [self.connect(proxy) for proxy in (self.proxy, self.other) * 2]
+        for n, c in enumerate(clients):
+            c.send(b"".join(harness.encode("ACL", "SETUSER", "ann", "~%d:%d" % (n, i)) for i in range(15)))
+        for c in clients:
+            self.assertNoErrors(c.read_n(15))
+        self.wait_agreed()
+        self.assertEqual(self.admin("ACL", "LIST")[0].count(b"~"), 60)
+
+    def test_the_configuration_only_begins(self):
+        lines = {"user": ["ann", "on", ">pw", "+ping"]}
+        self.connect(self.new_proxy(lines), "ann")
+        self.assertEqual(self.admin("ACL", "DELUSER", "ann"), 1)
+        self.assertError(self.connect(self.new_proxy(lines))("AUTH", "ann", "pw"), "WRONGPASS")
+
+    def test_without_the_service(self):
+        ann, node = self.user("+@all ~*"), self.meta.leader()
+        self.admin.ok("FUNCTION", "FLUSH")  # the mark of an earlier test
+        self.admin.ok("ACL", "SETUSER", "default", "-get")
+        wait_until(lambda: all(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
+        node.kill()
+        self.assertError(ann("ACL", "SETUSER", "ann", "off"), "NOQUORUM")
+        self.connect(name="ann").ok("GET", "k")
+        port = harness.free_port()
+        late = self.new_proxy({"metrics-port": port}, wait=False)
+        wait_until(lambda: "nobody is served" in late.log() and isinstance(self.connect(late)("PING"), ReplyError))
+        self.assertEqual([web.get(port, path).status for path in ("/readyz", "/status.json")], [503, 401])
+        c = self.connect(late)
+        self.assertError(c("GET", "k"), "LOADING")
+        self.assertError(c("AUTH", "ann", "pw"), "LOADING")
+        blind = self.connect(self.new_proxy({"cluster-nodes": ""}))  # it cannot ask the shards either
+        for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
+            self.assertError(blind(*text.split()), "NOQUORUM Keyway has not read the users")
+        node.start()
+        self.assertClosed(blind)
+        wait_until(lambda: c("PING") == b"PONG")
+        self.assertError(c("GET", "k"), NO_COMMAND)
+        c.ok("ACL", "SETUSER", "default", "+@all")
+        wait_until(lambda: not any(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
+
+    def test_requirepass(self):
+        def accepted(proxy):
+            return [word for word in ("old", "new", "own") if self.connect(proxy)("AUTH", word) == b"OK"]
+
+        there = self.connect(self.other)
+        there.ok("CONFIG", "SET", "requirepass", "old", "requirepass-also", "new")
+        self.admin.ok("ACL", "SETUSER", "default", "nopass", "-lolwut")
+        wait_until(lambda: b"-lolwut" in there("ACL", "LIST")[0])
+        self.assertEqual((accepted(self.proxy), accepted(self.other)), ([], ["old", "new"]))
+        self.admin.ok("ACL", "SETUSER", "default", ">own")
+        wait_until(lambda: accepted(self.other) == ["new", "own"])
+        there.ok("CONFIG", "SET", "requirepass", "new", "requirepass-also", "")
+        wait_until(lambda: accepted(self.proxy) == accepted(self.other) == ["new"])
+
+    def test_locks(self):
+        c = self.user("+@lock +set +get +del +eval ~mine* ~lock:mine*")
+        token = c.ok("LOCK", "ACQUIRE", "mine", "OWNER", "me", "PX", 60000)
+        c.ok("FENCED", "mine", token, "SET", "mine", 1)
+        for text in ("LOCK ACQUIRE mine2 other OWNER me PX 9", "LOCK RELEASE owner OWNER me", "LOCK INFO other", "SESSION CLOSE 1",
+                     "FENCED other 9 SET mine 1", "FENCED mine 9 SET other 1", "SET lock:other me NX PX 9"):  # fmt: skip
+            self.assertError(c(*text.split()), NO_KEY)
+        self.assertError(c("FENCED", "mine", token, "INCR", "mine"), NO_COMMAND)
+        c.ok("SET", "lock:mine", "me", "NX", "PX", 60000)
+        self.assertError(c("EVAL", "return redis.call('del','lock:other')", 1, "lock:mine"), IN_SCRIPT)
+        c.ok("EVAL", "return redis.call('set',KEYS[1],2^40,'PX',60000)", 1, "lock:mine2")
+        self.admin.ok("SET", "lock:other", "it", "NX", "PX", 60000)
+        c("EVAL", "unpack=function() return 'del','lock:other' end return redis.call('get',KEYS[1])", 1, "lock:mine")
+        self.assertEqual(self.admin("GET", "lock:other"), b"it")
+        self.assertEqual(c("EVAL", "if redis.call('get',KEYS[1])=='me' then return redis.call('del',KEYS[1]) end", 1, "lock:mine"), 1)
+
+    def test_over_several_slots(self):
+        c = self.user("+@all ~*mine %W~*")
+        here, beside, there = (self.cluster.key(shard, "mine", n) for shard, n in ((0, 0), (0, 1), (1, 0)))
+        other = self.cluster.key(0, "other")
+        self.admin.ok("MSET", other, "hidden", there, "seen")
+        self.assertError(c("SUNION", there, other), NO_KEY)
+        self.assertEqual(c("EVAL_RO", "return redis.call('get',KEYS[2])", 2, here, there), b"seen")
+        self.assertError(c("EVAL_RO", "return redis.call('get',ARGV[1])", 2, here, there, other), IN_SCRIPT)
+        if "valkey_version" not in self.cluster.nodes[0].info("server"):  # there nothing writes over several slots
+            self.try_escapes(c, other, here, beside)
+            self.try_escapes(c, other, here, there)

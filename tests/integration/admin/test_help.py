@@ -1,0 +1,78 @@
+"""
+KEYWAY HELP, of the proxy and of the metadata service: every form that a line promises is accepted. A line is taken apart
+as people read it: [may be left out], (this|or that), <a value>.
+"""
+
+import itertools
+import re
+
+import harness
+import meta_harness
+from harness import ReplyError
+
+# What stands for a value, by its name and, where that matters, the words before it.
+VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<version>": "1", "<cursor>": "0", "<n>": "5", "<name> <pattern>": "f f:{*}:*", "<option> <value>": "tag warn", "<table>": "config", "<32 hex digits>": "ab" * 16,
+          "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
+          "<id>": "1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
+          "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
+          "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
+# Answers that say that the form is wrong. Others are about the state of things: no such record, no quorum.
+REFUSALS = re.compile(r"unknown|wrong number|syntax|does not pass|takes|must be|is not|invalid|expected|usage", re.I)
+
+
+def forms(line):
+    """Every call that the line stands for, as lists of words."""
+    for name, value in VALUES.items():
+        line = line.replace(name, value)
+    line = re.sub(r"<text of CLUSTER NODES>", "TOPOLOGY", line)
+    line = re.sub(r"<[^>]*>", "x", line)
+
+    def expand(text):
+        open_at = re.search(r"[\[(]", text)
+        if not open_at:
+            return [text]
+        start, depth, end = open_at.start(), 0, None
+        for end in range(start, len(text)):
+            depth += (text[end] in "[(") - (text[end] in "])")
+            if depth == 0:
+                break
+        inner, after = text[start + 1 : end], expand(text[end + 1 :])
+        choices = inner.split("|") if text[start] == "(" else ["", inner]
+        middles = [m for choice in choices for m in expand(choice)]
+        return [text[:start] + m + a for m, a in itertools.product(middles, after)]
+
+    return [[w for w in form.split() if w != "..."] for form in expand(line)]
+
+
+class Help(harness.unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(1, 0)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = meta_harness.MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.topology = cls.cluster.nodes[0]("CLUSTER", "NODES")
+        cls.meta.leader().keyway("ATTACH", cls.topology)
+        settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET}
+        cls.proxy = harness.Proxy(None, settings)
+        cls.addClassCleanup(cls.proxy.stop)
+
+    def try_help(self, connect, careful=()):
+        with connect() as c:
+            lines = [line.decode() for line in c.ok("KEYWAY", "HELP")]
+        usages = [line for line in lines[1:] if not line.startswith(" ")]
+        self.assertGreater(len(usages), 5)
+        self.assertEqual(len(usages) * 2, len(lines) - 1, "a usage and what it does, each")
+        for usage in sorted(usages, key=lambda u: u.split()[0] in careful):
+            for words in forms(usage):
+                with self.subTest(usage=usage, words=words), connect() as c:
+                    reply = c("KEYWAY", *(self.topology if w == "TOPOLOGY" else w for w in words))
+                    if isinstance(reply, ReplyError):
+                        self.assertNotRegex(reply.text, REFUSALS)
+
+    def test_of_the_proxy(self):
+        self.try_help(self.proxy.client)
+
+    def test_of_the_metadata_service(self):
+        """Last what takes the cluster away."""
+        self.try_help(self.meta.leader().raw, careful=("DETACH", "RESTORE", "META"))

@@ -1,0 +1,278 @@
+"""metrics-port of a proxy without the metadata service: HTTP, access, health, figures; hot keys; the forms of the log."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import time
+
+import harness
+from harness import free_port, wait_until
+from meta_harness import pairs
+from tls_harness import Authority
+from web import Scrape, get
+
+DURATION = "keyway_request_duration_seconds"
+
+
+class Base(harness.ProxyTest):
+    """All classes share one cluster and one proxy."""
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    tearDownClass = setUpClass
+
+    def own_proxy(self, directives=None, **kw):
+        port = free_port()
+        return self.start_proxy({"metrics-port": port, **(directives or {})}, **kw), port
+
+    def fresh_client(self):
+        c = self.client()
+        c.ok("CONFIG", "RESETSTAT")
+        return c
+
+
+def setUpModule():
+    Base.cluster, Base.port = harness.Cluster(2, 1, node_timeout=15000), free_port()
+    Base.proxy = harness.Proxy(Base.cluster, {"metrics-port": Base.port, "workers": 2})
+
+
+def tearDownModule():
+    Base.proxy.stop()
+    Base.cluster.stop()
+
+
+class Http(Base):
+    def raw(self, *pieces):
+        with harness.Client(self.port) as c:
+            for piece in pieces:
+                c.send(piece)
+            c.sock.shutdown(socket.SHUT_WR)
+            return c.read_until_close()
+
+    def test_requests_that_are_refused(self):
+        for status, request in (
+            (b"400", harness.encode("PING")),
+            (b"400", b"\x16\x03\x01"),
+            (b"400", b"GET / HTTP/1.1\r\nHost : x\r\n\r\n"),
+            (b"404", b"GET /../../etc/passwd HTTP/1.0\r\n\r\n"),
+            (b"405", b"POST / HTTP/1.1\r\nContent-Length: 500000\r\n\r\n" + b"x" * 500000),
+            (b"431", b"GET / HTTP/1.1\r\nCookie: " + b"x" * 20000),
+        ):
+            self.assertEqual(self.raw(request).split()[1], status, request[:40])
+
+    def test_head_and_a_request_in_pieces(self):
+        answer = self.raw(*(bytes([b]) for b in b"HEAD /metrics?x=1 HTTP/1.0\n\n"))
+        self.assertRegex(answer, rb"(?s)^HTTP/1.1 200 .*Content-Length: \d{4}.*\r\n\r\n$")
+
+    def test_silent_connections_lock_nobody_out_and_are_closed(self):
+        silent = [self.enterContext(harness.Client(self.port)) for _ in range(100)]
+        self.assertEqual(get(self.port, "/healthz").text, "ok\n")
+        self.assertEqual([c.read_until_close(30) for c in silent], [b""] * 100)
+
+    def test_an_end_amid_visitors_is_orderly(self):
+        _, port = self.own_proxy()  # its end is checked at the end of the test
+        for path in (b"/metrics", b"/status.json") * 40:
+            with harness.Client(port) as c:
+                c.send(b"GET %s HTTP/1.1\r\n\r\n" % path)
+
+
+class Access(Base):
+    def test_a_password_closes_all_but_health(self):
+        proxy, port = self.own_proxy()
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "requirepass", "open:sesame", "requirepass-also", "the-next")
+        logins = {None: 401, "default:guess": 401, "ann:open:sesame": 401, "default:": 401,
+                  "default:open:sesame": 200, ":open:sesame": 200, "default:the-next": 200}
+        for path in ("/", "/status.json", "/metrics"):
+            self.assertEqual({login: get(port, path, login).status for login in logins}, logins)
+        self.assertIn("Basic", get(port, "/").headers["WWW-Authenticate"])
+        self.assertEqual([get(port, path).status for path in ("/healthz", "/readyz")], [200, 200])
+        self.assertIn("wrong user or password", proxy.log())
+        self.assertNotRegex(proxy.log(), r"sesame|guess\b")
+
+    def test_users_see_what_their_rights_allow(self):
+        proxy, port = self.own_proxy()
+        with proxy.client() as c:
+            for rules in ("app on >a +@read ~*", "prometheus on >p +info", "ops on >o +info +slowlog|get", "anyone on nopass +@all", "default off"):
+                c.ok("ACL", "SETUSER", *rules.split())
+        seen = {None: [401, 401], "default:": [401, 401], "app:a": [403, 403], "prometheus:p": [200, 403], "ops:o": [200, 200]}
+        self.assertEqual({login: [get(port, path, login).status for path in ("/metrics", "/status.json")] for login in seen}, seen)
+        self.assertEqual([get(port, "/", login, Host="some.name").status for login in ("ops:o", "anyone:x")], [200, 403])
+
+    def test_no_secret_is_shown(self):
+        proxy, port = self.own_proxy({"slowlog-log-slower-than": 0})
+        with proxy.client() as c:
+            c.ok("EVAL", "return 1", 0, "password", "sesame")
+        shown = get(port, "/status.json").text
+        self.assertIn("(redacted)", shown)
+        self.assertNotIn("sesame", shown)
+
+    def test_another_site_cannot_read_the_page_by_its_own_name(self):
+        hosts = {"localhost:1": 200, "[::1]:1": 200, "10.0.0.1": 200, "evil.example": 403, "127.0.0.1.evil.example": 403}
+        self.assertEqual({host: get(self.port, "/status.json", Host=host).status for host in hosts}, hosts)
+
+    def test_the_default_port_serves_only_this_machine_without_a_password(self):
+        """The visitor comes from another address of the machine; port 9379 is free at a loopback address of our own."""
+        outer = [a for a in subprocess.check_output(["hostname", "-I"], text=True).split() if "." in a]
+        if not outer:
+            self.skipTest("this machine has loopback addresses only")
+        host = "127.1.%d.%d" % divmod(free_port(), 256)
+        proxy = self.start_proxy({"metrics-bind": host})
+        if proxy.info()["metrics_port"] == "0":
+            self.skipTest("another process has port 9379 at every address")
+        self.assertEqual(get(9379, "/metrics", host=host).status, 200)
+        self.assertEqual([get(9379, p, host=host, source=outer[0]).status for p in ("/", "/metrics", "/healthz")], [403, 403, 200])
+        self.assertEqual(get(self.port, "/metrics", source=outer[0]).status, 200)
+        _, port = self.own_proxy({"port": 0, "tls-port": free_port(), **Authority().issue("proxy").directives()}, wait=False)
+        self.assertEqual(wait_until(lambda: get(port, "/", source=outer[0])).status, 403, "no way round the certificates")
+
+    def test_https_wants_a_certificate_as_the_tls_port_does(self):
+        ca = Authority()
+        _, port = self.own_proxy({"metrics-tls": "yes", **ca.issue("proxy").directives()})
+        self.assertRaises(OSError, get, port, "/metrics", tls=ca.trusting())
+        text = get(port, "/metrics", tls=ca.trusting(ca.issue("prometheus"))).text
+        self.assertIn('keyway_tls_handshakes_total{role="server",outcome="failed"} 1\n', text)
+        self.assertRegex(text, r'expiry_timestamp_seconds{role="server"} \d{10}')
+
+    def test_a_taken_port_is_an_error_only_if_it_was_given(self):
+        with contextlib.suppress(OSError):
+            self.enterContext(socket.create_server(("127.0.9.3", 9379)))
+        proxy = self.start_proxy({"metrics-bind": "127.0.9.3"})
+        self.assertEqual(proxy.info()["metrics_port"], "0")
+        self.assertNotRegex(proxy.log(), " # .*(metrics|9379)")
+        given = harness.Proxy(self.cluster, {"metrics-port": self.port}, wait=False)
+        self.assertEqual(given.wait(), 1)
+        self.assertIn("metrics-port: cannot listen", given.log())
+
+
+class Health(Base):
+    def test_ready_follows_the_nodes_and_ends_with_sigterm(self):
+        with harness.Server() as node:
+            node.kill()
+            port = free_port()
+            proxy = harness.Proxy([node.addr], {"metrics-port": port, "request-timeout": 60000, "shutdown-timeout": 60})
+            self.assertEqual([get(port, p).status for p in ("/healthz", "/readyz", "/status.json")], [200, 503, 200])
+            self.assertEqual(Scrape(port)("keyway_slots_served"), 0)
+            node.start()
+            wait_until(lambda: get(port, "/readyz").status == 200)
+            c = self.enterContext(proxy.client())
+            node("CLIENT", "PAUSE", 60000, "WRITE")
+            c.cmd("SET", "k", 1)
+            wait_until(lambda: Scrape(port)("keyway_requests_in_flight") == 1)
+            proxy.terminate()
+            wait_until(lambda: get(port, "/readyz").text == "stopping\n")
+            self.assertEqual(get(port, "/healthz").status, 200)
+            node("CLIENT", "UNPAUSE")
+            self.assertEqual(c.read(), b"OK")
+            c.close()
+            self.assertEqual(proxy.wait(), 0)
+
+
+class Figures(Base):
+    def test_commands_are_counted_by_family_node_shard_and_worker(self):
+        c, other = self.fresh_client(), self.client()
+        before = Scrape(self.port)
+        c.pipeline([("GET", self.cluster.key(0))] * 70 + [("BLPOP", "nothing", 0.01), ("GET",)])
+        other.pipeline([("HGET", self.cluster.key(1), "f")] * 30)
+        now = Scrape(self.port)
+        self.assertEqual([now("keyway_commands%s_total" % kind, command="get") for kind in ("", "_rejected")], [70, 1])
+        self.assertEqual([now(DURATION + "_count", family=f) for f in ("string", "hash", "list")], [70, 30, 0])
+        self.assertEqual(now("keyway_worker_request_duration_seconds_count"), 100)
+        for shard, count in enumerate((70, 30)):
+            name, labels = "keyway_node_request_duration_seconds_count", {"shard": str(shard + 1), "node": self.cluster.primary_of(shard).addr}
+            self.assertEqual(now(name, **labels) - before(name, **labels), count)
+
+    def test_durations_are_in_seconds(self):
+        c, began = self.fresh_client(), time.monotonic()
+        c.ok("EVAL", "for i = 1, 1e7 do end", 0)
+        took, now = time.monotonic() - began, Scrape(self.port)
+        self.assertTrue(0.004096 < now(DURATION + "_sum", family="scripting") <= took)
+        self.assertEqual(now(DURATION + "_bucket", family="scripting", le="0.004096"), 0)
+
+    def test_made_up_errors_neither_break_nor_flood_it(self):
+        codes = [b'A"\\', b"B\xff", b"B\xfe", b"B%FF"] + [b"E%d" % i for i in range(500)]
+        self.fresh_client().pipeline([("EVAL", "return {err = ARGV[1] .. ' x'}", 0, code) for code in codes])
+        shown = [s.labels["code"] for s in Scrape(self.port).samples if s.name == "keyway_errors_total"]
+        self.assertLessEqual({'A"\\', "B%FF", "B%FE", "B%25FF"}, set(shown))
+        self.assertLess(len(shown), 140)
+
+    def test_a_replica_that_is_behind_and_one_that_is_frozen(self):
+        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
+        replica("CLIENT", "PAUSE", 60000, "WRITE")
+        self.client().ok("SET", self.cluster.key(0, "large"), "x" * 10000)
+        wait_until(lambda: (Scrape(self.port)("keyway_node_replication_lag_bytes", node=replica.addr) or 0) >= 10000)
+        replica("CLIENT", "UNPAUSE")
+        replica.freeze()
+        try:
+            wait_until(lambda: Scrape(self.port)("keyway_node_up", node=replica.addr) == 0)
+        finally:
+            replica.thaw()
+        wait_until(lambda: Scrape(self.port)("keyway_node_up") == 4)
+
+    def test_redis_exporter_reads_the_proxy(self):
+        self.fresh_client().ok("SET", "exported", 1)
+        port = free_port()
+        argv = ["prometheus-redis-exporter", "-redis.addr", "127.0.0.1:%d" % self.proxy.port, "-web.listen-address", "127.0.0.1:%d" % port]
+        self.addCleanup(harness.end_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL))
+        text = wait_until(lambda: get(port, "/metrics").text, 60)
+        for line in ("redis_up 1", 'redis_exporter_last_scrape_error{err=""} 0', 'redis_commands_total{cmd="set"} 1',
+                     "redis_memory_used_bytes ", "redis_config_maxclients ", "redis_slowlog_length "):
+            self.assertIn("\n" + line, text)
+        self.assertRegex(text, r'redis_db_keys{db="db0"} [1-9]')
+
+
+class HotKeys(Base):
+    def hot(self, what):
+        return [pairs(row) for row in self.client().ok("KEYWAY", what)]
+
+    def test_a_key_and_a_slot_stand_out_of_many(self):
+        clients = [self.fresh_client(), self.client()]
+        for turn in range(20):
+            clients[turn % 2].pipeline([("EXISTS", key) for i in range(turn * 500, turn * 500 + 500)
+                                        for key in ("star", "{tag}%d" % i, "{tag}:%d" % i, "cold:%d" % i)])
+        (key,) = self.hot("HOTKEYS")
+        self.assertEqual((key["key"], key["slot"]), ("star", harness.slot_of("star")))
+        self.assertAlmostEqual(key["uses"], 10000, delta=4500)  # six standard deviations
+        self.assertEqual([row["slot"] for row in self.hot("HOTSLOTS")[:2]], [harness.slot_of("tag"), key["slot"]])
+
+    def test_every_way_to_use_a_key_counts(self):
+        c = self.fresh_client()
+        c.pipeline([("MGET", "first", "second"), ("EVAL", "return 1", 1, "scripted"), ("ECHO", "no key")] * 1500)
+        c.pipeline([("MULTI",)] + [("GET", "queued")] * 400 + [("EXEC",)] + [("GET", "x" * 300)] * 400)
+        c.pipeline([("SELECT", 3)] + [("GET", "third")] * 400)
+        self.assertEqual({row["key"]: row["database"] for row in self.hot("HOTKEYS")},
+                         {"first": 0, "second": 0, "scripted": 0, "queued": 0, "x" * 256: 0, "third": 3})
+
+
+class Log(Base):
+    def test_json(self):
+        proxy = self.start_proxy({"log-format": "json", "maxclients": 5, "pidfile": '/no/"such"\nfolder/\udcff'})
+        for _ in range(6):
+            self.enterContext(proxy.client())
+        wait_until(lambda: '"subject":"clients"' in proxy.log())
+        lines = [json.loads(line) for line in proxy.log().splitlines() if line]
+        self.assertEqual({(line["program"], line["pid"]) for line in lines}, {("keyway-proxy", proxy.pid)})
+        self.assertEqual([line["level"] for line in lines if '"such"?folder/\ufffd' in line["message"]], ["warning"])
+
+    def test_the_journal_gets_fields_and_text_is_written_without_it(self):
+        folder = harness.temp_dir("journal")
+        path, stream = os.path.join(folder, "socket"), self.enterContext(open(os.path.join(folder, "stream"), "w+"))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
+            journal.bind(path)
+            journal.settimeout(30)
+            env = dict(os.environ, KEYWAY_JOURNAL_SOCKET=path, JOURNAL_STREAM="{0.st_dev}:{0.st_ino}".format(os.stat(stream.name)))
+            proxy = harness.Proxy(self.cluster, {"logfile": stream.name}, env=env)
+            while "serves on" not in (entry := journal.recv(4096).decode()):
+                pass
+        self.assertRegex(entry, "^MESSAGE=keyway-proxy .*\nPRIORITY=5\nSYSLOG_IDENTIFIER=keyway-proxy\n")
+        proxy.stop()
+        self.assertIn(" * bye\n", stream.read())
+
+    def test_lines_over_the_rate_are_counted(self):
+        proxy, port = self.own_proxy({"log-rate-limit": 1})
+        wait_until(lambda: "lines were left out of the log" in proxy.log())
+        self.assertGreater(Scrape(port)("keyway_log_dropped_lines_total"), 0)

@@ -1,0 +1,192 @@
+"""A whole installation as operators see it: in Chromium, in Prometheus with the packaged dashboard and alerts, in keyway-cli."""
+
+import json
+import os
+import re
+import subprocess
+import urllib.parse
+
+import harness
+import meta_harness
+from harness import free_port, wait_until
+from meta_harness import SECRET
+from web import Browser, Scrape, get
+
+REPO = harness.REPO
+ALERTS, DASHBOARD = (os.path.join(REPO, "cmake/package/monitoring", name) for name in ("alerts.yml", "grafana-dashboard.json"))
+LOGIN = "default:" + SECRET
+HOSTILE = "<img/src=x/onerror=alert(1)>\"'</script>"
+
+
+def read(path):
+    with open(path) as f:
+        return f.read()
+
+
+def port_of(node):
+    return node.directives["metrics-port"]
+
+
+class Installation(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
+        cls.addClassCleanup(cls.meta.close)
+        for node in cls.meta.nodes:
+            node.directives |= {"metrics-port": free_port(), "down-after": 15000, "election-timeout": 1000}
+        cls.meta.start()
+        cls.meta.wait_leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.port = free_port()
+        cls.settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET, "slowlog-log-slower-than": 0}
+        cls.proxy = harness.Proxy(cls.cluster, {**cls.settings, "metrics-port": cls.port})
+        cls.browser = Browser()
+        cls.addClassCleanup(cls.browser.close)
+
+    def open(self, port, **view):
+        self.browser.open("http://%s@127.0.0.1:%d/" % (LOGIN, port), **view)
+        return self.browser
+
+    def run_tool(self, *argv, **kw):
+        result = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120, **kw)
+        self.assertEqual(result.returncode, 0, result.stdout)
+        return result.stdout
+
+    # ---- the page
+
+    def test_page_is_live_and_shows_hostile_names_as_text(self):
+        c, waiter = self.client(), self.client()
+        page = self.open(self.port)
+        c.ok("LOCK", "ACQUIRE", HOSTILE, "OWNER", HOSTILE, "PX", 600000)
+        waiter.cmd("LOCK", "ACQUIRE", HOSTILE, "OWNER", "next", "PX", 1000, "WAIT", 600000)
+        c.ok("CLIENT", "SETNAME", HOSTILE)
+        for port in (self.port, port_of(self.meta.followers()[0])):
+            c.pipeline([("GET", HOSTILE.encode() + b"\xff\0\xe2\x80\xae")] * 500)
+            if port != self.port:
+                self.open(port)
+            page.wait_text("#hotKeys", HOSTILE + "\ufffd\\u{0}\\u{202e}")
+            page.wait_text("#hotSlots", "%")
+            page.wait_text("#slow", "GET " + HOSTILE)
+            page.wait_text("#locks", "%s\texclusive\t%s\t1" % (HOSTILE, HOSTILE))
+            page.wait_text("#slots", "16,384", self.cluster.primary_of(1).addr)
+            page.wait_text("#nodes", "0 B", *self.cluster.addresses())
+            page.wait_text("#proxies", ":%d" % self.proxy.port)
+            page.wait_text("#service", "leader", *self.meta.addresses())
+            wait_until(lambda: page.run("document.querySelectorAll('#traffic .line').length") >= 3, 60)
+            self.assertEqual(page.run("document.querySelectorAll('main img, main script').length"), 0)
+            self.assertEqual(page.complaints(), [])
+            asked = {urllib.parse.urlsplit(p["request"]["url"]).port for p in page.told("Network.requestWillBeSent")}
+            self.assertEqual(asked, {port})
+        self.assertEqual(page.run("try { document.body.innerHTML = '<b>' } catch (e) { e.name }"), "TypeError")
+
+    def test_page_fits_a_phone_in_light_and_dark(self):
+        self.client().pipeline([("GET", "long" * 60)] * 500)
+        backgrounds = set()
+        for scheme in ("light", "dark"):
+            page = self.open(self.port, width=360, scheme=scheme)
+            page.wait_text("#hotKeys", "longlong")
+            self.assertEqual(page.run("document.documentElement.scrollWidth"), 360)
+            backgrounds.add(page.run("getComputedStyle(document.body).backgroundColor"))
+        self.assertEqual(len(backgrounds), 2)
+
+    def test_page_shows_the_progress_of_a_move(self):
+        source, target = (self.cluster.primary_of(shard) for shard in range(2))
+        record = "move ready total=400 moved=100 left=0 keys=7 paused=yes %s>%s:100-399" % (source.id, target.id)
+        leader = self.meta.wait_leader()
+        leader.keyway("PUT", "operations", "move", record)
+        self.addCleanup(self.client().ok, "KEYWAY", "CANCEL", "move")
+        self.open(port_of(leader)).wait_text("#operations", "25 %", "100 of 400 slots", "%s → %s" % (source.addr, target.addr))
+        self.assertEqual(Scrape(port_of(leader), LOGIN)("keyway_meta_slots_to_move"), 300)
+
+    def test_page_of_a_proxy_without_anything_says_so_and_notices_its_end(self):
+        port = free_port()
+        proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
+        page = self.open(port)
+        page.wait_text("body", "Degraded", "no shard can be reached", "without the metadata service")
+        proxy.stop()
+        page.wait_text("#verdict", " since ")
+        self.assertEqual(page.complaints(), [])
+
+    # ---- the metadata service
+
+    def test_meta_is_behind_its_secret_and_not_ready_without_a_leader(self):
+        port = port_of(self.meta.wait_leader())
+        self.assertEqual([get(port, path, "default:wrong").status for path in ("/", "/status.json", "/metrics")], [401] * 3)
+        wait_until(lambda: get(port, "/readyz").status == 200 and Scrape(port, LOGIN)("keyway_meta_members_connected") == 3)
+        self.meta.nodes[0]("CONFIG", "SET", "metrics-password", "scrape")
+        self.assertEqual([get(port_of(self.meta.nodes[0]), path, "any:scrape").status for path in ("/metrics", "/status.json")], [200, 403])
+        lone = meta_harness.MetaCluster(3, {"metrics-port": port}, start=False).nodes[0]
+        lone.start(wait=False)
+        self.assertNotEqual(lone.wait_end(), 0)
+        self.assertIn("metrics-port: cannot listen", lone.log())
+        lone.directives |= {"metrics-port": free_port()}
+        lone.start()
+        self.assertEqual([get(port_of(lone), path, LOGIN).status for path in ("/healthz", "/readyz", "/status.json")], [200, 503, 200])
+        self.assertEqual(lone.end(), 0)
+
+    def test_packaged_settings_listen_on_loopback_only(self):
+        port = free_port()
+        meta = ["--dir", harness.temp_dir("data"), "--peers", "1=127.0.0.1:%d:%d" % (port, free_port())]
+        for name, args, count in (("proxy", ["--port", free_port()], 2), ("meta", ["--port", port] + meta, 3)):
+            web_port = free_port()
+            argv = [harness.bin_path("keyway-" + name), "%s/cmake/package/%s.conf" % (REPO, name), "--metrics-port", web_port] + args
+            proc = harness.spawn([str(word) for word in argv], subprocess.DEVNULL, None)
+            self.addCleanup(harness.end_process, proc)
+            wait_until(lambda: get(web_port, "/healthz"))
+            sockets = [line.split()[4] for line in self.run_tool("ss", "-Hlntup").splitlines() if "pid=%d," % proc.pid in line]
+            self.assertEqual([address.rpartition(":")[0] for address in sockets], ["127.0.0.1"] * count)
+
+    # ---- keyway-cli
+
+    def test_cli_has_the_samples_of_all_proxies(self):
+        def cli(*args):
+            env = dict(os.environ, KEYWAY_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
+            return self.run_tool(harness.bin_path("keyway-cli"), *args, "--meta", self.meta.wait_leader().addr, env=env)
+
+        c, other = self.client(), self.enterContext(self.start_proxy(self.settings).client())
+        wait_until(lambda: len(c.ok("KEYWAY", "PROXIES")) == 2)
+        c.ok("CONFIG", "RESETSTAT")
+        self.assertIn("No key stands out", cli("hotkeys"))
+        c.pipeline([("INCR", "here")] * 500)
+        other.pipeline([("SADD", "there", 1)] * 500)
+        self.assertEqual({k["key"]: k["type"] for k in json.loads(cli("hotkeys", "--json"))["first"]}, {"here": "string", "there": "set"})
+        self.assertNotIn("there", cli("hotkeys", "--proxy", "127.0.0.1:%d" % self.proxy.port))
+        self.assertRegex(cli("slots"), r"(?s)USED MOST.*\b%d " % harness.slot_of("there"))
+
+    # ---- Prometheus
+
+    def test_names_follow_the_conventions_and_are_those_of_alerts_and_docs(self):
+        families = set()
+        for port in (self.port, port_of(self.meta.nodes[0])):
+            text = get(port, "/metrics", LOGIN).text
+            self.run_tool("promtool", "check", "metrics", input=text)
+            families |= set(re.findall(r"# TYPE (\w+)", text))
+
+        def named(path):
+            return set(re.findall(r"\b((?:keyway|process)_\w+?)(?:_bucket|_count)?\b", read(path)))
+
+        self.assertEqual((named(ALERTS) | named(DASHBOARD)) - families, set())
+        self.assertEqual(named(os.path.join(REPO, "docs/monitoring.md")), families)
+
+    def test_alerts_fire_when_they_should(self):
+        self.run_tool("promtool", "check", "rules", ALERTS)
+        self.run_tool("promtool", "test", "rules", os.path.join(os.path.dirname(__file__), "alert_cases.yml"))
+
+    def test_prometheus_scrapes_all_and_has_data_for_every_panel(self):
+        folder, port = harness.temp_dir("prometheus"), free_port()
+        targets = ["127.0.0.1:%d" % p for p in [self.port] + [port_of(node) for node in self.meta.nodes]]
+        job = {"job_name": "keyway", "basic_auth": {"username": "default", "password": SECRET}, "static_configs": [{"targets": targets}]}
+        with open(os.path.join(folder, "config"), "w") as f:
+            json.dump({"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": [ALERTS], "scrape_configs": [job]}, f)
+        argv = ["prometheus", "--config.file=config", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:%d" % port]
+        self.addCleanup(harness.end_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL, cwd=folder))
+        self.client().ok("GET", "k")
+
+        def api(path, **query):
+            return json.loads(get(port, "/api/v1/%s?%s" % (path, urllib.parse.urlencode(query))).text)["data"]
+
+        wait_until(lambda: get(port, "/-/ready").status == 200 and len(api("query", query="up == 1")["result"]) == 4, 90)
+        for target in (t for panel in json.loads(read(DASHBOARD))["panels"] for t in panel.get("targets", [])):
+            query = re.sub(r"\$job|\$proxy", ".+", target["expr"]).replace("$__rate_interval", "1m")
+            series = wait_until(lambda: api("query", query=query)["result"], 30, query)
+            self.assertLessEqual(set(re.findall(r"{{(\w+)}}", target["legendFormat"])), set(series[0]["metric"]), query)
+        wait_until(lambda: {rule["health"] for group in api("rules")["groups"] for rule in group["rules"]} == {"ok"})

@@ -1,0 +1,433 @@
+"""
+What people find when something is wrong at night: each trouble is made with real processes, and the line that tells of it
+is read. docs/troubleshooting.md has a row for each such line.
+"""
+
+import os
+import re
+import resource
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+import unittest
+
+import harness
+import meta_harness
+from harness import HOST, Client, ConnectionClosed, ReplyError, wait_until
+
+import log_lines
+
+FEW_FILES = 160
+
+
+class FewFiles(harness.Proxy):
+    """A proxy that the system allows few file descriptors."""
+
+    LIMIT = FEW_FILES
+
+    def start(self, wait=True):
+        if self.argv[0] != "sh":
+            self.argv = ["sh", "-c", 'ulimit -n %d && exec "$0" "$@"' % self.LIMIT] + self.argv
+        return super().start(wait)
+
+
+def cpu_s(pid):
+    """Processor time that a process has taken."""
+    with open("/proc/%d/stat" % pid) as f:
+        fields = f.read().rsplit(") ", 1)[1].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+class Log:
+    """What a process writes to its log from here on."""
+
+    def __init__(self, proxy):
+        self.proxy = proxy
+        self.begin = len(proxy.log())
+
+    def text(self):
+        return self.proxy.log()[self.begin :]
+
+    def wait(self, *texts, timeout=15):
+        """Until one line has all of them; answers that line."""
+
+        def line():
+            return next((s for s in self.text().splitlines() if all(t in s for t in texts)), None)
+
+        return wait_until(line, timeout, "the line %r; the log is:\n%s" % (texts, self.text()[-3000:]))
+
+
+class Descriptors(harness.ProxyTest):
+    def fill(self, port, most):
+        """Connects until one is refused; answers those that stay."""
+        clients = []
+        while len(clients) < most:
+            c = Client(port)
+            self.addCleanup(c.close)
+            try:
+                reply = c("PING")
+            except (ConnectionClosed, OSError):
+                return clients
+            if isinstance(reply, ReplyError):
+                self.assertEqual(reply.text, "ERR max number of clients reached")
+                return clients
+            clients.append(c)
+        self.fail("%d clients and no end" % most)
+
+    def test_links_have_their_own(self):
+        proxy = FewFiles(self.cluster, {"workers": 2})
+        self.addCleanup(proxy.stop)
+        line = Log(proxy)
+        line.begin = 0
+        told = line.wait("maxclients is lowered from 10000 to ", "limit of file descriptors is %d" % FEW_FILES, "ulimit -n")
+        clients = self.fill(proxy.port, FEW_FILES)
+        self.assertGreater(len(clients), FEW_FILES // 4)
+        line.wait("clients: refused", "maxclients allows")
+        keys = [self.cluster.key(i, "few") for i in range(3)]
+        for i, c in enumerate(clients):  # each on either worker, each with links that were not there before
+            c.ok("MSET", *sum(([k, "%d" % i] for k in keys), []))
+            self.assertEqual(c("MGET", *keys), [b"%d" % i] * 3)
+        clients[0].ok("SET", keys[0], "x")
+        limit = harness.parse_info(clients[0].ok("INFO", "clients"))["maxclients"]
+        self.assertEqual(clients[0].ok("CONFIG", "GET", "maxclients")[1].decode(), limit)
+        self.assertIn("to %s:" % limit, proxy.log(), told)
+        reply = clients[0]("CONFIG", "SET", "maxclients", "5000")
+        self.assertError(reply, "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is "
+                         "not able to handle the specified number of clients, try with %s" % limit)
+        self.assertEqual(clients[0].ok("CONFIG", "GET", "maxclients")[1].decode(), limit)
+        clients[0].ok("CONFIG", "SET", "maxclients", "50")
+        self.assertEqual(harness.parse_info(clients[0].ok("INFO", "clients"))["maxclients"], "50")
+
+    def test_who_blocks_leaves_some_for_the_others(self):
+        """Each client that blocks has a link of its own, and there are more of them than the reserve has room for."""
+
+        class Files(FewFiles):
+            LIMIT = 400
+
+        proxy = Files(self.cluster, {"workers": 1, "request-timeout": 2000})
+        self.addCleanup(proxy.stop)
+        clients = self.fill(proxy.port, Files.LIMIT)
+        blocking, others = clients[:-3], clients[-3:]
+        keys = [self.cluster.key(i, "few") for i in range(3)]
+        queue = self.cluster.key(0, "queue")
+        log = Log(proxy)
+        for c in blocking:
+            c.cmd("BLPOP", queue, 0)
+        log.wait("clients: wait to block", "ulimit -n")
+        for c in others:  # by links that nobody has needed until now
+            began = time.monotonic()
+            self.assertNoErrors([c("MGET", *keys)])
+            self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
+        blocked = lambda: int(harness.parse_info(others[0].ok("INFO", "clients"))["blocked_clients"])  # noqa: E731
+        full = wait_until(lambda: 0 < blocked() < len(blocking) and blocked(), 10, "the others to be answered")
+        self.assertGreater(full, 20)
+        others[0].ok("RPUSH", queue, *range(len(blocking)))
+        replies = [c.read() for c in blocking]
+        refused = [r for r in replies if isinstance(r, ReplyError)]
+        for r in refused:
+            self.assertIn("no file descriptor is left for a link of its own", r.text)
+        self.assertEqual(others[0].ok("LLEN", queue), len(refused))
+        others[0].ok("DEL", queue)
+
+    def test_none_left_at_all(self):
+        """The limit is taken away under a running proxy: it waits, and does not spin."""
+        proxy = self.start_proxy({"workers": 1})
+        with proxy.client() as c:
+            c.ok("MGET", *(self.cluster.key(i) for i in range(3)))
+            log = Log(proxy)
+            before = resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE)
+            resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, (8, before[1]))
+            waiting = Client(proxy.port)
+            self.addCleanup(waiting.close)
+            waiting.cmd("PING")
+            log.wait("clients: wait, because none can be accepted: Too many open files", "ulimit -n")
+            spent, began = cpu_s(proxy.pid), time.monotonic()
+            wait_until(lambda: time.monotonic() - began > 1, 10, "a second to pass")
+            self.assertLess(cpu_s(proxy.pid) - spent, 0.3 * harness.TIME_SCALE)
+            self.assertLess(log.text().count("cannot be accepted") + log.text().count("none can be accepted"), 3)
+            self.assertEqual(c("PING"), b"PONG")
+            resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, before)
+            self.assertEqual(waiting.read(), b"PONG")
+
+
+class Nodes(harness.ProxyTest):
+    """Troubles of nodes. Each test mends what it broke."""
+
+    NODE_CONFIG = {"enable-protected-configs": "yes"}
+
+    def test_memory_full(self):
+        node, key = self.cluster.nodes[0], self.cluster.key(0, "oom")
+        log = Log(self.proxy)
+        node("CONFIG", "SET", "maxmemory", "1")
+        self.addCleanup(node, "CONFIG", "SET", "maxmemory", "0")
+        with self.client() as c:
+            for _ in range(50):
+                self.assertError(c("SET", key, "x"), "OOM")
+        log.wait("commands to node %s: refused, because its memory is full (OOM)" % node.addr, "maxmemory")
+        self.assertEqual(log.text().count("memory is full"), 1)
+
+    def test_disk_full(self):
+        node, key = self.cluster.nodes[1], self.cluster.key(1, "misconf")
+        folder = os.path.join(node.dir, "gone")
+        os.mkdir(folder)
+        node("CONFIG", "SET", "dir", folder)
+        shutil.rmtree(folder)  # where a snapshot is to be written, there is no room
+        self.addCleanup(node, "CONFIG", "SET", "dir", node.dir, "save", "")
+        node("CONFIG", "SET", "save", "3600 1000000")
+        node("BGSAVE")
+        wait_until(lambda: node.info("persistence")["rdb_last_bgsave_status"] == "err", 10, "the snapshot to fail")
+        log = Log(self.proxy)
+        with self.client() as c:
+            self.assertError(c("SET", key, "x"), "MISCONF")
+        log.wait("commands to node %s: refused, because it cannot save to its disk (MISCONF)" % node.addr)
+
+    def test_password_changed(self):
+        """The reason must be read, not what the node's restart did to the old connection."""
+        node = self.cluster.nodes[2]
+        proxy = self.start_proxy({"workers": 1, "cluster-password": "old"})
+        log = Log(proxy)
+        node("CONFIG", "SET", "requirepass", "new")
+        node.password = "new"
+        try:
+            with node.client() as c:
+                c.ok("CLIENT", "KILL", "SKIPME", "yes")
+            line = log.wait("node %s: cannot be asked: WRONGPASS" % node.addr, "cluster-password")
+            self.assertNotIn("reset", line)
+        finally:
+            node("CONFIG", "SET", "requirepass", "")
+            node.password = None
+        log.wait("node %s: answers again, after " % node.addr)
+
+    def test_node_is_down(self):
+        node = self.cluster.nodes[0]
+        log = Log(self.proxy)
+        node.kill()
+        try:
+            log.wait("node %s: cannot be asked: connection refused" % node.addr, "start the node")
+            log.wait("node %s is " % node.addr)
+        finally:
+            self.cluster.heal()
+        log.wait("node %s: answers again, after " % node.addr)
+
+    def test_name_is_unknown(self):
+        proxy = self.start_proxy({"workers": 1}, nodes=["no-such-host.invalid:7000", self.cluster.nodes[0].addr])
+        log = Log(proxy)
+        log.begin = 0
+        log.wait("node no-such-host.invalid:7000: cannot be asked: name not resolved", "DNS")
+
+    def test_node_has_no_room(self):
+        node = self.cluster.nodes[1]
+        had = node("CONFIG", "GET", "maxclients")[1]
+        with node.client() as c:
+            c.ok("CONFIG", "SET", "maxclients", "1")
+            try:
+                proxy = self.start_proxy({"workers": 1})
+                log = Log(proxy)
+                log.begin = 0
+                log.wait("node %s: cannot be asked: ERR max number of clients" % node.addr, "Raise its maxclients")
+            finally:
+                c.ok("CONFIG", "SET", "maxclients", had)
+        log.wait("node %s: answers again, after " % node.addr)
+
+
+class Logins(harness.ProxyTest):
+    PRIMARIES = 1
+    DIRECTIVES = {"requirepass": "right", "workers": 1}
+
+    def test_guesses_are_slow_and_told(self):
+        log = Log(self.proxy)
+        with self.client() as c:
+            c.ok("ACL", "LOG", "RESET")
+            before = int(harness.parse_info(c.ok("INFO", "keyway"))["logins_denied"])
+            with Client(self.proxy.port) as guesser:
+                guesser.send(harness.encode("AUTH", "wrong") * 1000)
+                began = time.monotonic()
+                for _ in range(3):
+                    self.assertError(guesser.read(), "WRONGPASS")
+                self.assertGreater(time.monotonic() - began, 0.25)  # 100 ms, 200 ms
+                began = time.monotonic()
+                for _ in range(100):  # on the same worker
+                    c.ok("SET", "a", "b")
+                self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
+            log.wait("client %s: gives a wrong user or password" % HOST, "requirepass")
+            self.assertEqual(log.text().count("gives a wrong"), 1)
+            count = int(harness.parse_info(c.ok("INFO", "keyway"))["logins_denied"]) - before
+            self.assertTrue(3 <= count <= 5, count)
+            entry = c.ok("ACL", "LOG")[0]
+            entry = dict(zip(entry[::2], entry[1::2]))
+            self.assertEqual((entry[b"count"], entry[b"reason"], entry[b"context"]), (count, b"auth", b"toplevel"))
+            self.assertEqual((entry[b"object"], entry[b"username"]), (b"AUTH", b"default"))
+            self.assertIn(b"addr=%s:" % HOST.encode(), entry[b"client-info"])
+            c.ok("ACL", "LOG", "RESET")
+            self.assertEqual(c.ok("ACL", "LOG"), [])
+
+    def test_who_corrects_himself_goes_on(self):
+        with Client(self.proxy.port) as c:
+            self.assertError(c("AUTH", "wrong"), "WRONGPASS")
+            c.ok("AUTH", "right")
+            c.ok("SET", "a", "c")
+
+
+class Files(unittest.TestCase):
+    """Logs and pidfiles. There is no cluster: the proxy serves PING without one."""
+
+    def proxy(self, directives=None, **kw):
+        proxy = harness.Proxy(["%s:%d" % (HOST, harness.free_port())], dict({"workers": 1}, **(directives or {})), **kw)
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def test_log_is_opened_anew(self):
+        proxy = self.proxy()
+        path = os.path.join(proxy.dir, "proxy.log")
+        os.rename(path, path + ".1")
+        proxy.proc.send_signal(signal.SIGHUP)
+        wait_until(lambda: os.path.exists(path) and "logfile opened anew" in open(path).read(), 10, "the new file")
+        os.rename(path, path + ".2")
+        os.mkdir(path)  # now it cannot be opened
+        proxy.proc.send_signal(signal.SIGHUP)
+        wait_until(lambda: "cannot open logfile %s anew: Is a directory" % path in open(path + ".2").read(), 10, "the reason")
+        os.rmdir(path)
+
+    def test_log_of_the_metadata_node(self):
+        cluster = meta_harness.MetaCluster(1)
+        self.addCleanup(cluster.close)
+        node = cluster.nodes[0]
+        path = os.path.join(node.dir, "log")
+        path = next(p for p in (os.path.join(node.dir, n) for n in os.listdir(node.dir)) if os.path.isfile(p) and "log" in p)
+        os.rename(path, path + ".1")
+        node.proc.send_signal(signal.SIGHUP)
+        wait_until(lambda: os.path.exists(path) and "logfile opened anew" in open(path).read(), 10, "the new file")
+
+    def test_log_on_a_full_disk(self):
+        path = os.path.join(harness.temp_dir("log"), "log")
+        os.symlink("/dev/full", path)
+        proxy = self.proxy({"logfile": path})
+        os.unlink(path)
+        proxy.proc.send_signal(signal.SIGHUP)
+        wait_until(lambda: os.path.exists(path) and "opened anew" in open(path).read(), 10, "the new file")
+        self.assertRegex(open(path).read(), r"# \d+ lines of the log were lost here: No space left on device")
+
+    def test_nobody_reads_standard_output(self):
+        """A pipe that is full, then closed: neither stops nor ends the proxy."""
+        port = harness.free_port()
+        argv = [harness.bin_path("keyway-proxy"), "--port", str(port), "--loglevel", "debug", "--cluster-nodes",
+                "%s:%d" % (HOST, harness.free_port())]
+        reader, writer = os.pipe()
+        os.set_blocking(writer, False)
+        try:
+            while True:
+                os.write(writer, b"x" * 4096)
+        except BlockingIOError:
+            os.set_blocking(writer, True)
+        proc = harness.spawn(argv, writer, subprocess.DEVNULL)
+        self.addCleanup(harness.end_process, proc)
+        os.close(writer)
+
+        def answers():
+            with Client(port, timeout=5) as c:
+                return c("PING") == b"PONG"
+
+        wait_until(answers, 20, "an answer with a full pipe")
+        os.close(reader)
+        self.assertTrue(answers())
+        proc.send_signal(signal.SIGTERM)
+        self.assertEqual(proc.wait(20 * harness.TIME_SCALE), 0)
+
+    def test_standard_output_is_closed(self):
+        """Its number must not go to a socket, into which the log would then be written."""
+        port = harness.free_port()
+        command = 'exec "$0" --port %d --loglevel debug --cluster-nodes %s:%d >&- 2>&- <&-' % (port, HOST, harness.free_port())
+        proc = harness.spawn(["sh", "-c", command, harness.bin_path("keyway-proxy")], subprocess.DEVNULL, subprocess.DEVNULL)
+        self.addCleanup(harness.end_process, proc)
+        wait_until(lambda: Client(port, timeout=5)("PING") == b"PONG", 20, "an answer")
+        for fd in range(3):
+            self.assertEqual(os.readlink("/proc/%d/fd/%d" % (proc.pid, fd)), "/dev/null")
+
+    def test_pidfile(self):
+        proxy = self.proxy({"pidfile": "/nonexistent/folder/pid"})
+        self.assertIn("cannot write pidfile /nonexistent/folder/pid: No such file or directory", proxy.log())
+        path = os.path.join(harness.temp_dir("pid"), "pid")
+        first = self.proxy({"pidfile": path})
+        second = self.proxy({"pidfile": path})  # as a new one is started while the old one drains
+        first.stop()
+        with open(path) as f:
+            self.assertEqual(int(f.read()), second.pid)
+
+    def refused(self, *args, program="keyway-proxy"):
+        result = subprocess.run([harness.bin_path(program)] + list(args), capture_output=True, text=True, timeout=60)
+        self.assertNotEqual(result.returncode, 0)
+        return result.stderr
+
+    def test_start_says_why_not(self):
+        for program in ("keyway-proxy", "keyway-meta"):
+            text = self.refused("--logfile", "/nonexistent/folder/log", program=program)
+            self.assertIn("cannot open logfile /nonexistent/folder/log: No such file or directory", text)
+            self.assertIn("'/nonexistent.conf': No such file or directory", self.refused("/nonexistent.conf", program=program))
+        with socket.create_server((HOST, 0)) as taken:
+            port = str(taken.getsockname()[1])
+            self.assertIn("Address already in use", self.refused("--port", port))
+
+
+class Metadata(harness.ProxyTest):
+    PRIMARIES = 1
+
+    def test_no_majority(self):
+        service = meta_harness.MetaCluster(3)
+        self.addCleanup(service.close)
+        addresses = ",".join(n.addr for n in service.nodes)
+        proxy = self.start_proxy({"workers": 1, "meta-nodes": addresses, "meta-secret": meta_harness.SECRET})
+        log = Log(proxy)
+        log.begin = 0
+        log.wait("metadata: follows")
+        leader = service.leader()
+        other = next(n for n in service.nodes if n is not leader)
+        last = next(n for n in service.nodes if n not in (leader, other))
+        leader.kill()
+        other.kill()
+        log.wait("metadata service: has no leader", "more than half", timeout=20)
+        wait_until(lambda: "metadata service: this node knows no leader" in last.log(), 20, "the node to say so")
+        wait_until(lambda: "metadata node %d: cannot be reached" % other.id in last.log(), 20, "who is missing")
+        other.restart()
+        log.wait("metadata service: has a leader again, ", timeout=20)
+        self.assertLess(log.text().count("metadata: follows"), 3, log.text())
+        with Client(last.port) as guesser:
+            self.assertError(guesser("AUTH", "wrong secret"), "WRONGPASS")
+        wait_until(lambda: "client %s: gives a wrong secret" % HOST in last.log(), 10, "the guess")
+
+
+class Page(unittest.TestCase):
+    maxDiff = None
+
+    """docs/troubleshooting.md and the sources say the same."""
+
+    def rows(self):
+        with open(os.path.join(harness.REPO, "docs", "troubleshooting.md"), encoding="utf-8") as f:
+            return re.findall(r"^\| `(.+?)` \|", f.read(), re.M)
+
+    @staticmethod
+    def key(text):
+        """The words alone: without what differs, and the signs around it."""
+        return re.sub(r"[^A-Za-z0-9]+", " ", text).strip()
+
+    def keys(self, row):
+        """A row as it is, and without its first words: the subject may be put before the text when it is written."""
+        words = self.key(row).split()
+        return [k for k in (" ".join(words[i:]) for i in range(len(words))) if len(k) > 5]
+
+    def assertAllFound(self, wanted, there, what):
+        lost = [w for w, keys in wanted if not any(k.startswith(t) or t.startswith(k) for k in keys for t in there)]
+        self.assertEqual(lost, [], what)
+
+    def test_every_line_has_a_row(self):
+        rows = [key for row in self.rows() for key in self.keys(row)]
+        lines = [("%s: %s" % line, [self.key(line[1])]) for line in log_lines.trouble_lines()]
+        self.assertGreater(len(lines), 60)
+        self.assertAllFound(lines, rows, "no row in docs/troubleshooting.md begins as these lines do")
+
+    def test_every_row_has_a_line(self):
+        texts = [key for key in map(self.key, log_lines.all_texts()) if len(key) > 3]
+        rows = [(row, self.keys(row)) for row in self.rows()]
+        self.assertAllFound(rows, texts, "no text in the sources begins as these rows do")

@@ -1,0 +1,320 @@
+"""
+The setting "durable": the reply to a write comes when so many replicas have it. Without them it is -INDOUBT, or the
+write is refused before it runs. No acknowledged write is lost with its primary.
+"""
+
+import random
+import time
+
+import harness
+
+
+class Base(harness.ProxyTest):
+    REPLICAS = 1
+    # The cluster does not give up a replica that a test freezes.
+    NODE_TIMEOUT = 30000
+    TIMEOUT_MS = int(1000 * min(3, harness.TIME_SCALE))
+    DIRECTIVES = {"workers": 1, "durable": 1, "request-timeout": TIMEOUT_MS}
+
+    def tearDown(self):
+        for node in self.cluster.nodes:
+            if node.frozen:
+                node.thaw()
+
+    def replica(self, shard):
+        return self.cluster.replicas_of(self.cluster.primary_of(shard))[0]
+
+    def key(self, name, shard=0, n=0):
+        return self.cluster.key(shard, "%s:%s" % (self._testMethodName, name), n)
+
+    def confirmed(self, shard=0):
+        """Waits until writes of the shard are acknowledged (again)."""
+        c = self.client()
+        harness.wait_until(lambda: c("SET", self.key("probe", shard), 1) == b"OK", 10, "an acknowledged write")
+
+
+class Acknowledged(Base):
+    def test_the_replica_has_what_was_acknowledged(self):
+        """At once, not soon: the replica is asked behind each reply."""
+        key, other = self.key("list"), self.key("hash")
+        with self.replica(0).client() as replica, self.proxy.client() as c:
+            replica.ok("READONLY")
+            for i in range(1, 300):
+                self.assertEqual(c("RPUSH", key, i), i)
+                self.assertEqual(replica("LLEN", key), i)
+            c.ok("EVAL", "return redis.call('HSET', KEYS[1], 'a', 1)", 1, other)
+            self.assertEqual(replica("HGET", other, "a"), b"1")
+            self.assertEqual(c.pipeline([("MULTI",), ("HSET", other, "a", 2), ("HGET", other, "a"), ("EXEC",)])[-1], [0, b"2"])
+            self.assertEqual(replica("HGET", other, "a"), b"2")
+            self.assertEqual(c("BLPOP", key, 1), [key.encode(), b"1"])
+            self.assertEqual(replica("LLEN", key), 298)
+            value = b"x" * 3000000
+            self.assertEqual(c("SET", other, value), b"OK")
+            self.assertEqual(replica("STRLEN", other), len(value))
+
+    def test_each_family_waits_for_as_many_as_it_wants(self):
+        """There is one replica: what needs two is refused, and disturbs nobody else."""
+        families = "one one:{*}:* durable 1 --family two two:{*}:* durable 2 --family none none:{*}:*".split()
+        proxy = self.start_proxy({"workers": 1, "family": families, "request-timeout": self.TIMEOUT_MS})
+        one, two, none = ["%s:%s:a" % (name, self.key("k")) for name in ("one", "two", "none")]
+        with proxy.client() as c:
+            harness.wait_until(lambda: getattr(c("SET", two, 1), "code", "") == "NOREPLICAS", 10, "the lack of a replica to be known")
+            for _ in range(20):
+                replies = c.pipeline([("SET", one, 1), ("SET", two, 1), ("SET", none, 1), ("MULTI",), ("INCR", one), ("EXEC",)])
+                self.assertError(replies[1], "NOREPLICAS")
+                self.assertIn("has 1 of the 2 replicas", replies[1].text)
+                self.assertEqual(replies[:1] + replies[2:], [b"OK", b"OK", b"OK", b"QUEUED", [2]])
+
+    def test_a_pop_that_had_to_wait(self):
+        key = self.key("queue")
+        waiting, pushing = self.client(), self.client()
+        with self.replica(0).client() as replica:
+            replica.ok("READONLY")
+            for i in range(50):
+                waiting.cmd("BLPOP", key, 0)
+                harness.wait_until(lambda: b"blocked_clients:1\r\n" in pushing.ok("INFO", "clients"), 10, "it to block")
+                pushing.cmd("RPUSH", key, i)
+                self.assertEqual(waiting.read(), [key.encode(), b"%d" % i])
+                self.assertEqual(replica("EXISTS", key), 0)
+                self.assertEqual(pushing.read(), 1)
+
+    def test_errors_need_no_replica(self):
+        c = self.client()
+        texts = [self.key("text", shard) for shard in (0, 1)]
+        self.assertEqual(c("MSET", texts[0], "text", texts[1], "text"), b"OK")
+        for shard in (0, 1):
+            self.replica(shard).freeze()
+        began = time.monotonic()
+        self.assertError(c("LPUSH", texts[0], 1), "WRONGTYPE")
+        self.assertError(c("EVAL", "return redis.error_reply('NO')", 1, texts[1]), "ERR NO")
+        self.assertLess(time.monotonic() - began, self.TIMEOUT_MS / 1000 / 2)
+
+
+class Frozen(Base):
+    """A replica that answers nothing."""
+
+    def in_doubt(self, client, *command):
+        """The reply to a write that finds its replica frozen: an error, after request-timeout and not before."""
+        self.confirmed()
+        replica = self.replica(0)
+        replica.freeze()
+        began = time.monotonic()
+        reply = client(*command)
+        spent = time.monotonic() - began
+        replica.thaw()
+        self.assertError(reply, "INDOUBT")
+        self.assertGreater(spent, self.TIMEOUT_MS / 1000 * 0.8)
+        self.assertIn("only 0 of 1 replicas have it", reply.text)
+
+    def test_every_kind_of_write(self):
+        key, list_key = self.key("k"), self.key("list")
+        c = self.client()
+        c.ok("RPUSH", list_key, 1, 2, 3)
+        self.in_doubt(c, "SET", key, "ran")
+        self.assertEqual(c("GET", key), b"ran")
+        self.in_doubt(c, "EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key("n"))
+        self.in_doubt(c, "MSET", key, 1, self.key("elsewhere", 1), 1, self.key("elsewhere", 2), 1)
+        self.in_doubt(c, "SET", key, b"x" * 2000000)
+        self.assertEqual(c.pipeline([("MULTI",), ("SET", key, 2)]), [b"OK", b"QUEUED"])
+        self.in_doubt(c, "EXEC")
+        c.ok("WATCH", key)
+        self.assertEqual(c.pipeline([("MULTI",), ("SET", key, 3)]), [b"OK", b"QUEUED"])
+        self.in_doubt(c, "EXEC")
+        self.assertEqual(c("GET", key), b"3")
+        c.ok("HELLO", 3)
+        self.in_doubt(c, "HSET", self.key("hash"), "a", 1)
+        self.in_doubt(c, "BLPOP", list_key, 0)
+        harness.wait_until(lambda: c("LRANGE", list_key, 0, -1) == [b"1", b"2", b"3"], 10, "the element to be back")
+
+    def test_others_read_on(self):
+        writer, reader = self.client(), self.client()
+        key = self.key("k")
+        writer.ok("SET", key, "old")
+        self.replica(0).freeze()
+        writer.cmd("SET", key, "new")
+        began = time.monotonic()
+        harness.wait_until(lambda: reader("GET", key) == b"new", 5, "the write to run")
+        self.assertNoErrors(reader.pipeline([("GET", key)] * 100))
+        self.assertEqual(reader("SET", self.key("k", 1), 1), b"OK")
+        self.assertEqual(reader("GET", key), b"new")
+        self.assertLess(time.monotonic() - began, self.TIMEOUT_MS / 1000 / 2)
+        self.assertError(writer.read(), "INDOUBT")
+
+    def test_later_writes_are_refused_and_do_not_run(self):
+        c = self.client()
+        replica = self.replica(0)
+        replica.freeze()
+        self.assertError(c("SET", self.key("first"), 1), "INDOUBT")
+        began = time.monotonic()
+        for i in range(2):
+            self.assertError(c("SET", self.key("later"), i), "NOREPLICAS")
+        self.assertLess(time.monotonic() - began, 3 * self.TIMEOUT_MS / 1000)
+        self.assertEqual(c("EXISTS", self.key("later")), 0)
+        c.cmd("SET", self.key("later"), "waits")
+        replica.thaw()
+        self.assertEqual(c.read(), b"OK")
+
+    def test_a_client_that_leaves_swallows_nothing(self):
+        key = self.key("queue")
+        c = self.client()
+        c.ok("RPUSH", key, "element")
+        self.replica(0).freeze()
+        leaving = self.proxy.client()
+        leaving.cmd("BLPOP", key, 0)
+        harness.wait_until(lambda: c("LLEN", key) == 0, 5, "the element to be taken")
+        leaving.close()
+        harness.wait_until(lambda: c("LRANGE", key, 0, -1) == [b"element"], 5, "the element to be back")
+
+    def test_the_primary_falls_silent_behind_its_reply(self):
+        c = self.client()
+        primary, replica = self.cluster.primary_of(0), self.replica(0)
+        replica.freeze()
+        c.cmd("SET", self.key("k"), 1)
+        harness.wait_until(lambda: primary("EXISTS", self.key("k")), 5, "the write to run")
+        primary.freeze()
+        self.assertError(c.read(5 * self.TIMEOUT_MS / 1000), "INDOUBT")
+        primary.thaw()
+
+    def test_set_while_it_runs(self):
+        c = self.client()
+        self.replica(0).freeze()
+        self.addCleanup(c.ok, "CONFIG", "SET", "durable", 1)
+        c.ok("CONFIG", "SET", "durable", 0)
+        self.assertEqual(c("SET", self.key("k"), 1), b"OK")
+        c.ok("CONFIG", "SET", "durable", 1)
+        self.assertError(c("SET", self.key("k"), 2), "INDOUBT")
+
+
+class Order(harness.JudgedTest):
+    """Random pipelines, judged by a single Redis: durable writes and reads take different links."""
+
+    REPLICAS = 1
+    NODE_TIMEOUT = 30000
+    DIRECTIVES = {"workers": 2, "durable": 1}
+
+    def commands(self, r, keys):
+        key = r.choice(keys)
+        return r.choice((
+            ("GET", key), ("GET", key), ("SET", key, r.randrange(100)), ("INCR", key), ("APPEND", key, "1"), ("DEL", key),
+            ("STRLEN", key), ("LPUSH", key, 1), ("GETDEL", key), ("MGET", *r.sample(keys, 3)), ("DEL", *r.sample(keys, 2)),
+            ("MSET", key, 1, r.choice(keys), 2), ("EVAL", "return redis.call('INCRBY', KEYS[1], 3)", 1, key), ("PING",),
+            ("EXISTS", *r.sample(keys, 2)),
+        ))
+
+    def compare(self, rounds, resp, changes=lambda: None):
+        r = random.Random(harness.SEED + resp)
+        keys = [self.cluster.key(i % 3, "%s%d:%d" % (self._testMethodName, resp, i), i) for i in range(7)]
+        with self.proxy.client() as c, self.judge.client() as judge:
+            for client in (c, judge):
+                client.ok("HELLO", resp)
+            for i in range(rounds):
+                # What several slots do together is not ordered among them, so one key serves all of some pipelines.
+                some = keys if i % 3 else [keys[i % len(keys)]] * 3
+                commands = [self.commands(r, some) for _ in range(r.randrange(1, 40))]
+                changes()
+                self.assertEqual(c.pipeline(commands), judge.pipeline(commands), "seed %d, round %d" % (harness.SEED, i))
+
+    def test_pipelines(self):
+        for resp in (2, 3):
+            self.compare(300, resp)
+
+    def test_while_the_setting_changes(self):
+        admin = self.client()
+        r = random.Random(harness.SEED)
+        self.addCleanup(admin.ok, "CONFIG", "SET", "durable", 1)
+
+        def change():
+            if r.random() < 0.3:
+                admin.cmd("CONFIG", "SET", "durable", r.randrange(2))
+                admin.read()
+
+        self.compare(400, 2, change)
+
+
+class Refused(harness.ProxyTest):
+    """Replicas that the topology does not have."""
+
+    PRIMARIES = 1
+    DIRECTIVES = {"workers": 1}
+
+    def test_refused_at_once_and_not_run(self):
+        c = self.client()
+        c.ok("CONFIG", "SET", "durable", 1)
+        self.addCleanup(c.ok, "CONFIG", "SET", "durable", 0)
+        harness.wait_until(lambda: c("SET", "k", 1).code == "NOREPLICAS", 10, "a refusal")
+        began = time.monotonic()
+        replies = c.pipeline([("SET", "k", 1), ("GET", "k"), ("BLPOP", "list", 1), ("MULTI",), ("INCR", "k"), ("EXEC",), ("PING",)])
+        self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
+        for at in (0, 2, 5):
+            self.assertError(replies[at], "NOREPLICAS")
+            self.assertIn("has 0 of the 1 replicas", replies[at].text)
+            self.assertIn("did not run", replies[at].text)
+        self.assertEqual([replies[1], replies[6]], [None, b"PONG"])
+
+
+class Killed(harness.ProxyTest):
+    """kill -9 of a primary under pipelined writes; its replica takes over. What was acknowledged is counted there."""
+
+    REPLICAS = 1
+    NODE_TIMEOUT = 30000
+    DIRECTIVES = {"workers": 2, "request-timeout": int(2000 * min(3, harness.TIME_SCALE))}
+    DEPTH = 20
+    VALUE = "x" * 10000
+
+    def setUp(self):
+        self.cluster.heal()
+
+    def write(self, name, acknowledged, stop):
+        """Pipelines of new keys until somebody stops it or the first error comes."""
+        with self.proxy.client() as c:
+            count = 0
+            while not stop:
+                keys = [self.cluster.key(0, "%s:%d" % (name, count + i)) for i in range(self.DEPTH)]
+                replies = c.pipeline([("SET", key, self.VALUE) for key in keys])
+                acknowledged += [key for key, reply in zip(keys, replies) if reply == b"OK"]
+                count += self.DEPTH
+                if any(isinstance(reply, harness.ReplyError) for reply in replies):
+                    return
+
+    def lost(self, durable, behind):
+        """How many acknowledged writes are gone, and of how many. `behind`: the replica stands still before the end."""
+        with self.proxy.client() as c:
+            c.ok("CONFIG", "SET", "durable", 1)
+            harness.wait_until(lambda: c("SET", self.cluster.key(0), 1) == b"OK", 10, "the proxy to see the replica")
+            c.ok("CONFIG", "SET", "durable", durable)
+        old = self.cluster.primary_of(0)
+        new = self.cluster.replicas_of(old)[0]
+        acknowledged, stop = [], []
+        writers = [harness.Worker(self.write, "%s:%d:%d" % (self._testMethodName, durable, i), acknowledged, stop) for i in range(4)]
+        harness.wait_until(lambda: len(acknowledged) > 2000, 60, "writes")
+        if behind:
+            new.freeze()
+            # More than the sockets between the two can hold.
+            sent = len(acknowledged)
+            harness.wait_until(lambda: durable or len(acknowledged) > sent + 3000, 60, "writes that the replica does not have")
+        old.kill()
+        stop.append(True)
+        if behind:
+            new.thaw()
+        harness.wait_until(lambda: new("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK", 10, "the replica to take over")
+        for writer in writers:
+            writer.finish()
+        with new.client() as c:
+            there = sum(c("EXISTS", *acknowledged[i : i + 1]) for i in range(len(acknowledged)))
+        for node in (old, new):
+            if node.alive():
+                node("FLUSHALL")
+        return len(acknowledged) - there, len(acknowledged)
+
+    def test_nothing_acknowledged_is_lost(self):
+        for behind in (False, True):
+            lost, all_of_them = self.lost(1, behind)
+            print("durable 1, replica %s: %d of %d lost" % ("behind" if behind else "up to date", lost, all_of_them))
+            self.assertEqual(lost, 0)
+            self.cluster.heal()
+
+    def test_without_it_writes_are_lost(self):
+        """That the other test would see it."""
+        lost, all_of_them = self.lost(0, True)
+        print("durable 0, replica behind: %d of %d lost" % (lost, all_of_them))
+        self.assertGreater(lost, 0)

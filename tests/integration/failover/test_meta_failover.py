@@ -1,0 +1,422 @@
+"""
+Failover by the metadata service: real Redis nodes, three keyway-meta, a proxy that follows them. The nodes' own node
+timeout is so long that gossip cannot be what replaces a primary here.
+"""
+
+import glob
+import os
+import re
+import signal
+import socket
+import threading
+import time
+
+import harness
+from harness import ReplyError, wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+GOSSIP_MS = 60000
+MOVED_S = 2.0  # many times what it takes: a busy machine must not fail these tests; the benchmark has the figures
+
+
+class Writer:
+    """INCRs of one key on a connection of its own, until it is asked to stop. `gap` is the longest time without one."""
+
+    def __init__(self, proxy, key):
+        self.key = key
+        self.good = []  # (moment, value)
+        self.errors = []
+        self._stop = False
+        self._client = proxy.client()
+        self._thread = threading.Thread(target=self._run)
+        self._thread.start()
+
+    def _run(self):
+        while not self._stop:
+            reply = self._client("INCR", self.key)
+            if isinstance(reply, ReplyError):
+                self.errors.append(reply)
+            else:
+                self.good.append((time.monotonic(), reply))
+
+    def stop(self):
+        self._stop = True
+        self._thread.join()
+        self._client.close()
+
+    def wait_more(self, count=50):
+        goal = len(self.good) + count
+        wait_until(lambda: len(self.good) >= goal, 20, "writes to go on")
+
+    @property
+    def gap(self):
+        return max(b[0] - a[0] for a, b in zip(self.good, self.good[1:]))
+
+
+class Base(harness.ProxyTest):
+    METAS = 3
+    PRIMARIES = 3
+    REPLICAS = 1
+    META_DIRECTIVES = {}
+    PROXY_DIRECTIVES = {}
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(cls.PRIMARIES, cls.REPLICAS, GOSSIP_MS)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = MetaCluster(cls.METAS, cls.META_DIRECTIVES)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxy = cls.new_proxy()
+
+    @classmethod
+    def new_proxy(cls):
+        return harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, **cls.PROXY_DIRECTIVES})
+
+    @classmethod
+    def tearDownClass(cls):
+        cls.proxy.stop()
+
+    def setUp(self):
+        """Everybody runs, each shard has a replica in sync, and the nodes have Keyway's settings."""
+        self.meta.heal()
+        for node in self.cluster.nodes:
+            if not node.alive():
+                node.start()
+            else:
+                node.thaw()
+        wait_until(self.healthy, 30, "every shard to have a replica in sync")
+
+    def healthy(self):
+        nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]
+        replicas = [node for node in nodes if node["role"] == "replica"]
+        return (
+            len(replicas) == harness.replicas_online(self.cluster.nodes) == self.PRIMARIES * self.REPLICAS
+            and all(node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
+            and all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in self.cluster.nodes)
+            and all(
+                node.info("replication").get("master_link_status", "up") == "up"
+                and node.info("persistence")["aof_rewrite_in_progress"] == "0"
+                for node in self.cluster.nodes
+            )
+        )
+
+    def writer(self, shard, name="w"):
+        writer = Writer(self.proxy, self.cluster.key(shard, name))
+        self.addCleanup(writer.stop)
+        writer.wait_more()
+        return writer
+
+    def primary(self, shard):
+        """As the service has recorded it."""
+        slot = harness.slot_of(self.cluster.key(shard, "w"))
+        for entry in self.meta.leader().keyway("SLOTS"):
+            if entry[0] <= slot <= entry[1]:
+                return next(node for node in self.cluster.nodes if node.port == entry[2][1])
+        raise AssertionError("slot %d has no owner" % slot)
+
+    def no_operation(self):
+        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 10, "the operation to end")
+
+
+class Death(Base):
+    META_DIRECTIVES = {"keep-lost": "yes"}
+
+    def test_a_killed_primary_is_replaced(self):
+        writer = self.writer(0)
+        old = self.primary(0)
+        old.kill()
+        writer.wait_more()
+        self.assertNotEqual(self.primary(0).port, old.port)
+        self.assertLess(writer.gap, MOVED_S)
+        self.assertLessEqual(len(writer.errors), 1)
+        for error in writer.errors:
+            self.assertError(error, "INDOUBT")
+        self.no_operation()
+
+    def test_the_old_primary_comes_back_as_a_replica(self):
+        writer = self.writer(1)
+        old = self.primary(1)
+        old.kill()
+        writer.wait_more()
+        old.start()
+        wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the old primary to follow the new one")
+        writer.wait_more()
+        self.assertNotEqual(self.primary(1).port, old.port)
+        values = [value for _, value in writer.good]
+        self.assertEqual(values, sorted(set(values)), "a write was undone while nobody was looking")
+
+    def test_a_frozen_primary_is_fenced_before_it_is_replaced(self):
+        """What it acknowledges when it wakes up must not reach a client: the writes are gone."""
+        writer = self.writer(2)
+        old = self.primary(2)
+        old.freeze()
+        writer.wait_more()
+        old.thaw()
+        wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the thawed one to follow")
+        writer.wait_more()
+        writer.stop()
+        self.assertLess(writer.gap, 1 + MOVED_S, "the leader had to wait for a proxy that did not confirm the fence")
+        values = [value for _, value in writer.good]
+        self.assertEqual(values, sorted(set(values)))
+        with self.proxy.client() as c:
+            self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
+
+    def test_what_was_lost_is_told(self):
+        """A frozen primary runs what waits in its sockets when it wakes up, and then drops it."""
+        old, leader = self.primary(0), self.meta.leader()
+        files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
+        before = set(glob.glob(files))  # of an earlier death
+        with old.client() as c:
+            c("PING")
+            old.freeze()
+            c.cmd("SET", self.cluster.key(0, "w"), "x" * 5000)
+            wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
+            old.thaw()
+            self.assertEqual(c.read(), b"OK")
+        wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()), 20, "the report")
+        wait_until(lambda: "%s keeps its old data" % old.addr in leader.log(), 20, "its data to be kept")
+        kept = wait_until(lambda: set(glob.glob(files)) - before, 20, "the file").pop()
+        with harness.Server(config={"dbfilename": os.path.basename(kept)}, directory=os.path.dirname(kept)) as copy:
+            self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
+        warnings = pairs(leader.keyway("STATUS"))["warnings"]
+        self.assertTrue([text for text in warnings if text.startswith(b"%s had 50" % old.addr.encode())], warnings)
+
+    def test_what_is_only_busy_is_left_alone(self):
+        """A script of several times down-after, and the forks of a save: the node says that it lives."""
+        writer = self.writer(0)
+        old = self.primary(0)
+        leader = self.meta.leader()
+        before = len(leader.log())  # where it may have taken the place of another
+        script = harness.LUA_BUSY + "busy(3) return 'done'"
+        with old.client() as c:
+            c.cmd("EVAL", script, 0)
+            self.assertEqual(c.read(60), b"done")
+        old("BGSAVE")
+        writer.wait_more()
+        self.assertEqual(self.primary(0).port, old.port)
+        self.assertNotIn("failover: primary", leader.log()[before:])
+
+    def test_one_primary_after_the_other(self):
+        """A leader that dies in between loses nothing: the next goes on."""
+        for shard in range(self.PRIMARIES):
+            writer = self.writer(shard, "chain")
+            old = self.primary(shard)
+            leader = self.meta.leader()
+            old.kill()
+            leader.kill()
+            writer.wait_more()
+            self.meta.heal()
+            self.no_operation()
+            self.assertNotEqual(self.primary(shard).port, old.port)
+            old.start()
+
+
+class Asked(Base):
+    def failover(self, *args):
+        with self.meta.raw() as c:
+            return c("KEYWAY", "FAILOVER", *args)
+
+    def test_a_planned_failover_shows_no_error_and_loses_nothing(self):
+        writers = [self.writer(shard, "planned") for shard in range(self.PRIMARIES)]
+        for _ in range(3):
+            old = self.primary(0)
+            self.assertEqual(self.failover(old.addr), b"OK")
+            self.assertNotEqual(self.primary(0).port, old.port)
+            for writer in writers:
+                writer.wait_more()
+        for writer in writers:
+            writer.stop()
+            self.assertEqual(writer.errors, [])
+            values = [value for _, value in writer.good]
+            self.assertEqual(values, list(range(values[0], values[0] + len(values))))
+
+    def test_a_planned_failover_waits_for_durable_writes(self):
+        """What the old primary has answered, and its replica has not confirmed yet, would be in doubt for ever."""
+        self.proxy.client().ok("CONFIG", "SET", "durable", 1)
+        self.addCleanup(self.proxy.client().ok, "CONFIG", "SET", "durable", 0)
+        writers = [self.writer(0, "durable%d" % i) for i in range(8)]
+        stop = threading.Event()
+        long = harness.Worker(self.write_batches, stop)  # more than a node reads at once
+        try:
+            for _ in range(4):
+                self.assertEqual(self.failover(self.primary(0).addr), b"OK")
+                for writer in writers:
+                    writer.wait_more()
+        finally:
+            stop.set()
+            long.finish()
+        self.assertEqual([error for writer in writers for error in writer.errors], [])
+
+    def write_batches(self, stop):
+        batch = [("SET", self.cluster.key(0, "long", i), "x" * 1000) for i in range(100)]
+        with self.proxy.client() as c:
+            while not stop.is_set():
+                self.assertNoErrors(c.pipeline(batch))
+
+    def test_to_a_named_replica(self):
+        old = self.primary(1)
+        replica = self.cluster.replicas_of(old)[0]
+        self.assertEqual(self.failover(old.addr, "TO", replica.addr), b"OK")
+        self.assertEqual(self.primary(1).port, replica.port)
+
+    def test_what_cannot_be_done_is_refused_with_the_reason(self):
+        old = self.primary(2)
+        self.assertError(self.failover("nobody:1"), "ERR there is no node")
+        self.assertError(self.failover(old.addr, "TO", self.primary(0).addr), "ERR the node after TO is no replica")
+        self.assertError(self.failover(old.addr, "NOW"), "ERR syntax")
+        replica = self.cluster.replicas_of(old)[0]
+        replica.kill()
+        wait_until(lambda: "replicas" in str(self.failover(old.addr)), 10, "the dead replica to be noticed")
+        self.assertEqual(self.primary(2).port, old.port)
+        self.no_operation()
+
+
+class Settings(Base):
+    def test_detach_gives_the_nodes_their_elections_back(self):
+        self.meta.leader().keyway("DETACH")
+        wait_until(
+            lambda: all(n("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"no" for n in self.cluster.nodes),
+            10,
+            "the nodes to elect again",
+        )
+        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        wait_until(self.healthy, 20, "the nodes to be taken over again")
+
+    def test_more_than_a_third_dead_at_once_is_left_alone(self):
+        """Two of three: it is likelier that the observers are cut off. Nothing is promoted, and the log says why."""
+        silent = [self.primary(0), self.primary(1)]
+        leader = self.meta.leader()
+        for node in silent:
+            node.freeze()
+        wait_until(lambda: "more than a third of the shards look dead" in leader.log(), 20, "the alarm")
+        self.assertEqual([self.primary(0).port, self.primary(1).port], [node.port for node in silent])
+        silent[0].thaw()
+        wait_until(lambda: self.primary(1).port != silent[1].port, 20, "the other to be replaced, once one is back")
+
+
+class CutOff(Base):
+    # Requests are held until the service is back, which a busy machine can delay.
+    PROXY_DIRECTIVES = {"request-timeout": 15000}
+
+    @staticmethod
+    def wait_until_held(c, key):
+        """A GET of the client is left without an answer. The line in the log comes first: the workers hear of it after that."""
+        def held():
+            c.cmd("GET", key)
+            try:
+                c.read(0.5)
+            except socket.timeout:
+                return True
+            return False
+
+        wait_until(held, 20, "requests to be held")
+
+    def test_a_proxy_that_may_be_cut_off_holds_writes(self):
+        """Without the service, and with one primary of three: that one may have been replaced on the other side."""
+        with self.proxy.client() as c:
+            key = self.cluster.key(0, "alone")
+            c.ok("SET", key, 1)
+            for node in self.meta.nodes:
+                node.kill()
+            self.assertEqual(c.ok("INCR", key), 2, "the service alone is not needed")
+            others = [self.cluster.primary_of(shard) for shard in (1, 2)]
+            for node in others:
+                node.freeze()
+            wait_until(lambda: "may be cut off" in self.proxy.log(), 20, "the proxy to notice")
+            self.wait_until_held(c, key)
+            c.cmd("INCR", key)
+            with self.assertRaises(socket.timeout):
+                c.read(0.5)
+            self.assertEqual(self.cluster.primary_of(0)("GET", key), b"2")
+            others[0].thaw()
+            self.assertEqual((c.read(20), c.read(20)), (b"2", 3))
+
+    def test_without_a_leader_a_metadata_node_is_no_proof(self):
+        """The proxy follows one that is cut off as it is itself: neither of them hears what the others do."""
+        proxy = self.new_proxy()
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            key = self.cluster.key(0, "minority")
+            c.ok("SET", key, 1)
+            for node in self.meta.nodes[1:]:
+                node.stop()
+            others = [self.cluster.primary_of(shard) for shard in (1, 2)]
+            for node in others:
+                node.freeze()
+            wait_until(lambda: "may be cut off" in proxy.log(), 20, "the proxy to notice")
+            wait_until(lambda: proxy.info()["meta_node"] == self.meta.nodes[0].addr, 20, "it to follow the node that is left")
+            self.wait_until_held(c, key)
+            c.cmd("INCR", key)
+            with self.assertRaises(socket.timeout):
+                c.read(1)
+            self.assertEqual(self.cluster.primary_of(0)("GET", key), b"1")
+            others[0].thaw()
+            self.assertEqual((c.read(20), c.read(20)), (b"1", 2))
+
+    def test_a_fence_outlives_the_service(self):
+        """The next leader may go on, and promote another: what the old primary answers when it wakes up must be nobody's."""
+        old = self.primary(0)
+        silent = self.new_proxy()
+        self.addCleanup(silent.stop)
+        wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
+        with self.proxy.client() as c:
+            key = self.cluster.key(0, "fenced")
+            c.ok("SET", key, 1)
+            silent.proc.send_signal(signal.SIGSTOP)  # the leader waits for its word, too
+            self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+            old.freeze()
+            wait_until(lambda: any("fence" in str(op) for op in self.meta.leader().keyway("OPS")), 20, "the fence")
+            lost = self.proxy.log().count("no node of the service can be followed")
+            for node in self.meta.nodes:
+                node.kill()
+            wait_until(lambda: self.proxy.log().count("no node of the service can be followed") > lost, 20, "the end of the service")
+            c.cmd("INCR", key)
+            old.thaw()
+            with self.assertRaises(socket.timeout):
+                c.read(1)
+            self.assertEqual(old("GET", key), b"1")
+            self.meta.heal()
+            self.assertEqual(c.read(20), 2)
+
+
+class Lease(Base):
+    """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; tests/hosts/run has the exact one."""
+
+    META_DIRECTIVES = {"election-timeout": 300}  # as delivered: the lease grows with it
+    PROXY_DIRECTIVES = CutOff.PROXY_DIRECTIVES
+
+    def test_a_proxy_stops_writing_soon_after_it_is_cut_off(self):
+        """Nobody closes a connection. One primary stays on its side."""
+        writer = self.writer(0, "leased")
+        writer.wait_more()
+        others = [self.cluster.primary_of(shard) for shard in (1, 2)]
+        for node in self.meta.nodes:
+            node.stop()
+        for node in others:
+            node.freeze()
+        cut = time.monotonic()
+        try:
+            wait_until(lambda: time.monotonic() - writer.good[-1][0] > 1, 10, "writes to be held")
+            self.assertLess(writer.good[-1][0] - cut, 1.9)
+        finally:
+            for node in others:
+                node.thaw()
+            self.meta.heal()
+        writer.wait_more()
+
+    def test_a_machine_with_a_primary_a_proxy_and_the_leader_is_gone(self):
+        silent = self.new_proxy()
+        self.addCleanup(silent.stop)
+        wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
+        writer, old, leader = self.writer(1, "machine"), self.primary(1), self.meta.leader()
+        writer.wait_more()
+        self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+        self.addCleanup(leader.cont)
+        silent.proc.send_signal(signal.SIGSTOP)
+        leader.stop()
+        old.freeze()
+        writer.wait_more(200)
+        print("note: a machine is gone: %.2f s without a write" % writer.gap)
+        self.assertGreater(writer.gap, 2.0, "down-after, and the lease of the proxy that says nothing")
+        self.assertLess(writer.gap, 5.0)

@@ -1,0 +1,426 @@
+"""
+Databases 1 to 15: each behaves as one Redis, with commands, transactions and scripts over all of its keys. Nobody sees
+the keys of another one, nor the names that they have at the nodes. Replies to random commands: test_databases_random.py.
+"""
+
+import hashlib
+import subprocess
+
+import harness
+
+SLOT = 6232  # of database 3
+BIG = b"x" * 3_000_000
+# Application names that look special somewhere on the way.
+NAMES = [b"", b"a", b"{x}y", b"{", b"}", b"{}", b"{db3q}", b"{db3q}a", b"{db5u}b", b"\x00\r\n\xff", b"*", b"a:b:c", b"long" * 100]
+
+
+def scan(c, *options):
+    cursor, names = b"0", []
+    while True:
+        cursor, page = c.ok("SCAN", cursor, *options)
+        names += page
+        if cursor == b"0":
+            return sorted(names)
+
+
+class Databases(harness.ProxyTest):
+    DIRECTIVES = {"workers": 2}
+
+    def setUp(self):
+        self.cluster.flush()
+        self.c, self.other = self.client(), self.client()
+        self.c.ok("SELECT", 3)
+
+    def resp3(self):
+        c = self.client()
+        c.ok("HELLO", 3)
+        c.ok("SELECT", 3)
+        return c
+
+    # ---- which database
+
+    def test_select(self):
+        c, new = self.c, self.client()
+        c.ok("SET", "a", "3")
+        self.assertIsNone(new("GET", "a"))
+        # In a pipeline each command is for the database that was selected before it.
+        replies = new.pipeline([x for n in range(16) for x in (("SELECT", n), ("SETNX", "a", n))] + [("SELECT", 7), ("GET", "a")])
+        self.assertEqual(replies, [x for n in range(16) for x in (b"OK", int(n != 3))] + [b"OK", b"7"])
+        self.assertError(new("SELECT", 16), "ERR DB index is out of range")
+        for number in ("01", "-0", "+1", "\t1", "0\0"):
+            self.assertError(new("SELECT", number), "ERR value is not an integer")
+        self.assertEqual(new("GET", "a"), b"7")
+        self.assertEqual(new("RESET"), b"RESET")
+        self.assertEqual(new("GET", "a"), b"0")
+        self.assertIn(b" db=3 ", c("CLIENT", "INFO"))
+        self.assertEqual(c("GET", "a"), b"3")
+
+    def test_select_inside_multi(self):
+        c = self.c
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 3), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])
+        self.assertError(c.pipeline([("MULTI",), ("SELECT", 4), ("EXEC",)])[-1], "EXECABORT")
+        self.assertEqual(c("GET", "a"), b"1")
+
+    def test_fewer_databases(self):
+        c = self.start_proxy({"databases": 1}).client()
+        self.addCleanup(c.ok, "FUNCTION", "DELETE", "keyway_names")
+        self.assertError(c("SELECT", 1), "ERR DB index is out of range")
+        self.assertEqual(c("SET", "{db3q}a", 1), b"OK")
+        self.assertEqual(c("KEYS", "*"), [b"{db3q}a"])
+
+    def test_the_shards_say_which_names_keys_have(self):
+        """There is no metadata service here."""
+        first = {"databases-spread": "1,2", "family": ["jobs", "preset", "bullmq"]}
+        self.start_proxy(first)
+        harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to have them")
+        self.c.ok("FLUSHALL")
+        self.cluster.nodes[0]("FUNCTION", "FLUSH")  # one shard that has them is enough
+        for others in ({}, {**first, "databases-spread": "1"}, {**first, "databases": 8}, {**first, "family": ["jobs", "{bull}:*"]}):
+            proxy = harness.Proxy(self.cluster, others, wait=False)
+            self.assertEqual(proxy.wait(), 1, others)
+            self.assertIn("there: databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
+        self.start_proxy({"databases-spread": "2,1", "family": ["jobs", "bull:{*}:*"]})
+        harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "that shard to have them again")
+        self.c.ok("FUNCTION", "DELETE", "keyway_names")
+        self.start_proxy({})
+
+    def test_traffic(self):
+        def commands():
+            return [dict(zip(row[::2], row[1::2]))[b"commands"] for row in self.other.ok("KEYWAY", "DATABASES")]
+
+        before = commands()
+        self.c.pipeline([("GET", "a")] * 40)
+        self.other.pipeline([("GET", "a")] * 20)
+        self.assertEqual([now - was for now, was in zip(commands(), before)][:5], [21, 0, 0, 40, 0])
+
+    # ---- names
+
+    def test_any_name(self):
+        c = self.c
+        for i, name in enumerate(NAMES):
+            self.assertEqual(c("SET", name, i), b"OK")
+        self.assertEqual(c("MGET", *NAMES), [b"%d" % i for i in range(len(NAMES))])
+        self.assertEqual(sorted(c("KEYS", "*")), sorted(NAMES))
+        self.assertEqual(c("DEL", *NAMES), len(NAMES))
+
+    def test_names_in_replies(self):
+        for c in (self.c, self.resp3()):
+            with self.subTest(c=c):
+                c.ok("RPUSH", "l", 1, 2, 3)
+                c.ok("ZADD", "z", 1, "m")
+                self.assertEqual(c("BLPOP", "none", "l", 1), [b"l", b"1"])
+                self.assertEqual(c("LMPOP", 2, "none", "l", "LEFT"), [b"l", [b"2"]])
+                self.assertEqual(c("BZPOPMIN", "none", "z", 1)[0], b"z")
+                self.assertIsNone(c("BLPOP", "none", "0.01"))
+                c.ok("XADD", "s", "*", "f", "v")
+                streams = c("XREAD", "STREAMS", "none", "s", 0, 0)
+                self.assertEqual(streams[0][0], b"s")
+                self.assertIn("No such key 's'", c("XREADGROUP", "GROUP", "g", "me", "STREAMS", "s", ">").text)
+                replies = c.pipeline([("MULTI",), ("LPOP", "l"), ("XREAD", "STREAMS", "s", 0), ("KEYS", "s*"), ("LPOP", "s"), ("EXEC",)])[-1]
+                self.assertEqual((replies[0], replies[1][0][0], replies[2]), (b"3", b"s", [b"s"]))
+                self.assertError(replies[3], "WRONGTYPE")
+                c.ok("FLUSHDB")
+
+    def test_blocked_while_another_pushes(self):
+        waiter = harness.Worker(self.c, "BRPOP", "a", "b", 10)
+        c = self.client()
+        c.ok("SELECT", 3)
+        harness.wait_until(lambda: b"cmd=brpop" in c("CLIENT", "LIST"))
+        c.ok("LPUSH", "b", "x")
+        self.assertEqual(waiter.finish(), [b"b", b"x"])
+
+    def test_large_values_and_names(self):
+        c = self.c
+        for value in (BIG, BIG[:200_000], BIG[:20_000]):
+            self.assertEqual(c("HSET", "h", "f", "1", "g", value, "i", value, "j", "2"), 4 if value is BIG else 0)
+            self.assertEqual(c("HMGET", "h", "f", "g", "i", "j"), [b"1", value, value, b"2"])
+            self.assertEqual(c("SET", "v", value), b"OK")
+            self.assertEqual(c("GET", "v"), value)
+        name = b"n" * 100_000
+        self.assertEqual(c("MSET", "a", BIG[:100_000], name, "b"), b"OK")
+        self.assertEqual(c("MGET", "a", name), [BIG[:100_000], b"b"])
+
+    # ---- strangers: keys of database 0, some in the same slot
+
+    def strangers(self):
+        near = [k for k in ("n%d" % i for i in range(90000)) if harness.slot_of(k) == SLOT]
+        self.assertGreater(len(near), 0)
+        names = near + ["far%d" % i for i in range(20)]
+        self.other.ok("MSET", *[x for k in names for x in (k, "theirs")])
+        return sorted(k.encode() for k in names)
+
+    def test_each_database_has_its_own_keys(self):
+        theirs = self.strangers()
+        ours = [b"k%04d" % i for i in range(3000)]
+        self.c.ok("MSET", *[x for k in ours for x in (k, "ours")])
+        for c, keys in ((self.c, ours), (self.other, theirs)):
+            self.assertEqual(c("DBSIZE"), len(keys))
+            self.assertEqual(sorted(c("KEYS", "*")), keys)
+            self.assertEqual(scan(c), keys)
+            self.assertIn(c("RANDOMKEY"), keys)
+        self.assertEqual(sorted(self.c("KEYS", "k000?")), ours[:10])
+        self.assertEqual(scan(self.c, "MATCH", "k001*", "COUNT", 5), ours[10:20])
+        keyspace = self.other("INFO", "keyspace").decode()
+        self.assertIn("db0:keys=%d," % len(theirs), keyspace)
+        self.assertIn("db3:keys=3000,", keyspace)
+        rows = self.other("KEYWAY", "DATABASES")
+        self.assertEqual([row[3] for row in rows[:5]], [len(theirs), 0, 0, 3000, 0])
+        shown = subprocess.run([harness.bin_path("keyway-cli"), "databases", "--port", str(self.proxy.port)], capture_output=True, text=True, check=True)
+        self.assertEqual([line.split()[:2] for line in shown.stdout.splitlines()[1:]], [["0", str(len(theirs))], ["3", "3000"]])
+        self.assertEqual(self.c("FLUSHDB"), b"OK")
+        self.assertEqual((self.c("DBSIZE"), self.other("DBSIZE")), (0, len(theirs)))
+        self.c.ok("SET", "a", 1)
+        self.assertEqual(self.other("FLUSHDB"), b"OK")
+        self.assertEqual((self.c("DBSIZE"), self.other("DBSIZE")), (1, 0))
+        self.assertEqual(self.other("FLUSHALL"), b"OK")
+        self.assertEqual(self.c("KEYS", "*"), [])
+
+    def test_names_of_others_are_refused(self):
+        self.c.ok("SET", "a", 1)
+        for command in (["GET", "{db3q}a"], ["MGET", "b", "{db3q}a"], ["SET", "{db3q}a", BIG], ["EVAL", "return 1", 1, "{db3q}a"]):
+            self.assertError(self.other(*command), "ERR names that begin with '{db3q}'")
+        self.assertError(self.other.pipeline([("MULTI",), ("GET", "{db3q}a"), ("EXEC",)])[-1], "EXECABORT")
+        self.assertEqual(self.c("GET", "a"), b"1")
+
+    def test_unknown_commands_are_refused(self):
+        self.assertError(self.c("MIGRATE", "127.0.0.1", 1, "a", 0, 10), "ERR")
+
+    # ---- functions
+
+    def test_functions(self):
+        c, zero = self.c, self.other
+        subprocess.run([harness.bin_path("keyway-cli"), "library", "load", "--port", str(self.proxy.port)], capture_output=True, check=True)
+        self.addCleanup(self.client().ok, "FUNCTION", "FLUSH")
+        self.assertEqual(c("FCALL", "kw_board_add", 1, "board", "ann", 5), [1, 5])
+        self.assertEqual(c("FCALL_RO", "KW_Board_Top", 1, "board", 3), [[1, b"ann", 5]])
+        self.assertEqual(zero("FCALL_RO", "kw_board_top", 1, "board", 3), [])
+        self.assertIn(b"FCALL kw_help 0", c("FCALL_RO", "kw_help", 0))
+        # Keys without a common tag, which database 0 refuses.
+        self.assertEqual(c("FCALL", "kw_stock_add", 2, "stock", "holds", 7), 7)
+        self.assertEqual(c.pipeline([("MULTI",), ("FCALL", "kw_stock_count", 2, "stock", "holds"), ("EXEC",)])[-1], [[7, 0]])
+        self.assertEqual(sorted(c("KEYS", "*")), [b"board", b"stock"])
+        self.assertEqual(c("FCALL", "kw_fenced", 2, "a", "fence", 5, "SET", BIG), b"OK")
+        self.assertEqual(c("STRLEN", "a"), len(BIG))
+        for inner in (["RENAME", "b"], ["BLPOP", 0], ["SORT", "STORE", "b"], ["GEORADIUS", 0, 0, 1, "m", "STORE", "b"], ["XREAD"], ["nosuch"]):
+            self.assertError(c("FCALL", "kw_FENCED", 2, "a", "fence", 6, *inner), "ERR kw_fenced runs only commands with one key")
+
+    def test_functions_that_make_names(self):
+        library = """#!lua name=mine
+            local function count(keys, args) return {keys[1], redis.call('INCRBY', keys[1] .. ':' .. args[1], %d)} end
+            redis.register_function('count', count)
+            redis.register_function{function_name='look', flags={'no-writes'}, callback=function(keys) return redis.call('GET', 'a:x') end}"""
+        c, elsewhere = self.c, self.start_proxy().client()
+        self.addCleanup(self.client().ok, "FUNCTION", "FLUSH")
+        self.assertEqual(c.pipeline([("FUNCTION", "LOAD", library % 1), ("FCALL", "Count", 1, "a", "x")])[1], [b"a", 1])
+        self.assertEqual((c("FCALL_RO", "look", 0), c("KEYS", "*"), self.other("DBSIZE")), (b"1", [b"a:x"], 0))
+        self.assertError(c("FCALL_RO", "count", 1, "a", "x"), "ERR Can not execute a script with write flag")
+        self.assertEqual(c.pipeline([("FUNCTION", "LOAD", "REPLACE", library % 10), ("FCALL", "count", 1, "a", "x")])[1], [b"a", 11])
+        replies = c.pipeline([("MULTI",), ("FCALL", "none", 0), ("FCALL", "look", 0), ("EXEC",)])[-1]
+        self.assertEqual(replies, [harness.ReplyError("ERR Function not found"), b"11"])
+        for name in ("f", "", "kw_boar", "kw_board_addd", BIG):
+            self.assertError(c("FCALL", name, 1, "a"), "ERR Function not found")
+        elsewhere.ok("SELECT", 3)
+        self.assertEqual(elsewhere("FCALL", "look", 0), b"11")
+        c.ok("FUNCTION", "DELETE", "mine")
+        harness.wait_until(lambda: elsewhere("FCALL", "look", 0) != b"11", 5, "another proxy to forget it")
+
+    # ---- from one to another
+
+    def test_move_and_copy(self):
+        c, zero = self.c, self.other
+        c.ok("SET", "a", 1, "EX", 100)
+        self.assertEqual((c("MOVE", "a", 0), c("MOVE", "a", 0)), (1, 0))
+        self.assertEqual((c("GET", "a"), zero("GET", "a")), (None, b"1"))
+        self.assertGreater(zero("TTL", "a"), 90)
+        c.ok("SET", "a", 2)
+        self.assertEqual(zero("MOVE", "a", 3), 0)
+        self.assertEqual(zero("COPY", "a", "b", "DB", 3), 1)
+        self.assertEqual(zero("COPY", "a", "b", "DB", 3), 0)
+        self.assertEqual(zero("COPY", "a", "a", "DB", 3, "REPLACE"), 1)
+        self.assertEqual(c("MGET", "a", "b"), [b"1", b"1"])
+        self.assertEqual(c("COPY", "a", "c", "DB", 3), 1)
+        self.assertError(c("MOVE", "a", 3), "ERR source and destination objects are the same")
+        self.assertError(c("MOVE", "a", 16), "ERR DB index is out of range")
+        self.assertEqual(c.pipeline([("MOVE", "a", 5), ("SELECT", 5), ("GET", "a"), ("SELECT", 3), ("GET", "a")]), [1, b"OK", b"1", b"OK", None])
+
+    # ---- scripts
+
+    def test_scripts(self):
+        c = self.c
+        c.ok("MSET", "a", 1, "b", 2, "c:1", 3)
+        for text, keys, want in (
+            ("return redis.call('GET', KEYS[1])", ["a"], b"1"),
+            ("return redis.call('GET', 'a')", [], b"1"),
+            ("return redis.call('mget', KEYS[1], 'b')", ["a"], [b"1", b"2"]),
+            ("local c = redis.call return {c('GET', 'c:' .. 1), KEYS[1], #KEYS}", ["x"], [b"3", b"x", 1]),
+            ("return {redis.call('DBSIZE'), #redis.call('KEYS', '*'), redis.call('EXISTS', 'a', 'b', 'none')}", [], [3, 3, 2]),
+            ("#!lua flags=no-writes\nreturn redis.call('GET', 'b')", [], b"2"),
+            ("return redis.pcall('LPOP', 'a').err", [], b"WRONGTYPE Operation against a key holding the wrong kind of value"),
+            ("redis.call('ZADD', 'z', 1, 'm') redis.call('ZUNIONSTORE', 'y', 1, 'z') return redis.call('ZMPOP', 1, 'y', 'MIN')[1]", [], b"y"),
+            ("redis.call('XADD', 's', '*', 'f', 'v') return redis.call('XREAD', 'STREAMS', 's', 0)[1][1]", [], b"s"),
+        ):
+            with self.subTest(text):
+                self.assertEqual(c("EVAL", text, len(keys), *keys), want)
+                digest = hashlib.sha1(text.encode()).hexdigest()
+                self.assertEqual(c("EVALSHA", digest, len(keys), *keys), want)
+        self.assertIn("at least one argument", c("EVAL", "local k = KEYS return redis.call()", 0).text)
+        self.assertError(c("EVALSHA", "f" * 40, 0), "NOSCRIPT")
+        loaded = self.other("SCRIPT", "LOAD", "return redis.call('GET', 'a')")
+        self.assertEqual((c("EVALSHA", loaded, 0), self.other("EVALSHA", loaded, 1, "a")), (b"1", None))
+
+    def test_scripts_that_run_other_code(self):
+        for text in ("return loadstring('return 1')()", "return _G.redis.call('GET', 'a')", "local f = {load}"):
+            self.assertError(self.c("EVAL", text, 0), "ERR the script uses")
+        for text in ("local load = 1 return load", "return 'load' -- loadstring", "local t = {load = 2} return t.load"):
+            self.assertNotIsInstance(self.c("EVAL", text, 0), harness.ReplyError)
+
+    def test_sort_by_other_keys(self):
+        c = self.c
+        c.ok("RPUSH", "l", 1, 2, 3)
+        c.ok("MSET", "w1", 9, "w2", 8, "w3", 7, "n1", "one", "n2", "two", "n3", "three")
+        self.assertEqual(c("SORT", "l", "BY", "w*", "GET", "n*", "GET", "#", "LIMIT", 0, 2), [b"three", b"3", b"two", b"2"])
+        self.assertEqual(c("SORT", "l", "BY", "w*", "STORE", "sorted"), 3)
+        self.assertEqual(c("LRANGE", "sorted", 0, -1), [b"3", b"2", b"1"])
+
+    # ---- what tells of keys
+
+    def test_notifications(self):
+        self.other.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
+        hears = self.client()
+        hears.pipeline([("SUBSCRIBE", "__keyspace@3__:a"), ("PSUBSCRIBE", "__keyevent@*__:set")])
+        self.c.ok("SET", "a", 1)
+        self.other.ok("SET", "a", 1)
+        news = sorted(hears.read(5) for _ in range(3))
+        self.assertEqual(
+            news,
+            [
+                [b"message", b"__keyspace@3__:a", b"set"],
+                [b"pmessage", b"__keyevent@*__:set", b"__keyevent@0__:set", b"a"],
+                [b"pmessage", b"__keyevent@*__:set", b"__keyevent@3__:set", b"a"],
+            ],
+        )
+        self.other.ok("CONFIG", "SET", "notify-keyspace-events", "")
+
+    def test_tracking(self):
+        c = self.resp3()
+        c.ok("CLIENT", "TRACKING", "ON")
+        c("GET", "a")
+        self.c.ok("SET", "a", 1)
+        self.assertEqual(c.read(5), [b"invalidate", [b"a"]])
+        all_of = self.resp3()
+        all_of.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "user:")
+        self.other.ok("SET", "user:1", 1)
+        self.c.ok("SET", "user:2", 1)
+        self.assertEqual(all_of.read(5), [b"invalidate", [b"user:2"]])
+
+    def test_monitor_and_slowlog(self):
+        monitor = self.client()
+        monitor.ok("MONITOR")
+        text = "return redis.call('GET', 'a')"
+        self.c.pipeline([("GET", "a"), ("MULTI",), ("SET", "a", 1), ("EVAL", text, 0), ("KEYS", "*"), ("EXEC",)])
+        lines = [monitor.read(5).decode() for _ in range(6)]
+        self.assertTrue(all(" [3 " in line for line in lines), lines)
+        shown = [line.split("] ")[1] for line in lines]
+        self.assertEqual(shown, ['"GET" "a"', '"MULTI"', '"SET" "a" "1"', '"EVAL" "%s" "0"' % text, '"KEYS" "*"', '"EXEC"'])
+        self.c.ok("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        self.c.pipeline([("GET", "a"), ("EVAL", text, 0), ("SORT", "l", "BY", "w*")])
+        entries = [entry[3] for entry in self.c("SLOWLOG", "GET", 3)]
+        self.c.ok("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+        self.assertEqual(entries, [[b"SORT", b"l", b"BY", b"w*"], [b"EVAL", text.encode(), b"0"], [b"GET", b"a"]])
+
+
+class Spread(harness.ProxyTest):
+    """databases-spread: like database 0, but with keys of its own."""
+
+    DIRECTIVES = {"workers": 2, "databases-spread": "1,2"}
+
+    def setUp(self):
+        self.cluster.flush()
+        self.c, self.zero = self.client(), self.client()
+        self.c.ok("SELECT", 1)
+
+    def stored(self):
+        return sorted(k for node in self.cluster.nodes for k in node("KEYS", "*"))
+
+    def test_keys_lie_on_all_shards(self):
+        names = NAMES + [b"k%d" % i for i in range(100)]
+        self.assertEqual(self.c("MSET", *[x for k in names for x in (k, k)]), b"OK")
+        self.assertEqual(self.c("MGET", *names), names)
+        self.assertEqual(self.stored(), sorted(b"<db1h>" + k for k in names))
+        counts = [node("DBSIZE") for node in self.cluster.nodes]
+        self.assertGreater(min(counts), 0)
+        self.assertEqual(self.c("SUNION", "{a}1", "{a}2"), [])
+        error = self.c("SUNION", "one", "two")
+        self.assertError(error, "CROSSSLOT")
+        self.assertNotIn("db1h", error.text)
+        self.assertError(self.c.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
+
+    def test_nobody_sees_the_others(self):
+        two = self.client()
+        two.ok("SELECT", 2)
+        three = self.client()
+        three.ok("SELECT", 3)
+        for i, c in enumerate((self.zero, self.c, two, three)):
+            for n in range(30 + i):
+                c.ok("SET", "n%d" % n, i)
+        for i, c in enumerate((self.zero, self.c, two, three)):
+            names = sorted(b"n%d" % n for n in range(30 + i))
+            self.assertEqual(c("DBSIZE"), len(names))
+            self.assertEqual(sorted(c("KEYS", "*")), names)
+            self.assertEqual(sorted(c("KEYS", "n2?")), [b"n2%d" % n for n in range(10)])
+            self.assertEqual(scan(c), names)
+            self.assertEqual(scan(c, "MATCH", "n1?", "COUNT", 5), [b"n1%d" % n for n in range(10)])
+            self.assertIn(c("RANDOMKEY"), names)
+        keyspace = self.zero("INFO", "keyspace").decode()
+        for i in range(4):
+            self.assertIn("db%d:keys=%d," % (i, 30 + i), keyspace)
+        self.assertEqual([(row[3], row[7]) for row in self.zero("KEYWAY", "DATABASES")[:3]], [(30, b"all"), (31, b"all"), (32, b"all")])
+        self.assertError(self.zero("GET", "<db1h>n1"), "ERR names that begin with '<db1h>'")
+        self.c.ok("FLUSHDB")
+        self.assertEqual([c("DBSIZE") for c in (self.zero, self.c, two, three)], [30, 0, 32, 33])
+        self.zero.ok("FLUSHDB")
+        self.assertEqual([c("DBSIZE") for c in (self.zero, self.c, two, three)], [0, 0, 32, 33])
+
+    def test_scripts(self):
+        c = self.c
+        script = "redis.call('SET',KEYS[1],'v') redis.call('SET',KEYS[1]..':more',1) return {KEYS[1],redis.call('KEYS','*:*')}"
+        self.assertEqual(c("EVAL", script, 1, "{a}"), [b"{a}", [b"{a}:more"]])
+        self.assertEqual(c("EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "{a}")[0], b"{a}")
+        self.assertEqual(c("EVAL", "return redis.call('GET',KEYS[1])", 1, "{a}"), b"v")
+        self.assertEqual(c("EVAL", "return 7", 0), 7)
+        self.assertError(c("EVAL", "return redis.call('GET','a'..'b')", 0), "ERR a script that uses keys must declare one")
+        self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", "0" * 40, 0), ("EXEC",)])[-1][0].text[:8], "NOSCRIPT")
+
+    def test_names_in_news_and_logs(self):
+        self.zero.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
+        self.zero.ok("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        hears, tracks = self.client(), self.client()
+        hears.pipeline([("SUBSCRIBE", "__keyspace@1__:a"), ("PSUBSCRIBE", "__keyevent@1__:s*")])
+        tracks.pipeline([("HELLO", 3), ("SELECT", 1), ("CLIENT", "TRACKING", "ON"), ("GET", "a")])
+        text = "return redis.call('SET', KEYS[1], #KEYS)"
+        self.c.ok("EVAL", text, 1, "a")
+        news = sorted(hears.read(5) for _ in range(2))
+        self.assertEqual(news, [[b"message", b"__keyspace@1__:a", b"set"], [b"pmessage", b"__keyevent@1__:s*", b"__keyevent@1__:set", b"a"]])
+        self.assertEqual(tracks.read(5), [b"invalidate", [b"a"]])
+        shown = [entry[3] for entry in self.c("SLOWLOG", "GET", 10)]
+        self.assertIn([b"EVAL", text.encode(), b"1", b"a"], shown)
+        self.assertIn([b"GET", b"a"], shown)
+        self.zero.ok("CONFIG", "SET", "notify-keyspace-events", "")
+
+    def test_keys_move_between_databases(self):
+        self.c.ok("SET", "a", 1)
+        self.assertEqual(self.c("MOVE", "a", 0), 1)
+        self.assertEqual((self.c("GET", "a"), self.zero("GET", "a")), (None, b"1"))
+        self.assertEqual(self.zero("COPY", "a", "b", "DB", 2), 1)
+        self.c.ok("SELECT", 2)
+        self.assertEqual(self.c("GET", "b"), b"1")
+
+    def test_large_databases_are_estimated(self):
+        for c, count in ((self.c, 30000), (self.zero, 6000)):
+            for at in range(0, count, 3000):
+                c.ok("MSET", *[x for i in range(at, at + 3000) for x in ("k%d" % i, "")])
+        for c, count in ((self.c, 30000), (self.zero, 6000)):
+            self.assertAlmostEqual(c("DBSIZE"), count, delta=3000)
+        self.zero.ok("FLUSHDB")
+        self.assertEqual(self.zero("DBSIZE"), 0)
+        self.assertEqual(len(self.c("KEYS", "*")), 30000)

@@ -1,0 +1,514 @@
+"""
+Families: keys of database 0 that get a hash tag, so that they share a slot. The application keeps its names, in requests
+and replies, scripts, transactions and whatever else tells of keys. Names alone: tests/unit/test_family.c.
+"""
+
+import fnmatch
+import hashlib
+import os
+import select
+import signal
+import subprocess
+import threading
+
+import harness
+from meta_harness import SECRET, MetaCluster, pairs
+
+# As on the command line, where the directive comes once for each.
+FAMILIES = ["l", "limiter:{*}:*", "--family", "rq", "{rq}:*", "--family", "board", "board:{*}:*", "tag", "required"]
+
+
+class Families(harness.ProxyTest):
+    DIRECTIVES = {"workers": 2, "family": FAMILIES}
+
+    def setUp(self):
+        self.cluster.flush()
+        self.c, self.other = self.client(), self.client()
+
+    def resp3(self):
+        c = self.client()
+        c.ok("HELLO", 3)
+        return c
+
+    def stored(self):
+        """All names at the nodes."""
+        return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*"))
+
+    # ---- names
+
+    def test_names_at_the_nodes(self):
+        c = self.c
+        for name in ("limiter:42:hour", "limiter:{42}:day", "limiter:42", "rq:job", "x", "board:{7}:top"):
+            c.ok("SET", name, name)
+            self.assertEqual(c("GET", name), name.encode())
+        wanted = [b"board:{7}:top", b"limiter:42", b"limiter:{42}:hour", b"limiter:{{42}}:day", b"x", b"{rq}:job"]
+        self.assertEqual(self.stored(), sorted(wanted))
+
+    def test_commands_with_many_keys(self):
+        c = self.c
+        self.assertEqual(c("MSETNX", "limiter:1:a", 1, "limiter:1:b", 2), 1)
+        self.assertEqual(c("RENAME", "limiter:1:a", "limiter:1:c"), b"OK")
+        self.assertEqual(c("BITOP", "AND", "limiter:1:d", "limiter:1:b", "limiter:1:c"), 1)
+        # Over several slots, with keys of no family between them.
+        names = [b"limiter:%d:x" % i for i in range(20)] + [b"x%d" % i for i in range(20)] + [b"rq:1"]
+        c.ok("MSET", *[word for name in names for word in (name, name)])
+        self.assertEqual(c("MGET", *names), names)
+        self.assertEqual(c("EXISTS", *names), len(names))
+        self.assertEqual(c("DEL", *names), len(names))
+        self.assertError(c("RENAME", "limiter:1:c", "limiter:2:c"), "CROSSSLOT")
+
+    def test_large_values(self):
+        c = self.c
+        for size in (20_000, 200_000, 3_000_000):
+            value = b"v" * size
+            for name in ("limiter:1:big", "x"):
+                c.ok("SET", name, value)
+                self.assertEqual(c("GET", name), value)
+            c.ok("MSET", "limiter:1:big", value, "rq:big", value, "x", 1)
+            self.assertEqual(c("MGET", "rq:big", "limiter:1:big"), [value, value])
+            self.assertError(c("SET", "{rq}:big", value), "ERR")
+        self.assertEqual(self.stored(), [b"limiter:{1}:big", b"x", b"{rq}:big"])
+
+    def test_names_in_replies(self):
+        for c in (self.c, self.resp3()):
+            with self.subTest(c=c):
+                c.ok("RPUSH", "rq:l", 1, 2)
+                self.assertEqual(c("BLPOP", "rq:none", "rq:l", 1), [b"rq:l", b"1"])
+                self.assertEqual(c("LMPOP", 2, "rq:none", "rq:l", "LEFT"), [b"rq:l", [b"2"]])
+                c.ok("XADD", "limiter:1:s", "*", "f", "v")
+                streams = c("XREAD", "STREAMS", "limiter:1:s", 0)
+                self.assertEqual(list(streams)[0] if isinstance(streams, dict) else streams[0][0], b"limiter:1:s")
+                self.assertIn("No such key 'limiter:1:s'", c("XREADGROUP", "GROUP", "g", "me", "STREAMS", "limiter:1:s", ">").text)
+                c.ok("RPUSH", "x", 1)
+                self.assertEqual(c("BLPOP", "x", 1), [b"x", b"1"])
+                c.ok("FLUSHDB")
+
+    def test_refused_names(self):
+        self.c.ok("SET", "rq:a", 1)
+        for command in (["GET", "{rq}:a"], ["MGET", "x", "{rq}:a"], ["EVAL", "return 1", 1, "{rq}:a"], ["MOVE", "{rq}:a", 3]):
+            self.assertError(self.c(*command), "ERR '{rq}:a' is how the key 'rq:a' of a family is stored")
+        for command in (["GET", "board:7:top"], ["ZADD", "board:7:top", 1, "m"]):
+            self.assertError(self.c(*command), "NOTAG 'board:7:top' has no hash tag, which family 'board' requires: 'board:{7}:top'")
+        self.assertError(self.c.pipeline([("MULTI",), ("GET", "{rq}:a"), ("EXEC",)])[-1], "EXECABORT")
+
+    def test_functions_and_fences(self):
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1] .. 'b') end)")
+        self.addCleanup(self.client().ok, "FUNCTION", "DELETE", "mine")
+        self.assertEqual(self.c("FCALL", "f", 1, "rq:a"), 1)
+        self.assertEqual(self.c("FENCED", "l", 1, "INCR", "rq:ab"), 2)
+        self.assertEqual(self.c("GET", "rq:ab"), b"2")
+
+    def test_unknown_commands_are_refused(self):
+        for key in ("a", "rq:a"):
+            self.assertError(self.c("FCALL", "none", 1, key), "ERR Function not found")
+        self.assertError(self.c("SORT", "rq:l", "BY", "w*"), "ERR SORT by other keys")
+
+    # ---- transactions, scripts, databases
+
+    def test_transactions(self):
+        c = self.c
+        c.ok("WATCH", "limiter:1:a")
+        replies = c.pipeline([("MULTI",), ("INCR", "limiter:1:a"), ("RPUSH", "limiter:1:l", 7), ("LMPOP", 1, "limiter:1:l", "LEFT"), ("EXEC",)])
+        self.assertEqual(replies[-1], [1, 1, [b"limiter:1:l", [b"7"]]])
+        c.ok("WATCH", "limiter:1:a")
+        self.other.ok("SET", "limiter:1:a", 5)
+        self.assertIsNone(c.pipeline([("MULTI",), ("INCR", "limiter:1:a"), ("EXEC",)])[-1])
+
+    def test_scripts(self):
+        c = self.c
+        c.ok("MSET", "limiter:1:a", 1, "limiter:1:b", 2, "x", 3)
+        for text, keys, want in (
+            ("return redis.call('GET', KEYS[1])", ["limiter:1:a"], b"1"),
+            ("return redis.call('GET', KEYS[1])", ["x"], b"3"),
+            ("return KEYS[1]", ["limiter:1:a"], b"limiter:1:a"),
+            ("return redis.call('GET', ARGV[1] .. ':b')", ["limiter:1:", "limiter:1"], b"2"),
+            ("return redis.call('GET', KEYS[1] .. 'b')", ["limiter:1:"], b"2"),
+            ("return redis.call('mget', KEYS[1], 'limiter:1:b')", ["limiter:1:a"], [b"1", b"2"]),
+            ("redis.call('RPUSH', 'limiter:1:l', 1) return redis.call('LMPOP', 1, 'limiter:1:l', 'LEFT')[1]", ["limiter:1:a"], b"limiter:1:l"),
+        ):
+            with self.subTest(text):
+                arguments = [1, keys[0]] + keys[1:]
+                self.assertEqual(c("EVAL", text, *arguments), want)
+                digest = hashlib.sha1(text.encode()).hexdigest()
+                self.assertEqual(c("EVALSHA", digest, *arguments), want)
+                self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", digest, *arguments), ("EXEC",)])[-1], [want])
+        self.assertError(c("EVALSHA", "f" * 40, 1, "rq:a"), "NOSCRIPT")
+        self.assertError(c("EVAL", "return loadstring('return 1')()", 1, "rq:a"), "ERR the script uses 'loadstring'")
+        self.assertIn("cannot be used", c("EVAL", "return redis.call('GET', '{rq}:a')", 1, "rq:b").text)
+
+    def test_other_databases(self):
+        c, three = self.c, self.other
+        three.ok("SELECT", 3)
+        c.ok("SET", "limiter:1:a", 1)
+        self.assertEqual(c("COPY", "limiter:1:a", "limiter:1:b", "DB", 3), 1)
+        self.assertEqual(three("KEYS", "*"), [b"limiter:1:b"])
+        self.assertEqual(three("MOVE", "limiter:1:b", 0), 1)
+        self.assertEqual(c("GET", "limiter:1:b"), b"1")
+        self.assertError(three("COPY", "x", "{rq}:a", "DB", 0), "ERR '{rq}:a' is how")
+        three.ok("SET", "{rq}:a", 1)
+        three.ok("SELECT", 0)
+        self.assertEqual(three("GET", "limiter:1:b"), b"1")
+
+    # ---- what tells of keys
+
+    def test_lists_of_keys(self):
+        c = self.c
+        names = sorted([b"limiter:%d:x" % i for i in range(30)] + [b"rq:%d" % i for i in range(30)] + [b"x%d" % i for i in range(30)])
+        c.ok("MSET", *[word for name in names for word in (name, 1)])
+        self.other.ok("SELECT", 3)
+        self.other.ok("SET", "rq:theirs", 1)
+        for pattern in ("*", "limiter:*", "limiter:2:*", "lim*2*:x", "r?:2*", "x*", "limiter:7:x", "{rq}*"):
+            wanted = [name for name in names if fnmatch.fnmatchcase(name.decode(), pattern)]
+            self.assertEqual(sorted(c("KEYS", pattern)), wanted, pattern)
+            cursor, found = b"0", []
+            while True:
+                cursor, page = c.ok("SCAN", cursor, "MATCH", pattern, "COUNT", 7)
+                found += page
+                if cursor == b"0":
+                    break
+            self.assertEqual(sorted(set(found)), wanted, pattern)
+        self.assertIn(c("RANDOMKEY"), names)
+        self.assertEqual(c("DBSIZE"), len(names))
+        c.ok("FLUSHDB")
+        self.assertEqual((c("KEYS", "*"), self.other("KEYS", "*")), ([], [b"rq:theirs"]))
+
+    def test_notifications(self):
+        c, hears = self.c, self.client()
+        c.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
+        hears.pipeline([("SUBSCRIBE", "__keyspace@0__:limiter:1:a"), ("PSUBSCRIBE", "__keyevent@0__:set"), ("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
+        c.ok("SET", "limiter:2:a", 1)
+        c.ok("SET", "limiter:1:a", 1)
+        news = sorted(hears.read(5) for _ in range(4))
+        c.ok("CONFIG", "SET", "notify-keyspace-events", "")
+        self.assertEqual(
+            news,
+            [
+                [b"message", b"__keyspace@0__:limiter:1:a", b"set"],
+                [b"pmessage", b"__keyevent@0__:set", b"__keyevent@0__:set", b"limiter:1:a"],
+                [b"pmessage", b"__keyevent@0__:set", b"__keyevent@0__:set", b"limiter:2:a"],
+                [b"pmessage", b"__keyspace@0__:limiter:1:*", b"__keyspace@0__:limiter:1:a", b"set"],
+            ],
+        )
+
+    def test_tracking(self):
+        c = self.resp3()
+        c.ok("CLIENT", "TRACKING", "ON")
+        c("GET", "limiter:1:a")
+        self.other.ok("SET", "limiter:1:a", 1)
+        self.assertEqual(c.read(5), [b"invalidate", [b"limiter:1:a"]])
+        all_of = self.resp3()
+        self.assertError(all_of("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR this PREFIX ends inside")
+        all_of.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:")
+        self.other.ok("SET", "limiter:2:b", 1)
+        self.other.ok("SET", "limiter:1:b", 1)
+        self.assertEqual(all_of.read(5), [b"invalidate", [b"limiter:1:b"]])
+
+    def test_monitor_and_slowlog(self):
+        c, monitor = self.c, self.client()
+        monitor.ok("MONITOR")
+        text = "return KEYS[1]"
+        c.pipeline([("GET", "rq:a"), ("MULTI",), ("SET", "rq:a", "{rq}:b"), ("EVAL", text, 1, "rq:a"), ("EXEC",)])
+        shown = [monitor.read(5).decode().split("] ")[1] for _ in range(5)]
+        self.assertEqual(shown, ['"GET" "rq:a"', '"MULTI"', '"SET" "rq:a" "{rq}:b"', '"EVAL" "%s" "1" "rq:a"' % text, '"EXEC"'])
+        c.ok("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        c.pipeline([("GET", "rq:a"), ("EVAL", text, 1, "rq:a")])
+        entries = [entry[3] for entry in c("SLOWLOG", "GET", 2)]
+        c.ok("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+        self.assertEqual(entries, [[b"EVAL", text.encode(), b"1", b"rq:a"], [b"GET", b"rq:a"]])
+
+
+class Live(harness.ProxyTest):
+    """Families that change while clients are served. All proxies have the same ones."""
+
+    PRIMARIES = 2
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(cls.PRIMARIES)
+        cls.meta = MetaCluster(1)
+        cls.directives = {"meta-nodes": [n.addr for n in cls.meta.nodes], "meta-secret": cls.meta.secret, "workers": 2}
+        cls.proxy = harness.Proxy(cls.cluster, cls.directives)
+        cls.second = harness.Proxy(cls.cluster, cls.directives)
+
+    @classmethod
+    def tearDownClass(cls):
+        try:
+            cls.second.stop()
+            super().tearDownClass()
+        finally:
+            cls.meta.close()
+
+    def setUp(self):
+        self.cluster.flush()
+        self.c = self.client()
+        self.other = self.second.client()
+        self.addCleanup(self.other.close)
+        for name in self.names():
+            self.c.ok("KEYWAY", "FAMILY", "DEL", name)
+
+    def names(self, at=None):
+        return [pairs(family)["name"] for family in (at or self.c).ok("KEYWAY", "FAMILY", "LIST")]
+
+    def stored(self):
+        return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*"))
+
+    def test_set_and_del(self):
+        c, other = self.c, self.other
+        c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+        # The next command of whatever client is by the new names, at every proxy.
+        other.ok("SET", "limiter:1:a", 1)
+        self.assertEqual(c("GET", "limiter:1:a"), b"1")
+        self.assertEqual(self.stored(), [b"limiter:{1}:a"])
+        self.assertEqual([pairs(f) for f in other("KEYWAY", "FAMILY", "LIST")], [{"name": "l", "pattern": "limiter:{*}:*", "options": ""}])
+        self.assertError(c("KEYWAY", "FAMILY", "DEL", "l"), "ERR nothing was changed: the key 'limiter:{1}:a' is there")
+        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}"), "ERR nothing was changed: the key")
+        self.assertEqual(other("GET", "limiter:1:a"), b"1")
+        c.ok("DEL", "limiter:1:a")
+        c.ok("KEYWAY", "FAMILY", "DEL", "l")
+        other.ok("SET", "limiter:1:a", 1)
+        self.assertEqual(self.stored(), [b"limiter:1:a"])
+        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR nothing was changed: the key 'limiter:1:a' is there")
+        c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*", "FORCE")
+        self.assertIsNone(other("GET", "limiter:1:a"))
+
+    def test_order_and_mistakes(self):
+        c = self.c
+        for name, pattern in (("a", "a:{*}:*"), ("b", "b:{*}:*"), ("c", "{c}:*")):
+            c.ok("KEYWAY", "FAMILY", "SET", name, pattern)
+        c.ok("KEYWAY", "FAMILY", "SET", "b", "bb:{*}:*", "tag", "required")
+        self.assertEqual(self.names(), ["a", "b", "c"])
+        self.assertEqual([pairs(f)["options"] for f in c("KEYWAY", "FAMILY", "LIST")], ["", "tag required", ""])
+        self.assertError(self.other("GET", "bb:1:x"), "NOTAG")
+        for words, error in (
+            (("SET", "d"), "ERR wrong number"),
+            (("SET", "d", "x"), "ERR family 'd': its pattern needs"),
+            (("DEL", "d"), "ERR there is no family 'd'"),
+            (("DEL",), "ERR wrong number"),
+        ):
+            self.assertError(c("KEYWAY", "FAMILY", *words), error)
+        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR there is no family")
+
+    def stats(self, name):
+        return pairs(self.c.ok("KEYWAY", "FAMILY", "STATS", name)[0])
+
+    def test_streams_are_trimmed(self):
+        c = self.c
+        c.ok("KEYWAY", "FAMILY", "SET", "s", "s:{*}:*", "stream-maxlen", 10)
+        c.ok("KEYWAY", "FAMILY", "SET", "plain", "events:*", "stream-maxlen", 10)
+        for name, words, trimmed in (
+            ("s:1:a", (), True),
+            ("events:1", (), True),
+            ("s:1:b", ("NOMKSTREAM",), True),
+            ("s:1:c", ("MAXLEN", "~", 5000), False),
+            ("s:1:d", ("NOMKSTREAM", "MINID", 0), False),
+            ("others:1", (), False),
+        ):
+            with self.subTest(name):
+                c.ok("XADD", name, "*", "maxlen", 1)
+                c.pipeline([("MULTI",), ("XADD", name, *words, "*", "f", "v"), ("EXEC",)])
+                replies = c.pipeline([("XADD", name, *words, "*", "f", "v")] * 998)
+                self.assertNoErrors(replies)
+                length = c("XLEN", name)
+                self.assertTrue(length < 300 if trimmed else length == 1000, length)
+        self.assertEqual(self.stored(), sorted([b"s:{1}:%c" % x for x in b"abcd"] + [b"events:1", b"others:1"]))
+        self.assertEqual((self.stats("s")["trimmed"], self.stats("plain")["trimmed"]), (2002, 1000))
+        self.assertError(c("XADD", "s:1:a", "*", "f"), "ERR wrong number")
+        c.ok("XADD", "s:1:big", "*", "f", b"v" * 3_000_000)
+
+    def test_what_is_counted(self):
+        c = self.c
+        c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn", "member-max", 20, "script-budget", 20)
+        c.ok("ZADD", "board:{1}:top", "NX", "CH", 1, "x" * 20, 2, "y" * 21)
+        c.ok("ZADD", "board:1:top", 1, "nx")
+        c.ok("ZINCRBY", "board:1:top", 1, "z" * 99)
+        c.ok("EVAL", "return 1", 1, "board:{1}:top")
+        c.ok("EVAL", harness.LUA_BUSY + "busy(0.03) return 1", 1, "board:{1}:top")
+        self.assertEqual(c("ZCARD", "board:1:top"), 2)
+        stats = self.stats("b")
+        self.assertEqual([stats[n] for n in ("calls", "untagged", "long_members", "slow_scripts")], [6, 3, 2, 1])
+        self.assertEqual((stats["untagged_example"], stats["long_members_example"]), ("board:1:top", "z" * 79))
+        self.assertEqual(len(stats["slow_scripts_example"]), 40)
+        self.assertError(c("KEYWAY", "FAMILY", "STATS", "x"), "ERR there is no such family")
+
+    def test_counts_of_all_proxies(self):
+        c = self.c
+        c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn")
+        proxy = self.start_proxy(self.directives)
+        with proxy.client() as other:
+            other.ok("SET", "board:{2}:a", 1)
+            other.ok("SET", "board:1:a", 1)
+            c.ok("SET", "board:{1}:a", 1)
+            harness.wait_until(lambda: self.stats("b")["calls"] == 3, 10, "the other proxy's counts")
+            self.assertEqual((self.stats("b")["untagged"], self.stats("b")["untagged_example"]), (1, "board:1:a"))
+            harness.wait_until(lambda: dict(zip(*[iter(other("KEYWAY", "FAMILY", "STATS", "b")[0])] * 2))[b"calls"] == 3, 10, "the sum there")
+
+    def test_durable(self):
+        """The shards have no replica, so that such a write is refused; not those of others."""
+        c = self.c
+        c.ok("KEYWAY", "FAMILY", "SET", "o", "order:{*}:*", "durable", 1)
+        harness.wait_until(lambda: isinstance(c("SET", "order:1:a", 1), harness.ReplyError), 10, "the lack of replicas to be known")
+        self.assertError(c("SET", "order:1:a", 1), "NOREPLICAS")
+        self.assertError(c.pipeline([("MULTI",), ("INCR", "order:1:a"), ("EXEC",)])[-1], "NOREPLICAS")
+        self.assertError(c("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "order:1:a"), "NOREPLICAS")
+        c.ok("SET", "x", 1)
+        self.assertEqual(c.pipeline([("MULTI",), ("INCR", "x"), ("EXEC",)])[-1], [2])
+        self.assertIsNone(c("GET", "order:1:a"))
+        c.ok("KEYWAY", "FAMILY", "SET", "o", "order:{*}:*")
+        c.ok("SET", "order:1:a", 1)
+
+    def cli(self, *words, code=0):
+        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        done = subprocess.run([harness.bin_path("keyway-cli"), "families", *map(str, words)], env=env, capture_output=True, text=True, timeout=60)
+        self.assertEqual(done.returncode, code, done.stdout + done.stderr)
+        return done.stdout + done.stderr
+
+    def test_cli(self):
+        c, at = self.c, ("--port", self.proxy.port)
+        self.assertEqual(self.cli(*at), "There are none.\n")
+        self.cli("set", "b", "board:{*}:*", "tag", "warn", *at)
+        self.cli("set", "q", "preset", "bullmq", "prefix", "jobs", *at)
+        c.pipeline([("SET", "jobs:mail:%d" % i, i) for i in range(1200)] + [("SET", "board:7:top", 1), ("SET", "old:1:x", 1)])
+        listed = self.cli("list", *at)
+        self.assertRegex(listed, r"q +jobs:\{\*\}:\* +1200 +-\n")
+        self.assertIn("b: 1 commands with a key that has no hash tag, the last one board:7:top", listed)
+        self.assertIn("nothing was changed: the key 'jobs:{mail}", self.cli("del", "q", *at, code=1))
+        self.cli("set", "o", "old:{*}:*", "--force", *at)
+        self.meta.nodes[0]("KEYWAY", "ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.addCleanup(self.meta.nodes[0], "KEYWAY", "DETACH")
+        found = self.cli("check", "--meta", self.meta.nodes[0].addr, code=3)
+        for text in ("Keys of 'b' without a hash tag: 1, such as board:7:top", "from before 'o' was set: 1, such as old:1:x", "1200 of them by one hash tag of 'q'"):
+            self.assertIn(text, " ".join(found.split()))
+        node = "127.0.0.1:%d" % self.cluster.nodes[0].port
+        self.assertNotIn("!", self.cli("check", node, "--family", "x x:{*}:*"))
+        self.cli("check", node, code=1)
+
+    def test_two_at_once(self):
+        """Each change is made whole, or refused."""
+        made = []
+
+        def work(proxy, letter):
+            with proxy.client() as c:
+                for i in range(4):
+                    name = "%s%d" % (letter, i)
+                    while isinstance(reply := c("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*"), harness.ReplyError):
+                        if "try again" not in reply.text:
+                            made.append(reply.text)
+                    made.append(name)
+
+        threads = [threading.Thread(target=work, args=a) for a in ((self.proxy, "a"), (self.second, "b"))]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        self.assertEqual(sorted(made), ["%s%d" % (letter, i) for letter in "ab" for i in range(4)])
+        for proxy in (self.c, self.other):
+            harness.wait_until(lambda: sorted(self.names(proxy)) == sorted(made), 5, "all that were made, and no others")
+
+    def test_one_moment(self):
+        """Clients at both proxies go on meanwhile. Whoever comes after the change uses the new names, wherever."""
+        stop, errors, counts = threading.Event(), [], []
+
+        def work(proxy):
+            done = 0
+            with proxy.client() as c:
+                while not stop.is_set():
+                    replies = c.pipeline([("INCR", "n:%d" % (done % 50)), ("GET", "limiter:1:none"), ("MULTI",), ("INCR", "{t}a"), ("INCR", "{t}b"), ("EXEC",)])
+                    errors.extend(r for r in replies if isinstance(r, harness.ReplyError))
+                    done += 1
+            counts.append(done)
+
+        threads = [threading.Thread(target=work, args=(p,)) for p in (self.proxy, self.second) * 2]
+        for thread in threads:
+            thread.start()
+        try:
+            for i in range(10):
+                writes, reads = (self.c, self.other) if i % 2 else (self.other, self.c)
+                writes.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+                reads.ok("SET", "limiter:1:a", i)
+                self.assertEqual(writes("GETDEL", "limiter:1:a"), b"%d" % i)
+                reads.ok("KEYWAY", "FAMILY", "DEL", "l")
+                writes.ok("SET", "limiter:1:a", i)
+                self.assertEqual(reads("GETDEL", "limiter:1:a"), b"%d" % i)
+        finally:
+            stop.set()
+            for thread in threads:
+                thread.join()
+        self.assertEqual(errors, [])
+        self.assertEqual(sum(int(self.c("GET", "n:%d" % i) or 0) for i in range(50)), sum(counts))
+
+    def test_phases(self):
+        """As the proxies see them, when the change is made by hand: what clients write is watched, then they wait."""
+        c, other, m = self.c, self.other, self.meta.nodes[0].raw()
+        self.addCleanup(m.close)
+        change = lambda phase: m("KEYWAY", "PUT", "families", "change", phase + "\nl limiter:{*}:*")
+        agreed = lambda version: m("KEYWAY", "FAMILY", "AGREED", version)
+        version = change("watch")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all to watch")
+        other.ok("SET", "x", 1)
+        other.ok("GET", "limiter:2:b")
+        version = change("hold")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all to wait")
+        other.cmd("GET", "x")
+        c.cmd("SELECT", 1)  # other databases are not concerned
+        self.assertEqual(c.read(5), b"OK")
+        c.ok("SET", "limiter:1:a", 3)
+        self.assertError(self.client()("KEYWAY", "FAMILY", "DEL", "l"), "ERR there is no family")
+        self.assertFalse(select.select([other.sock], [], [], 0.1)[0])
+        self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
+        self.assertEqual(other.read(5), b"1")
+        # Nothing has changed. Now a client writes such a key.
+        version = change("watch")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all to watch")
+        other.ok("SET", "limiter:2:a", 1)
+        version = change("hold")
+        harness.wait_until(lambda: "'limiter:2:a'" in getattr(agreed(version), "text", ""), 5, "it to be refused")
+        self.assertEqual(other("GET", "limiter:2:a"), b"1")
+        self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
+
+    def test_what_clients_have_begun(self):
+        """Of keys that get another name."""
+        c, queue, tracks = self.c, self.client(), self.client()
+        c.ok("WATCH", "limiter:1:a")
+        c.pipeline([("MULTI",), ("INCR", "limiter:1:a")])
+        blocks, other_blocks, news = self.client(), self.client(), self.client()
+        blocks.cmd("BLPOP", "limiter:1:l", 0)
+        other_blocks.cmd("BLPOP", "l", 0)
+        news.pipeline([("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
+        tracks.ok("HELLO", 3)
+        tracks.ok("CLIENT", "TRACKING", "ON")
+        tracks("GET", "limiter:1:a")
+        harness.wait_until(lambda: b"blocked_clients:2" in queue("INFO", "clients"), 10, "both to block")
+        queue.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+        for client in (blocks, news):
+            with self.assertRaises(harness.ConnectionClosed):
+                client.read(5)
+        queue.ok("RPUSH", "l", 1)
+        self.assertEqual(other_blocks.read(5), [b"l", b"1"])
+        self.assertEqual(tracks.read(5), [b"invalidate", None])
+        self.assertError(c("EXEC"), "EXECABORT")
+        self.assertEqual(c.pipeline([("MULTI",), ("INCR", "limiter:1:a"), ("EXEC",)])[-1], [1])
+        self.assertEqual(self.stored(), [b"limiter:{1}:a"])
+
+    def test_other_configurations(self):
+        """Who has none takes those of the whole; who has others does not start."""
+        self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+        for family in ([], ["l", "limiter:{*}:*", "tag", "add"]):
+            same = self.start_proxy(dict(self.directives, **({"family": family} if family else {})))
+            with same.client() as c:
+                self.assertEqual(self.names(c), ["l"])
+        with self.assertRaisesRegex(AssertionError, "only here: 'family rq {rq}:\\*'; only there: 'family l limiter"):
+            self.start_proxy(dict(self.directives, family=FAMILIES[3:5]))
+
+    def test_a_proxy_that_does_not_answer(self):
+        """Its clients are served by the old names, or will be: so these stay."""
+        third = self.start_proxy(self.directives)
+        with third.client() as c:
+            self.assertEqual(self.names(c), [])
+        third.proc.send_signal(signal.SIGSTOP)
+        try:
+            self.assertError(self.c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR nothing was changed: a proxy does not go along")
+        finally:
+            third.proc.send_signal(signal.SIGCONT)
+        self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+        with third.client() as c:
+            harness.wait_until(lambda: self.names(c) == ["l"], 5, "it to have gone along")

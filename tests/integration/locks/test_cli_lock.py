@@ -1,0 +1,71 @@
+"""keyway-cli lock: what people see of locks, and how they take one away."""
+
+import json
+import os
+import subprocess
+
+import harness
+import meta_harness
+from cli_harness import FAILED, HEALTHY, USAGE, CliTest
+
+LONG = 60000
+
+
+class LockCommand(CliTest):
+    meta_nodes = 1
+
+    def setUp(self):
+        self.c = self.meta.leader().raw()
+        self.addCleanup(self.c.close)
+
+    def acquire(self, name, owner, *more):
+        return self.c("LOCK", "ACQUIRE", name, "OWNER", owner, "PX", LONG, *more)
+
+    def test_list_and_info(self):
+        token = self.acquire("order:17", "ann")
+        self.acquire("readers", "bob", "SHARED")
+        self.acquire("readers", "cid", "SHARED")
+        self.gives(self.cli("lock", "list"), HEALTHY, "order:17", "exclusive", "ann", "readers", "shared")
+        rows = {row["name"]: row for row in json.loads(self.cli("lock", "list", "--json").stdout)}
+        self.assertEqual(rows["order:17"], {"name": "order:17", "kind": "exclusive", "holders": 1, "waiters": 0, "owner": "ann"})
+        self.assertEqual(rows["readers"]["holders"], 2)
+        self.gives(self.cli("lock", "info", "order:17"), HEALTHY, "ann", str(token), "60 s")
+        held = json.loads(self.cli("lock", "info", "order:17", "--json").stdout)["held_by"]
+        self.assertEqual([(claim["owner"], claim["token"]) for claim in held], [("ann", token)])
+        self.gives(self.cli("lock", "info", "nobody's"), HEALTHY, "free")
+
+    def test_many_locks_are_all_listed(self):
+        for n in range(1100):
+            self.acquire(f"many:{n}", "ann")
+        rows = json.loads(self.cli("lock", "list", "--json").stdout)
+        self.assertEqual(sum(row["name"].startswith("many:") for row in rows), 1100)
+
+    def test_release_gives_it_to_the_next(self):
+        self.acquire("stuck", "ann")
+        waiter = self.meta.leader().raw()
+        self.addCleanup(waiter.close)
+        waiter.send(harness.encode("LOCK", "ACQUIRE", "stuck", "OWNER", "bob", "PX", LONG, "WAIT", LONG))
+        harness.wait_until(lambda: meta_harness.pairs(self.c("LOCK", "INFO", "stuck"))["waiters"] == 1, 10, "bob to wait")
+        self.gives(self.cli("lock", "release", "stuck", "--owner", "eve"), FAILED, "eve")
+        self.gives(self.cli("lock", "release", "stuck"), HEALTHY, "ann")
+        self.assertIsInstance(waiter.read(), int)
+        self.assertIsNone(self.c("LOCK", "CHECK", "stuck", "OWNER", "ann"))
+        self.gives(self.cli("lock", "release", "stuck", "--owner", "bob"), HEALTHY, "bob")
+        self.gives(self.cli("lock", "release", "stuck"), FAILED, "not held")
+
+    def test_watch_prints_each_change(self):
+        words = [harness.bin_path("keyway-cli"), "lock", "watch", "seen", "--meta", ",".join(self.meta.addresses())]
+        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=env) as watch:
+            try:
+                self.assertIn("free", watch.stdout.readline())
+                token = self.acquire("seen", "ann")
+                self.assertIn(f"held by ann, token {token}", watch.stdout.readline())
+                self.c("LOCK", "RELEASE", "seen", "OWNER", "ann")
+                self.assertIn("free", watch.stdout.readline())
+            finally:
+                watch.terminate()
+
+    def test_mistakes(self):
+        self.gives(self.cli("lock", "info"), USAGE, "lock info NAME")
+        self.gives(self.cli("lock", "lsit"), USAGE, "did you mean `lock list`")

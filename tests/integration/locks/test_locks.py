@@ -1,0 +1,371 @@
+"""Locks at real metadata nodes: who gets them and when, and that no failure loses one or grants it twice."""
+
+import threading
+import time
+
+import harness
+from harness import ConnectionClosed, ReplyError, Worker, wait_until
+from meta_harness import MetaCluster, MetaNode, MetaTest, pairs
+
+LONG = 60000  # ms; a lease that no test outlives
+
+
+class LockTest(MetaTest):
+    def setUp(self):
+        self.c = self.raw()
+
+    def waiter(self, *words, node=None):
+        """A connection whose ACQUIRE waits in the queue already."""
+        c = self.raw(node)
+        name = words[0]
+        before = self.waiters(name)
+        c.cmd("LOCK", "ACQUIRE", *words)
+        wait_until(lambda: self.waiters(name) > before, 10, "%s to wait" % (words,))
+        return c
+
+    def waiters(self, name):
+        info = self.info(name)
+        return info["waiters"] if info else 0
+
+    def info(self, name):
+        with self.meta.raw() as c:
+            reply = c.ok("LOCK", "INFO", name)
+            return None if reply is None else pairs(reply)
+
+    def assertRefused(self, reply, start):
+        self.assertIsInstance(reply, ReplyError)
+        self.assertTrue(str(reply).startswith(start), reply)
+
+
+class Locks(LockTest):
+    NODES = 1
+
+    def test_take_and_give_back(self):
+        first = self.c("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG)
+        self.assertIsInstance(first, int)
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "l", "OWNER", "bob", "PX", LONG))
+        self.assertEqual(self.c("LOCK", "CHECK", "l", "OWNER", "ann"), first)
+        self.assertIsNone(self.c("LOCK", "CHECK", "l", "OWNER", "bob"))
+        self.assertEqual(self.c("LOCK", "RENEW", "l", "OWNER", "ann", "PX", LONG), 1)
+        self.assertEqual(self.c("LOCK", "RENEW", "l", "OWNER", "bob", "PX", LONG), 0)
+        self.assertEqual(self.c("LOCK", "RELEASE", "l", "OWNER", "bob"), 0)
+        self.assertEqual(self.c("LOCK", "RELEASE", "l", "OWNER", "ann"), 1)
+        self.assertEqual(self.c("LOCK", "RELEASE", "l", "OWNER", "ann"), 0)
+        self.assertGreater(self.c("LOCK", "ACQUIRE", "l", "OWNER", "bob", "PX", LONG), first)
+        self.assertEqual(self.c("LOCK", "FORCE", "l"), 1)
+
+    def test_a_pipeline_keeps_its_order(self):
+        words = ("l", "OWNER", "ann")
+        for _ in range(20):
+            self.c.cmd("LOCK", "ACQUIRE", *words, "PX", LONG)
+            self.c.cmd("LOCK", "RELEASE", *words)
+        for _ in range(20):
+            self.assertIsInstance(self.c.read(), int)
+            self.assertEqual(self.c.read(), 1)
+        self.assertIsNone(self.info("l"))
+
+    def test_polls_do_not_enter_the_log(self):
+        self.c.ok("LOCK", "ACQUIRE", "polled", "OWNER", "ann", "PX", LONG)
+        entries = int(self.meta.leader().info("raft")["entries"])
+        for _ in range(50):
+            self.assertIsNone(self.c("LOCK", "ACQUIRE", "polled", "OWNER", "bob", "PX", LONG))
+            self.assertEqual(self.c("LOCK", "RELEASE", "polled", "OWNER", "bob"), 0)
+        self.assertLess(int(self.meta.leader().info("raft")["entries"]) - entries, 10)
+
+    def test_a_lease_ends(self):
+        began = time.monotonic()
+        first = self.c("LOCK", "ACQUIRE", "short", "OWNER", "ann", "PX", 300)
+        second = self.c("LOCK", "ACQUIRE", "short", "OWNER", "bob", "PX", LONG, "WAIT", 20000)
+        self.assertGreater(second, first)
+        self.assertGreaterEqual(time.monotonic() - began, 0.3)
+        self.assertEqual(self.c("LOCK", "RENEW", "short", "OWNER", "ann", "PX", LONG), 0)
+
+    def test_renewals_keep_it(self):
+        self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", 1500)
+        until = time.monotonic() + 3
+        while time.monotonic() < until:
+            self.assertEqual(self.c("LOCK", "RENEW", "kept", "OWNER", "ann", "PX", 1500), 1)
+
+    def test_those_who_wait_come_in_order(self):
+        last = self.c.ok("LOCK", "ACQUIRE", "q", "OWNER", "0", "PX", LONG)
+        clients = [self.waiter("q", "OWNER", i, "PX", LONG, "WAIT", LONG) for i in range(1, 6)]
+        self.assertEqual([claim["owner"] for claim in self.info("q")["queue"]], ["1", "2", "3", "4", "5"])
+        for i, client in enumerate(clients):
+            self.assertEqual(self.c("LOCK", "RELEASE", "q", "OWNER", i), 1)
+            token = client.read()
+            self.assertGreater(token, last)
+            last = token
+
+    def test_waiting_ends(self):
+        self.c.ok("LOCK", "ACQUIRE", "w", "OWNER", "ann", "PX", LONG)
+        began = time.monotonic()
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "w", "OWNER", "bob", "PX", LONG, "WAIT", 200))
+        self.assertGreaterEqual(time.monotonic() - began, 0.2)
+        self.assertEqual(self.waiters("w"), 0)
+        client = self.waiter("w", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
+        self.assertEqual(self.c("LOCK", "CANCEL", "w", "OWNER", "bob"), 1)
+        self.assertIsNone(client.read())
+
+    def test_a_client_that_left_does_not_wait(self):
+        self.c.ok("LOCK", "ACQUIRE", "g", "OWNER", "ann", "PX", LONG)
+        gone = self.waiter("g", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
+        client = self.waiter("g", "OWNER", "cat", "PX", LONG, "WAIT", LONG)
+        gone.close()
+        wait_until(lambda: self.waiters("g") == 1, 10, "the wait to end")
+        self.c.ok("LOCK", "RELEASE", "g", "OWNER", "ann")
+        self.assertIsInstance(client.read(), int)
+
+    def test_a_client_that_comes_back_keeps_its_place(self):
+        self.c.ok("LOCK", "ACQUIRE", "b", "OWNER", "ann", "PX", LONG)
+        words = ("b", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "request 1")
+        gone = self.waiter(*words)
+        client = self.waiter("b", "OWNER", "cat", "PX", LONG, "WAIT", LONG)
+        gone.close()
+        back = self.raw()
+        back.cmd("LOCK", "ACQUIRE", *words)
+        time.sleep(2.5)  # longer than anybody is waited for (KW_LEASES_RETURN_MS): nothing must happen
+        self.assertEqual([claim["owner"] for claim in self.info("b")["queue"]], ["bob", "cat"])
+        self.c.ok("LOCK", "RELEASE", "b", "OWNER", "ann")
+        self.assertIsInstance(back.read(), int)
+        self.assertEqual(back("LOCK", "RELEASE", "b", "OWNER", "bob"), 1)
+        self.assertIsInstance(client.read(), int)
+
+    def test_a_full_queue(self):
+        self.c.ok("LOCK", "ACQUIRE", "full", "OWNER", "ann", "PX", LONG)
+        counts = [1000] * 16 + [384]  # one connection may have 1,024 requests open; then it is not read any more
+        clients = [self.raw() for _ in counts]
+        for i, client in enumerate(clients):
+            words = ("LOCK", "ACQUIRE", "full", "OWNER", "%d", "PX", LONG, "WAIT", LONG)
+            client.send(b"".join(harness.encode(*words[:4], "%d:%d" % (i, n), *words[5:]) for n in range(counts[i])))
+        wait_until(lambda: self.waiters("full") == 16384, 60, "the queue to be full")
+        reply = self.c("LOCK", "ACQUIRE", "full", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
+        self.assertEqual(reply, ReplyError("QUEUEFULL 16384 wait for this lock already"))
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "full", "OWNER", "bob", "PX", LONG))
+        for client in clients[1:]:
+            client.close()
+        wait_until(lambda: self.waiters("full") == 1000, 60, "the others to have left")
+        last = self.c.ok("LOCK", "CHECK", "full", "OWNER", "ann")
+        self.c.ok("LOCK", "RELEASE", "full", "OWNER", "ann")
+        for n in range(100):
+            token = clients[0].read()
+            self.assertGreater(token, last)
+            last = token
+            self.assertEqual(self.c("LOCK", "RELEASE", "full", "OWNER", "0:%d" % n), 1)
+
+    def test_the_same_request_twice(self):
+        words = ("LOCK", "ACQUIRE", "r", "OWNER", "ann", "PX", LONG, "REQ", "7")
+        token = self.c.ok(*words)
+        self.assertEqual(self.c(*words), token)
+        self.assertEqual(self.c("LOCK", "RELEASE", "r", "OWNER", "ann"), 1)
+        self.assertIsNone(self.info("r"))
+        self.assertIsNone(self.c(*words))  # it had the lock, and has it no more
+
+    def test_shared_counting_and_several(self):
+        for owner in "ab":
+            self.c.ok("LOCK", "ACQUIRE", "rw", "OWNER", owner, "PX", LONG, "SHARED")
+            self.assertIsInstance(self.c("LOCK", "ACQUIRE", "sem", "OWNER", owner, "PX", LONG, "LIMIT", 2), int)
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "sem", "OWNER", "c", "PX", LONG, "LIMIT", 2))
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "rw", "OWNER", "c", "PX", LONG))
+        writer = self.waiter("rw", "free", "OWNER", "w", "PX", LONG, "WAIT", LONG)
+        self.assertEqual(self.c("LOCK", "FORCE", "rw"), 2)
+        token = writer.read()
+        for name in ("rw", "free"):
+            self.assertEqual(self.c("LOCK", "CHECK", name, "OWNER", "w"), token)
+        time.sleep(2.5)  # as above: both must stay
+        self.assertEqual(self.c("LOCK", "RELEASE", "free", "rw", "OWNER", "w"), 2)
+
+    def test_sessions(self):
+        session = self.c.ok("SESSION", "OPEN", "PX", LONG)
+        for name in ("s1", "s2"):
+            self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "ann", "SESSION", session)
+        self.assertEqual(self.c("SESSION", "KEEP", session), 1)
+        self.assertIn([session, LONG, 2], self.c("SESSION", "LIST")[1])
+        self.assertEqual(self.c("SESSION", "CLOSE", session), 1)
+        self.assertIsNone(self.info("s1"))
+        self.assertEqual(self.c("SESSION", "KEEP", session), 0)
+        self.assertRefused(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", session), "NOSESSION ")
+        short = self.c.ok("SESSION", "OPEN", "PX", 300)
+        self.c.ok("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", short)
+        self.assertIsInstance(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
+
+    def test_what_is_shown(self):
+        token = self.c.ok("LOCK", "ACQUIRE", "shown", "OWNER", "ann", "PX", LONG)
+        info = self.info("shown")
+        self.assertEqual((info["kind"], info["holders"], info["waiters"]), ("exclusive", 1, 0))
+        self.assertEqual(info["held_by"], [{"owner": "ann", "token": token, "ttl_ms": LONG, "times": 1, "session": 0}])
+        self.assertIn([b"shown", b"exclusive", 1, 0, b"ann"], self.c("LOCK", "LIST")[1])
+        self.assertIn(b"LOCK <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", self.c("LOCK", "HELP"))
+        self.assertIn(b"OPEN PX <ms> [REQ <id>]", self.c("SESSION", "HELP"))
+        self.assertNotIn(b"OPEN PX <ms> [REQ <id>]", self.c("KEYWAY", "HELP"))
+
+    def test_refusals(self):
+        for words, error in (
+            ("ACQUIRE l OWNER", "ERR wrong number"),
+            ("ACQUIRE l OWNER a SHARED", "ERR say for how long"),
+            ("ACQUIRE l OWNER a PX 0", "ERR the number after px must be 1"),
+            ("ACQUIRE l OWNER a PX 5 SHARED LIMIT 2", "ERR a lock is SHARED or has a LIMIT"),
+            ("ACQUIRE l l OWNER a PX 5", "ERR a lock is named twice"),
+            ("ACQUIRE l PX 5 WAIT", "ERR syntax error"),
+            ("ACQUIRE %s OWNER a PX 5" % ("l" * 513), "ERR the name of a lock has 1 to 512 bytes"),
+            ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner has 1 to 128 bytes"),
+            ("NONE", "ERR unknown subcommand"),
+        ):
+            self.assertRefused(self.c("LOCK", *words.split()), error)
+
+
+class Contender:
+    """Takes a lock again and again, at whatever node leads, and judges that nobody else is inside."""
+
+    inside, tokens, problems, rounds = None, None, None, None
+
+    @classmethod
+    def begin(cls):
+        cls.inside, cls.tokens, cls.problems, cls.rounds = {}, {}, [], [0]
+
+    def __init__(self, cluster, owner, stop):
+        self.cluster, self.owner, self.stop, self.link, self.number = cluster, owner, stop, None, 0
+
+    def ask(self, *words):
+        """Until a leader has answered; with a REQ it may be sent again."""
+        while True:
+            for node in self.cluster.running():
+                try:
+                    if self.link is None:
+                        self.link = node.raw(timeout=3)
+                    reply = self.link(*words)
+                    if not isinstance(reply, ReplyError):
+                        return reply
+                    if not str(reply).startswith(("NOTLEADER", "NOQUORUM", "INDOUBT", "LOADING", "BUSY")):
+                        raise AssertionError(reply)
+                except (OSError, ConnectionClosed):
+                    pass
+                if self.link is not None:
+                    self.link.close()
+                self.link = None
+            time.sleep(0.01)
+
+    def run(self, name):
+        while not self.stop.is_set():
+            self.number += 1
+            token = self.ask("LOCK", "ACQUIRE", name, "OWNER", self.owner, "PX", LONG, "WAIT", 5000, "REQ", self.number)
+            if token is None:
+                continue
+            if self.inside.setdefault(name, self.owner) != self.owner:
+                self.problems.append("%s and %s both hold %s" % (self.inside[name], self.owner, name))
+            if token <= self.tokens.get(name, 0):
+                self.problems.append("token %d after %d" % (token, self.tokens[name]))
+            self.tokens[name] = token
+            self.rounds[0] += 1
+            time.sleep(0.001)  # inside: others have time to come in, if they can
+            self.inside.pop(name, None)
+            self.ask("LOCK", "RELEASE", name, "OWNER", self.owner, "REQ", self.number)
+        if self.link is not None:
+            self.link.close()
+
+
+class Failures(LockTest):
+    def test_followers_name_the_leader(self):
+        leader = self.meta.leader()
+        follower = self.raw(self.meta.followers()[0])
+        for words in ("ACQUIRE n OWNER a PX 9", "RELEASE n OWNER a", "CHECK n OWNER a", "INFO n", "LIST"):
+            self.assertEqual(follower("LOCK", *words.split()), ReplyError("NOTLEADER %s" % leader.addr))
+
+    def test_held_locks_outlive_their_leader(self):
+        tokens = {}
+        for i in range(200):
+            tokens[i] = self.c.ok("LOCK", "ACQUIRE", "held:%d" % i, "OWNER", i, "PX", 4000)
+        old = self.meta.leader()
+        old.kill()
+        leader = self.meta.wait_leader(other_than=old)
+        c = self.raw(leader)
+        for i in tokens:
+            self.assertIsNone(c("LOCK", "ACQUIRE", "held:%d" % i, "OWNER", "thief", "PX", LONG))
+            self.assertEqual(c("LOCK", "CHECK", "held:%d" % i, "OWNER", i), tokens[i])
+        token = c("LOCK", "ACQUIRE", "held:7", "OWNER", "next", "PX", LONG, "WAIT", 30000)  # and end as they should
+        self.assertGreater(token, max(tokens.values()))
+        old.start()
+        self.meta.wait_applied()
+
+    def test_a_waiter_survives_its_leader(self):
+        self.c.ok("LOCK", "ACQUIRE", "x", "OWNER", "ann", "PX", LONG)
+        words = ("x", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "1")
+        self.waiter(*words)
+        self.waiter("x", "OWNER", "cat", "PX", LONG, "WAIT", LONG)  # will not come back
+        old = self.meta.leader()
+        old.kill()
+        leader = self.meta.wait_leader(other_than=old)
+        back = self.raw(leader)
+        back.cmd("LOCK", "ACQUIRE", *words)
+        wait_until(lambda: [claim["owner"] for claim in self.info("x")["queue"]] == ["bob"], 20, "the other to be given up")
+        self.raw(leader).ok("LOCK", "RELEASE", "x", "OWNER", "ann")
+        self.assertIsInstance(back.read(), int)
+        old.start()
+        self.meta.wait_applied()
+
+    def test_a_grant_that_nobody_heard_of_is_taken_back(self):
+        leader, followers = self.meta.leader(), self.meta.followers()
+        for req in ((), ("REQ", 1)):  # who can ask again has two seconds to do so
+            client = self.raw(leader)
+            clients = int(leader.info("clients")["connected_clients"])
+            for node in followers:
+                node.stop()
+            client.cmd("LOCK", "ACQUIRE", "unheard", "OWNER", "ann", "PX", LONG, *req)
+            wait_until(lambda: leader.info("raft")["queue_records"] != "0", 10, "the request to be under way")
+            client.close()
+            wait_until(lambda: int(leader.info("clients")["connected_clients"]) < clients, 10, "its client to have gone")
+            for node in followers:
+                node.cont()
+            self.assertIsInstance(self.raw(leader)("KEYWAY", "PUT", "config", "behind", "it"), int)
+            if req:
+                self.assertEqual(self.info("unheard")["holders"], 1)
+            wait_until(lambda: self.info("unheard") is None, 10, "the lock to be free")
+
+    def test_without_a_majority(self):
+        node, *others = [self.meta.leader()] + self.meta.followers()
+        for other in others:
+            other.kill()
+        c = self.raw(node)
+        wait_until(lambda: str(c("LOCK", "ACQUIRE", "nq", "OWNER", "a", "PX", 9)).startswith("NOQUORUM"), 20, "NOQUORUM")
+        self.meta.heal()
+
+
+class Runs(harness.unittest.TestCase):
+    def test_contention_while_leaders_fail(self):
+        with MetaCluster(3, {"snapshot-entries": 64}) as cluster:
+            stop = threading.Event()
+            Contender.begin()
+            contenders = [Contender(cluster, "owner %d" % i, stop) for i in range(6)]
+            workers = [Worker(c.run, "l%d" % (i % 2)) for i, c in enumerate(contenders)]
+            for end, back in ((MetaNode.kill, MetaNode.start), (MetaNode.stop, MetaNode.cont), (MetaNode.kill, MetaNode.start)):
+                rounds = Contender.rounds[0] + 100
+                wait_until(lambda: Contender.rounds[0] >= rounds or Contender.problems, 60, "the lock to be taken")
+                old = cluster.leader()
+                end(old)
+                cluster.wait_leader(other_than=old)
+                back(old)
+            stop.set()
+            for worker in workers:
+                worker.finish()
+            self.assertEqual(Contender.problems, [])
+
+    def test_restart_of_all(self):
+        with MetaCluster(3, {"snapshot-entries": 16}) as cluster:
+            with cluster.raw() as c:
+                session = c.ok("SESSION", "OPEN", "PX", LONG)
+                tokens = [c.ok("LOCK", "ACQUIRE", "l%d" % i, "OWNER", "ann", "SESSION", session) for i in range(50)]
+                c.ok("LOCK", "ACQUIRE", "short", "OWNER", "ann", "PX", 500)
+            for node in cluster.nodes:
+                wait_until(lambda: int(node.info("raft")["snapshots"]) > 0, 20, "a snapshot")
+            for node in cluster.nodes:
+                node.kill()
+            cluster.start()
+            with cluster.raw() as c:
+                self.assertEqual([c("LOCK", "CHECK", "l%d" % i, "OWNER", "ann") for i in range(50)], tokens)
+                token = c("LOCK", "ACQUIRE", "short", "OWNER", "bob", "PX", LONG, "WAIT", 20000)
+                self.assertGreater(token, tokens[-1])
+                backup = c.ok("KEYWAY", "BACKUP")
+            with MetaCluster(1) as other:
+                with other.raw() as c:
+                    c.ok("KEYWAY", "RESTORE", backup)
+                    self.assertEqual(c("LOCK", "CHECK", "l7", "OWNER", "ann"), tokens[7])
+                    self.assertGreater(c("LOCK", "ACQUIRE", "new", "OWNER", "ann", "PX", LONG), token)

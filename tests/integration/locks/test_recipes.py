@@ -1,0 +1,218 @@
+"""
+Lock libraries on the lock prefix, through two proxies: their commands are answered by the metadata service as Redis would
+answer, no lock has two holders, whoever dies, and what is not served is refused. tests/compat/lock_libraries.* run the libraries
+themselves.
+"""
+
+import hashlib
+import json
+import os
+import threading
+import time
+
+import redis
+
+import harness
+from harness import Client, Proxy, ReplyError, wait_until
+from meta_harness import SECRET, MetaTest
+
+PREFIX = "lock: *:lock"
+LONG = 60000  # ms; a lease that no test outlives
+# Programs of tests/compat, and the libraries that each runs.
+LIBRARIES = {
+    "js": {"redlock4", "redlock5", "sesamecare", "universal", "ioredisLock", "warlock", "redisLock", "mutex", "semaphore",
+           "redisson", "simple"},
+    "py": {"django", "django_add", "kombu", "rq"},
+    "php": {"symfony", "laravel"},
+}
+RUN_BY = {"js": ["node"], "py": ["/usr/bin/python3", "-B"], "php": ["php"]}
+RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
+
+
+class RecipeTest(MetaTest):
+    """One cluster of Redis nodes and two proxies for all tests of the file."""
+
+    DIRECTIVES = {"election-timeout": 300}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.cluster = harness.Cluster(2)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxies = [Proxy(cls.cluster.addresses(), cls.settings(PREFIX)) for _ in range(2)]
+        with Client(cls.proxies[0].port) as c:
+            wait_until(lambda: c("SET", "lock:ready", "1") == b"OK", 20, "the prefix to be known")
+
+    @classmethod
+    def settings(cls, prefix):
+        return {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": prefix}
+
+    @classmethod
+    def tearDownClass(cls):
+        for proxy in cls.proxies:
+            proxy.stop()
+        super().tearDownClass()
+
+    def setUp(self):
+        self.meta.heal()
+        self.c = self.client()
+
+    def client(self, nth=0, **kw):
+        c = Client(self.proxies[nth].port, **kw)
+        self.addCleanup(c.close)
+        return c
+
+    def assertRefused(self, reply, text):
+        self.assertIsInstance(reply, ReplyError)
+        self.assertIn(text, str(reply))
+
+
+class Commands(RecipeTest):
+    def test_one_holder_whatever_the_proxy(self):
+        other = self.client(1)
+        self.assertEqual(self.c("SET", "lock:a", "ann", "NX", "PX", LONG), b"OK")
+        self.assertIsNone(other("SET", "lock:a", "bob", "NX", "PX", LONG))
+        self.assertEqual(other("EVAL", RELEASE, 1, "lock:a", "bob"), 0)
+        self.assertEqual(self.c("EVALSHA", hashlib.sha1(RELEASE.encode()).hexdigest(), 1, "lock:a", "ann"), 1)
+        self.assertEqual(other("SET", "lock:a", "bob", "NX", "PX", LONG), b"OK")
+
+    def test_a_lease_ends(self):
+        self.c.ok("SET", "lock:b", "ann", "NX", "PX", 150)
+        began = time.monotonic()
+        wait_until(lambda: self.c("SET", "lock:b", "bob", "NX", "PX", LONG) == b"OK", 10, "the lease to end")
+        self.assertGreater(time.monotonic() - began, 0.14)
+
+    def test_each_database_has_its_own(self):
+        other = self.client(1)
+        other.ok("SELECT", 3)
+        self.assertEqual(self.c("SET", "lock:db", "ann", "NX", "PX", LONG), b"OK")
+        self.assertEqual(other("SET", "lock:db", "bob", "NX", "PX", LONG), b"OK")
+        self.assertEqual((self.c("GET", "lock:db"), other("GET", "lock:db")), (b"ann", b"bob"))
+
+    def test_a_script_that_was_loaded(self):
+        script = "return redis.call('set', KEYS[1], ARGV[1], 'PX', 60000)"
+        sha1 = self.c.ok("SCRIPT", "LOAD", script)
+        self.assertEqual(self.c("EVALSHA", sha1, 1, "lock:c", "ann"), b"OK")
+        self.assertRefused(self.c("EVALSHA", "0" * 40, 1, "lock:c", "ann"), "NOSCRIPT")
+
+    def test_what_is_not_served(self):
+        for words in (("XADD", "lock:x", "*", "a", "b"), ("LPUSH", "lock:x", "a"), ("BLPOP", "lock:x", 0),
+                      ("GET", "a:lock", "b"), ("WATCH", "lock:x"), ("DEL", "stock", "lock:x"), ("DEL", "lock:x", "stock"),
+                      ("EVAL", "return redis.call('xadd', KEYS[1], '*', 'a', 'b')", 1, "lock:x"),
+                      ("EVAL", "return redis.call('get', KEYS[2])", 2, "lock:x", "stock"),
+                      ("SET", "lock:x", "y" * 200000)):
+            self.assertIsInstance(self.c(*words), ReplyError, words[:2])
+        self.assertRefused(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not served on the lock prefix 'lock: *:lock'")
+        self.c.ok("MULTI")
+        self.assertRefused(self.c("SET", "lock:x", "1"), "not in MULTI")
+        self.assertRefused(self.c("EXEC"), "EXECABORT")
+        self.assertEqual(self.c("EXISTS", "lock:x"), 0)
+
+    def test_other_names_stay_at_the_shards(self):
+        self.c.ok("SET", "block:x", "1")
+        self.assertEqual(self.c("GET", "block:x"), b"1")
+        self.assertRefused(self.c("EVAL", "return redis.call('get', KEYS[2])", 2, "block:x", "lock:x"), "lock prefix")
+
+    def test_messages_reach_subscribers(self):
+        listener = self.client(1)
+        listener.ok("SUBSCRIBE", "released")
+        for text in (b"it", b"packed\0\r\n\xff", b""):
+            self.assertEqual(self.c("EVAL", "redis.call('publish', KEYS[2], ARGV[1]) return 7", 2, "lock:m", "released", text), 7)
+            self.assertEqual(listener.read(10), [b"message", b"released", text])
+
+    def test_a_proxy_with_another_prefix_ends(self):
+        for prefix in ("locks:", ""):
+            log = os.path.join(harness.temp_dir("prefix"), "log")
+            settings = dict(self.settings(prefix), port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()})
+            with open(log, "wb") as out:
+                proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
+                self.assertEqual(proc.wait(20), 1)
+            with open(log, encoding="utf-8") as text:
+                self.assertIn("that of the whole is 'lock: *:lock'", text.read())
+
+    def test_a_grant_whose_client_has_left_is_taken_back(self):
+        leader = self.meta.leader()
+        leader.stop()  # frozen: the request is on its way when the client leaves
+        with Client(self.proxies[0].port) as gone:
+            gone.cmd("SET", "lock:t", "ann", "NX")
+            gone.cmd("PING")
+        leader.cont()
+        other = self.client(1)
+        wait_until(lambda: other("SET", "lock:t", "bob", "NX") == b"OK", 20, "the lock to be free again")
+
+    def test_no_leader_is_missed(self):
+        """A counter that only the holder raises, while leaders die: no step is lost, and no client sees an error."""
+        errors, stop = [], threading.Event()
+
+        def hold(nth):
+            with Client(self.proxies[nth % 2].port) as c:
+                while not stop.is_set():
+                    owner = "%d" % nth
+                    taken = c("SET", "lock:n", owner, "NX", "PX", LONG)
+                    if isinstance(taken, ReplyError):
+                        errors.append(taken)
+                    if taken != b"OK":
+                        time.sleep(0.002)
+                        continue
+                    inside.append(nth)
+                    if len(inside) != 1:
+                        errors.append("%s are inside" % inside)
+                    counted[0] += 1
+                    inside.remove(nth)
+                    released = c("EVAL", RELEASE, 1, "lock:n", owner)
+                    if released != 1:
+                        errors.append("released %r" % released)
+
+        inside, counted = [], [0]
+        workers = [harness.Worker(hold, nth) for nth in range(4)]
+        for _ in range(2):
+            before = counted[0]
+            wait_until(lambda: counted[0] > before + 20, 20, "some steps")  # noqa: B023
+            leader = self.meta.leader()
+            leader.kill()
+            leader.restart()
+        before = counted[0]
+        wait_until(lambda: counted[0] > before + 20, 20, "some steps")
+        stop.set()
+        for worker in workers:
+            worker.finish()
+        self.assertEqual(errors, [])
+
+    def test_redis_py(self):
+        """Its Lock is that of django-redis and Celery, too."""
+        ours, other = (redis.Redis(port=proxy.port, socket_timeout=20) for proxy in self.proxies)
+        lock = ours.lock("lock:py", timeout=60)
+        self.assertTrue(lock.acquire())
+        self.assertFalse(other.lock("lock:py", timeout=60).acquire(blocking=False))
+        self.assertTrue(lock.extend(30) and lock.reacquire() and lock.owned())
+        lock.release()
+        with self.assertRaises(redis.exceptions.LockError):
+            lock.release()
+        endless = other.lock("lock:py")  # without a timeout, the default
+        self.assertTrue(endless.acquire(blocking=False))
+        self.assertEqual(ours.pttl("lock:py"), -1)
+        endless.release()
+        ours.close()
+        other.close()
+
+    def test_libraries(self):
+        """Five clients of each library in turn, while the leader dies; a lock that is not given back is free in time."""
+        harness.ensure_node_packages()
+        ports = [str(proxy.port) for proxy in self.proxies]
+        program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
+        with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
+            running = [harness.spawn([*RUN_BY[kind], program + kind, *ports, "6"], log, log, env=os.environ) for kind in LIBRARIES]
+            wait_until(lambda: self.c("INCR", "lock:steps") > 20, 20, "the libraries to begin")
+            leader = self.meta.leader()
+            leader.kill()
+            leader.restart()
+            ended = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
+            log.seek(0)
+            lines = log.read().decode().splitlines()
+        self.assertEqual(ended, [0] * len(running), lines)
+        counts = [json.loads(line) for line in lines]
+        self.assertEqual({count["library"] for count in counts}, set().union(*LIBRARIES.values()))
+        for count in counts:
+            self.assertEqual((count["taken"], count["together"], count["thrown"]), (30, 0, 0), count)
+            self.assertTrue(count["expired"] >= 1000 or count["library"] == "rq", count)

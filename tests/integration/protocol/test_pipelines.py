@@ -1,0 +1,223 @@
+"""
+Whatever finishes on one Redis finishes here: clients that write their whole pipeline before they read, with small socket
+buffers, next to others who must not notice; and all that was asked is answered before a connection ends, whoever ends it.
+"""
+
+import socket
+import time
+
+import harness
+from harness import encode
+
+BUFFER = 64 * 1024
+VALUE = b"v" * 1000
+
+
+class Base(harness.ProxyTest):
+    DIRECTIVES = {"workers": 1}
+
+    def small(self, proxy=None):
+        """A client whose kernel takes little in either direction."""
+        c = (proxy or self.proxy).client(rcvbuf=BUFFER, timeout=20)
+        c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
+        self.addCleanup(c.close)
+        return c
+
+
+class WriteThenRead(Base):
+    """Each writes everything first; sendall() that cannot go on fails the test."""
+
+    def setUp(self):
+        self.keys = [self.cluster.key(i, "p") for i in range(3)]
+        with self.client() as c:
+            for key in self.keys:
+                c.ok("SET", key, VALUE)
+
+    def exchange(self, data, replies, first=b""):
+        """`data` is written whole, then exactly `replies` must come."""
+        c = self.small()
+        if first:
+            c.send(first)
+            c.read()
+        c.send(data)
+        got = bytearray()
+        while len(got) < len(replies):
+            chunk = c.sock.recv(1 << 20)
+            self.assertTrue(chunk, "closed after %d of %d bytes" % (len(got), len(replies)))
+            got += chunk
+        self.assertTrue(got == replies, "the replies differ")
+        self.assertEqual(c("PING"), b"PONG")
+
+    def test_reads(self):
+        bulk = b"$1000\r\n" + VALUE + b"\r\n"
+        self.exchange(b"".join(encode("GET", k) for k in self.keys) * 20000, bulk * 60000)
+
+    def test_reads_over_shards(self):
+        bulk = b"$1000\r\n" + VALUE + b"\r\n"
+        for hello in (b"", encode("HELLO", "3")):
+            self.exchange(encode("MGET", *self.keys) * 10000, (b"*3\r\n" + bulk * 3) * 10000, hello)
+
+    def test_large_replies(self):
+        key = self.cluster.key(0, "large")
+        with self.client() as c:
+            c.ok("SET", key, b"L" * 1000000)
+        bulk = b"$1000000\r\n" + b"L" * 1000000 + b"\r\n"
+        # What is written behind the questions is more than the kernel takes.
+        self.exchange(encode("GET", key) * 50 + encode("ECHO", VALUE * 100) * 40,
+                      bulk * 50 + (b"$100000\r\n" + VALUE * 100 + b"\r\n") * 40)
+
+    def test_writes(self):
+        data = b"".join(encode("SET", k, VALUE) for k in self.keys)
+        self.exchange(data * 40000, b"+OK\r\n" * 120000)
+
+    def test_scripts_and_transactions(self):
+        key = self.keys[0]
+        script = encode("EVAL", "return redis.call('GET', KEYS[1])", "1", key)
+        block = encode("MULTI") + encode("GET", key) + encode("EXEC")
+        bulk = b"$1000\r\n" + VALUE + b"\r\n"
+        self.exchange((script + block) * 10000, (bulk + b"+OK\r\n+QUEUED\r\n*1\r\n" + bulk) * 10000)
+
+    def test_between_messages(self):
+        """RESP3: what is pushed comes whole, between the replies."""
+        c = self.small()
+        c.ok("HELLO", "3")
+        c.cmd("SUBSCRIBE", "news")
+        c.read()
+        c.send(encode("GET", self.keys[0]) * 30000)
+        with self.client() as other:
+            for i in range(1000):
+                self.assertEqual(other("PUBLISH", "news", i), 1)
+        replies = messages = 0
+        while replies < 30000 or messages < 1000:
+            got = c.read()
+            if isinstance(got, harness.Push):
+                self.assertEqual(got, [b"message", b"news", b"%d" % messages])
+                messages += 1
+            else:
+                self.assertEqual(got, VALUE)
+                replies += 1
+
+    def test_what_was_asked_happens_without_a_reader(self):
+        """Another connection waits for the last command of a pipeline that nobody reads yet."""
+        c = self.small()
+        c.send(encode("GET", self.keys[0]) * 20000 + encode("SET", self.keys[1] + "done", "1"))
+        with self.client() as other:
+            harness.wait_until(lambda: other("GET", self.keys[1] + "done") == b"1", 15, "the pipeline to run")
+        self.assertEqual(c.read_n(20001), [VALUE] * 20000 + [b"OK"])
+
+    def test_behind_a_command_that_blocks(self):
+        """What ends the wait is the client's own next step, once everything is written."""
+        c = self.small()
+        queue = self.cluster.key(0, "queue")
+        c.send(encode("BLPOP", queue, 0) + encode("SET", self.keys[1], VALUE) * 5000)
+        with self.client() as other:
+            other.ok("RPUSH", queue, "go")
+        self.assertEqual(c.read(), [queue.encode(), b"go"])
+        self.assertEqual(c.read_n(5000), [b"OK"] * 5000)
+
+    def test_others_do_not_notice(self):
+        """The same worker, the same node, the same link."""
+        slow = [self.small() for _ in range(5)]
+        data = encode("GET", self.keys[0]) * 20000
+        for c in slow:
+            c.send(data)
+        stalls = self.stalls()
+        took = []
+        with self.client() as c:
+            for _ in range(1000):
+                began = time.monotonic()
+                self.assertEqual(c("GET", self.keys[0]), VALUE)
+                took.append(time.monotonic() - began)
+        self.assertLess(harness.percentile(took, 0.99), 0.05 * harness.TIME_SCALE + stalls.worst_s)
+        for c in slow:
+            self.assertEqual(c.read_n(20000), [VALUE] * 20000)
+
+
+class Memory(Base):
+    def test_all_clients_together(self):
+        """maxmemory-clients: who holds most is closed, by name, and the others stay."""
+        proxy = self.start_proxy({"workers": 2, "maxmemory-clients": "32mb"})
+        others = [proxy.client() for _ in range(4)]
+        hog = proxy.client()
+        for c in others + [hog]:
+            self.addCleanup(c.close)
+            c.ok("CLIENT", "SETNAME", "hog" if c is hog else "other")
+        hog.cmd("BLPOP", "nothing", 0)  # what comes behind it has to be held
+        with self.assertRaises(OSError):
+            for _ in range(1000):
+                hog.send(encode("SET", "x", VALUE * 1000))
+        for c in others:
+            self.assertEqual(c("PING"), b"PONG")
+        self.assertRegex(proxy.log(), "client id=.* name=hog closed for maxmemory-clients: ")
+
+    @harness.unittest.skipIf(harness.SANITIZER, "memory means nothing under a sanitizer")
+    def test_a_burst_is_given_back(self):
+        """To the system, also when nobody asks for anything afterwards."""
+        key = self.cluster.key(0, "m")
+        before = self.proxy.rss_kb()
+        c = self.small()
+        c.ok("SET", key, VALUE)
+        c.cmd("BLPOP", key + "q", 0)
+        c.send(encode("SET", key, VALUE) * 40000)
+        self.assertGreater(self.proxy.rss_kb(), before + 30 * 1024)
+        c.close()
+        harness.wait_until(lambda: self.proxy.rss_kb() < before + 8 * 1024, 12, "the memory to come back")
+
+
+class Ending(Base):
+    """All that was asked is answered before the end."""
+
+    def setUp(self):
+        self.big, self.small_key = self.cluster.key(0, "big"), self.cluster.key(1, "small")
+        self.value = b"b" * 500000
+        with self.client() as c:
+            c.ok("SET", self.big, self.value)
+            c.ok("SET", self.small_key, "s")
+        self.reply = b"$500000\r\n" + self.value + b"\r\n"
+
+    def ends(self, data, want, proxy=None, half_close=False):
+        c = self.small(proxy)
+        c.send(data)
+        if half_close:
+            c.sock.shutdown(socket.SHUT_WR)
+        got = c.read_until_close(20)
+        self.assertTrue(got == want, "%d bytes instead of %d, the last are %r" % (len(got), len(want), got[-80:]))
+
+    def test_half_close(self):
+        """printf ... | nc: the end of the stream comes in one turn with the request, or with its reply."""
+        for i in range(300):
+            self.ends(encode("GET", self.small_key), b"$1\r\ns\r\n", half_close=True)
+        self.ends(encode("GET", self.big) * 30, self.reply * 30, half_close=True)
+        self.ends(encode("GET", self.small_key) * 30000, b"$1\r\ns\r\n" * 30000, half_close=True)
+        value = b"w" * 3000000  # flows through
+        self.ends(encode("SET", self.big + "2", value) + encode("STRLEN", self.big + "2"), b"+OK\r\n:3000000\r\n", half_close=True)
+        key = self.small_key
+        self.ends(encode("WATCH", key) + encode("MULTI") + encode("GET", key) + encode("EXEC"),
+                  b"+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$1\r\ns\r\n", half_close=True)
+
+    def test_half_close_with_half_a_request(self):
+        for rest in (b"*2\r\n$3\r\nGET\r\n$1", b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$3000000\r\n" + b"x" * 1000000):
+            self.ends(encode("GET", self.big) * 10 + rest, self.reply * 10, half_close=True)
+
+    def test_half_close_behind_a_command_that_blocks(self):
+        """As in Redis nobody waits for it, and nothing behind it runs."""
+        queue = self.cluster.key(0, "q")
+        with self.client() as c:
+            self.ends(encode("GET", self.big) * 5 + encode("BLPOP", queue, 0) + encode("SET", queue + "x", 1), self.reply * 5,
+                      half_close=True)
+            self.assertEqual(c("EXISTS", queue + "x"), 0)
+
+    def test_quit(self):
+        """Also when the client has more to say, which would reset the connection."""
+        rest = encode("GET", self.small_key) * 50000
+        self.ends(encode("GET", self.big) * 30 + encode("QUIT") + rest, self.reply * 30 + b"+OK\r\n")
+
+    def test_protocol_error(self):
+        error = b"-ERR Protocol error: expected '$', got '+'\r\n"
+        self.ends(encode("GET", self.big) * 30 + b"*1\r\n+\r\n" + b"x" * 1000000, self.reply * 30 + error)
+
+    def test_killed_by_itself(self):
+        c = self.small()
+        me = c.ok("CLIENT", "ID")
+        c.send(encode("GET", self.big) * 20 + encode("CLIENT", "KILL", "ID", me, "SKIPME", "no") + b"PING\r\n" * 50000)
+        self.assertTrue(c.read_until_close(20) == self.reply * 20 + b":1\r\n")

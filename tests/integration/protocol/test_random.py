@@ -1,0 +1,14 @@
+"""Random pipelines return the same bytes through the proxy as from a plain server. See random_commands.py."""
+
+import harness
+from random_commands import CLIENTS, COMMANDS, DifferentialTest
+
+
+class Random(DifferentialTest):
+    def test_replies_are_those_of_redis(self):
+        workers = [harness.Worker(self.one_client, i, COMMANDS // CLIENTS) for i in range(CLIENTS)]
+        total = sum(w.finish(3000) for w in workers)
+        self.assertGreaterEqual(total, COMMANDS // CLIENTS * CLIENTS)
+        with self.proxy.client() as proxy, self.judge.client() as judge:
+            self.assertEqual(proxy.ok("DBSIZE"), judge.ok("DBSIZE"))
+            self.assertEqual(sorted(proxy.ok("KEYS", "*")), sorted(judge.ok("KEYS", "*")))

@@ -1,0 +1,114 @@
+"""
+Nodes that soon say that they are busy (busy-reply-threshold 300, as the metadata service sets it): clients wait for the
+end of a long script, as they would in front of one Redis with its default of five seconds.
+"""
+
+import time
+
+import harness
+
+LONG = harness.LUA_BUSY + "busy(tonumber(ARGV[1])) return 'done'"
+ENDLESS = "while true do end"
+
+
+class Busy(harness.ProxyTest):
+    NODE_TIMEOUT = 60000  # a node that runs a script sends no PING, and may not be taken for dead
+    NODE_CONFIG = {"busy-reply-threshold": 300}
+    DIRECTIVES = {"workers": 2, "request-timeout": 20000}
+
+    def setUp(self):
+        self.cluster.flush()
+        self.node = self.cluster.primary_of(0)
+        self.key = self.cluster.key(0, "k")
+
+    def tearDown(self):
+        """Whatever has failed: no script runs on into the next test."""
+        with self.node.client() as c:
+            c("SCRIPT", "KILL")
+
+    def occupy(self, script, *args, through=None):
+        """Starts a script at the first shard and waits until the node says so; answers the client that waits for it."""
+        runner = through or self.node.client()
+        self.addCleanup(runner.close)
+        runner.cmd("EVAL", script, 1, self.key, *args)
+        with self.node.client() as c:
+            harness.wait_until(lambda: getattr(c("DBSIZE"), "code", "") == "BUSY", 10, "the script to run")
+        return runner
+
+    def test_clients_wait_for_the_end(self):
+        """Each command runs, and runs once."""
+        self.client().ok("RPUSH", self.key + "list", "a", "b")
+        other = self.cluster.key(1, "other")
+        large = "v" * (2 << 20)
+        steps = [
+            ([("INCR", self.key + "n"), ("INCR", self.key + "n"), ("GET", self.key + "n")], [1, 2, b"2"]),
+            ([("MULTI",), ("INCR", self.key + "m"), ("INCR", self.key + "m"), ("EXEC",)], [b"OK", b"QUEUED", b"QUEUED", [1, 2]]),
+            ([("BLPOP", self.key + "list", 0)], [[(self.key + "list").encode(), b"a"]]),
+            ([("MGET", self.key, other)], [[None, None]]),
+            ([("EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key + "s")], [1]),
+            ([("SUBSCRIBE", "ch")], [[b"subscribe", b"ch", 1]]),
+            ([("PUBLISH", "nobody", "x")], [0]),
+            ([("SET", self.key + "large", large), ("STRLEN", self.key + "large")], [b"OK", len(large)]),
+            ([("SCAN", 0, "MATCH", "nosuch", "COUNT", 1000)], [[b"0", []]]),
+            ([("KEYS", "nosuch")], [[]]),
+        ]
+        for through in (None, self.client()):
+            runner = self.occupy(LONG, 1.5, through=through)
+            clients = [self.client() for _ in steps]
+            for client, (commands, _) in zip(clients, steps):
+                client.send(b"".join(harness.encode(*command) for command in commands))
+            for client, (commands, wanted) in zip(clients, steps):
+                self.assertEqual(client.read_n(len(wanted)), wanted, commands[0][0])
+            self.assertEqual(runner.read(), b"done")
+            self.client().ok("DEL", *[self.key + name for name in "nms"])
+            self.client().ok("LPUSH", self.key + "list", "a")
+
+    def test_few_ask_whether_it_is_over(self):
+        clients = [self.client() for _ in range(50)]
+        before = self.node.error_count("BUSY")
+        began = time.monotonic()
+        runner = self.occupy(LONG, 1.5)
+        for client in clients:
+            client.cmd("INCR", self.key + "many")
+        self.assertEqual(sorted(client.read() for client in clients), list(range(1, 51)))
+        self.assertEqual(runner.read(), b"done")
+        # Each worker asks every 20 ms; before it knew, each client may have; and this test did, until the node was busy.
+        limit = 1 + len(clients) + 2 * 50 * (time.monotonic() - began)
+        self.assertLess(self.node.error_count("BUSY") - before, limit)
+
+    def told(self, request_timeout, after_s):
+        """An endless script: clients are told after so long, and from then on at once. SCRIPT KILL always comes through."""
+        proxy = self.start_proxy({"workers": 1, "request-timeout": request_timeout})
+        runner = self.occupy(ENDLESS)
+        with proxy.client() as c:
+            began = time.monotonic()
+            for command in (("GET", self.key), ("SET", self.key, "v"), ("DBSIZE",), ("GET", self.key)):
+                self.assertError(c(*command), "BUSY Redis is busy running a script. You can only call SCRIPT KILL")
+                self.assertGreater(time.monotonic() - began, after_s)
+            spent = time.monotonic() - began
+            self.assertEqual(c("SCRIPT", "KILL"), b"OK")
+            self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
+            self.assertEqual(c.pipeline([("SET", self.key, "v"), ("GET", self.key)]), [b"OK", b"v"])
+        return spent
+
+    def test_clients_are_told_after_five_seconds(self):
+        """As by one Redis; once the time is over, nobody waits that long again."""
+        self.assertLess(self.told(30000, 4.5), 10 * harness.TIME_SCALE)
+
+    def test_clients_are_told_by_request_timeout(self):
+        self.told(700, 0.6)
+
+    def test_kill_while_others_wait(self):
+        runner = self.occupy(ENDLESS)
+        waiting = [self.client() for _ in range(4)]
+        for client in waiting:
+            client.cmd("INCR", self.key + "n")
+        self.assertEqual(self.client()("SCRIPT", "KILL"), b"OK")
+        self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
+        self.assertEqual(sorted(client.read() for client in waiting), [1, 2, 3, 4])
+
+    def test_errors_of_scripts_are_theirs(self):
+        began = time.monotonic()
+        reply = self.client()("EVAL", "return redis.error_reply('BUSY with other things')", 1, self.key)
+        self.assertError(reply, "BUSY with other things")
+        self.assertLess(time.monotonic() - began, 10)

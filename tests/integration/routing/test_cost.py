@@ -1,0 +1,153 @@
+"""
+The cost of a request in instructions and system calls. These are counts, so the load on the host does not affect them.
+
+A result more than 10% above the baseline fails. A result well below it prints a note: run `./dev bench cost --rewrite`
+then, or the baseline would hide the next regression. The margin is wider if the libraries or tools differ from those
+that the baseline was measured with.
+"""
+
+import time
+
+import pytest
+
+import cost_meter
+import cost_workloads
+import harness
+from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, judge, load_baseline
+
+pytestmark = pytest.mark.release_only
+
+# A worker's timer has it wait anew ten times a second; it takes no other system call, however many silent clients there are.
+TIMER_WAITS_A_SECOND = 10
+# Clients that say nothing: what they have said before.
+SILENT = (
+    [("GET", "key:1")],
+    [("SUBSCRIBE", "silence")],
+    [("WATCH", "key:1")],
+    [("MULTI",), ("GET", "key:1")],
+)
+BLOCKED = (("BLPOP", "nothing", 0), ("XREAD", "BLOCK", 60000, "STREAMS", "no stream", "$"))
+
+
+class Cost(harness.ProxyTest):
+    """Every row with one meter: a test a row, made from cost_workloads.ROWS."""
+
+    METER = None
+    proxy = None
+
+    @classmethod
+    def setUpClass(cls):
+        missing = "counts mean nothing under a sanitizer" if harness.SANITIZER else cls.METER.missing()
+        if missing:
+            raise harness.unittest.SkipTest(missing)
+        cls.notes = []
+        cls.baseline = load_baseline()
+        differs = differences(cls.METER.FIGURE, cost_meter.surroundings(), cls.baseline["surroundings"])
+        cls.allowed = ALLOWED_ELSEWHERE if differs else ALLOWED
+        if differs:
+            cls.notes.append("%s may be %.2f times the baseline here: %s" % (cls.METER.FIGURE, cls.allowed, differs))
+        cls.cluster = cls.pooled_cluster()
+        cls.proxy = cls.METER(cls.cluster)
+        cost_workloads.fill(cls.proxy)
+
+    @classmethod
+    def tearDownClass(cls):
+        for note in cls.notes:
+            print("note: " + note)
+        super().tearDownClass()
+
+    def check_row(self, name):
+        found = self.proxy.measure(cost_workloads.ROWS[name])
+        failure, note = judge(name, self.METER.FIGURE, found, self.baseline["rows"].get(name, {}), self.allowed)
+        if note:
+            self.notes.append(note)
+        if failure:
+            self.fail("%s\n%s" % (failure, self.proxy.detail(name)))
+
+
+class Instructions(Cost):
+    METER = cost_meter.Instructions
+
+    def test_sampling_of_hot_keys_takes_under_one_percent(self):
+        for name in ("get", "get-pipeline", "mget"):
+            cost, share = self.proxy.inlined(cost_workloads.ROWS[name], "proxy/thread/hot_keys.h")
+            self.notes.append("%s: sampling takes %.1f instructions, %.2f %%" % (name, cost, 100 * share))
+            self.assertTrue(0 < share < 0.01, self.notes[-1])
+
+
+class SystemCalls(Cost):
+    METER = cost_meter.SystemCalls
+
+    # What is measured is a second in which nobody says anything.
+    def check_quiet(self):
+        began = time.monotonic()
+        self.proxy.begin()
+        time.sleep(1)
+        counts = self.proxy.take()
+        spent = time.monotonic() - began  # a second, or more where the machine was busy elsewhere
+        text = "system calls of a quiet second: %s" % self.proxy.names
+        self.assertEqual([counts[kind] for kind in ("read", "write", "other")], [0, 0, 0], text)
+        self.assertLessEqual(counts["poll"], TIMER_WAITS_A_SECOND * spent + 2, text)
+
+    def test_silent_clients_cost_nothing(self):
+        self.check_quiet()
+        for commands in SILENT:
+            for _ in range(10):
+                self.client().pipeline(commands)
+        for commands in BLOCKED:
+            for _ in range(10):
+                self.client().send(harness.encode(*commands))
+        with self.client() as c:
+            wanted = b"blocked_clients:%d\r\n" % (10 * len(BLOCKED))
+            harness.wait_until(lambda: wanted in c.ok("INFO", "clients"), 10, "clients to be blocked")
+        self.check_quiet()
+
+
+class Judging(harness.unittest.TestCase):
+    """That a regression would be seen."""
+
+    BASELINE = {"read": 1.0, "calls": 2.0}
+
+    def judged(self, factor, allowed=ALLOWED, baseline=BASELINE):
+        found = {kind: n * factor for kind, n in self.BASELINE.items()}
+        return judge("get", "calls", found, baseline, allowed)
+
+    def test_more_than_allowed_fails_and_says_what(self):
+        failure, note = self.judged(1.11)
+        for part in ("get (GET 64 B): 2.22 calls a request, baseline 2, ratio 1.110, allowed 1.10", "read 1.11 (1)"):
+            self.assertIn(part, failure)
+        self.assertEqual(note, "")
+
+    def test_within_what_is_allowed_nothing_is_said(self):
+        for factor in (0.91, 1, 1.09):
+            self.assertEqual(self.judged(factor), ("", ""))
+        self.assertEqual(self.judged(1.29, ALLOWED_ELSEWHERE), ("", ""))
+
+    def test_much_less_is_noted(self):
+        failure, note = self.judged(0.8)
+        self.assertEqual(failure, "")
+        self.assertIn("ratio 0.800", note)
+        self.assertIn("--rewrite", note)
+
+    def test_a_row_without_a_baseline_fails(self):
+        self.assertIn("no baseline", self.judged(1, baseline={})[0])
+
+    def test_the_baseline_has_the_rows_of_the_table(self):
+        self.assertEqual(list(load_baseline()["rows"]), list(cost_workloads.ROWS))
+
+    def test_other_versions_are_told_apart_and_updates_are_not(self):
+        here = dict.fromkeys(DEPENDS["instructions"], "1:2.36-9+deb12u10")
+        self.assertEqual(differences("instructions", here, dict(here, libc6="2.36-9+deb12u7")), "")
+        self.assertEqual(differences("calls", here, dict(here, compiler="gcc 13")), "")
+        self.assertIn("libc6", differences("calls", here, dict(here, libc6="2.37-1")))
+
+
+def add_row_tests(cls):
+    for name in cost_workloads.ROWS:
+        if cls.METER.FIGURE == "calls" and name in cost_workloads.ARRIVE_AS_THEY_LIKE:
+            continue
+        setattr(cls, "test_" + name.replace("-", "_"), lambda self, name=name: self.check_row(name))
+
+
+add_row_tests(Instructions)
+add_row_tests(SystemCalls)

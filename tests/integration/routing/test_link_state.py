@@ -1,0 +1,97 @@
+"""
+Clients share the links to the nodes, so no client may leave one in another state than it was: in another database,
+silent, for replicas. In front of a plain redis-server, where other databases exist.
+"""
+
+import harness
+
+# What would change the connection at the node. In a transaction, a script and a function.
+CHANGES = [
+    ["SELECT", 1],
+    ["CLIENT", "REPLY", "OFF"],
+    ["CLIENT", "REPLY", "SKIP"],
+    ["CLIENT", "NO-TOUCH", "ON"],
+    ["CLIENT", "NO-EVICT", "ON"],
+    ["CLIENT", "CAPA", "redirect"],
+    ["CLIENT", "IMPORT-SOURCE", "ON"],
+    ["CLIENT", "SETNAME", "mine"],
+    ["CLIENT", "SETINFO", "LIB-NAME", "mine"],
+    ["CLIENT", "TRACKING", "ON"],
+    ["CLIENT", "CACHING", "YES"],
+    ["HELLO", 3],
+    ["AUTH", "default", ""],
+    ["READONLY"],
+    ["ASKING"],
+    ["MONITOR"],
+    ["SUBSCRIBE", "ch"],
+    ["PSUBSCRIBE", "ch"],
+]
+
+
+class LinkState(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.node = harness.Server().start()
+        cls.proxy = harness.Proxy([cls.node.addr], {"workers": 1})
+
+    @classmethod
+    def tearDownClass(cls):
+        cls.proxy.stop()
+        cls.node.kill()
+
+    def links(self):
+        """What the node knows of each link, but for counters and ages."""
+        wanted = ("addr", "name", "flags", "db", "resp", "redir", "user", "lib-name", "sub", "psub")
+        lines = self.node("CLIENT", "LIST").decode().splitlines()
+        fields = [dict(f.split("=", 1) for f in line.split()) for line in lines]
+        return {f["addr"]: {k: f.get(k) for k in wanted} for f in fields if f["cmd"] != "client|list"}
+
+    def unharmed(self, what, other):
+        """Another client reads what it wrote, in database 0."""
+        self.assertEqual(other("SET", "witness", str(what)), b"OK", what)
+        with self.node.client() as direct:
+            self.assertEqual(direct("GET", "witness"), str(what).encode(), what)
+        for addr, link in self.links().items():
+            self.assertEqual((link["db"], link["name"], link["flags"].strip("N")), ("0", self.before[addr]["name"], ""), what)
+
+    def check(self, make):
+        other = self.client()
+        other.ok("SET", "witness", "0")
+        self.before = self.links()
+        for change in CHANGES:
+            c = self.client()
+            make(c, change)
+            self.unharmed(change, other)
+            c.close()
+
+    def test_by_a_transaction(self):
+        def transaction(c, change):
+            self.assertEqual(c("MULTI"), b"OK")
+            c(*change)
+            c("SET", "theirs", "x")
+            reply = c("EXEC")
+            self.assertIsInstance(reply[0] if isinstance(reply, list) else reply, harness.ReplyError, change)
+
+        self.check(transaction)
+
+    def test_by_a_script(self):
+        text = "redis.pcall(unpack(ARGV)) return 1"
+        self.check(lambda c, change: self.assertEqual(c("EVAL", text, 0, *change), 1))
+
+    def test_by_a_function(self):
+        self.client().ok("FUNCTION", "LOAD", "#!lua name=t\nredis.register_function('t', function(k, a) redis.pcall(unpack(a)) return 1 end)")
+        self.check(lambda c, change: self.assertEqual(c("FCALL", "t", 0, *change), 1))
+
+    def test_select(self):
+        """In a transaction as outside of it: the database that is there is taken, another one refused."""
+        c = self.client()
+        self.assertEqual(c("SELECT", 0), b"OK")
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 0), ("SET", "a", "1"), ("EXEC",)])[-1], [b"OK", b"OK"])
+        self.assertError(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", "2"), ("EXEC",)])[3], "EXECABORT")
+        for wrong in (-1, 99, "x", "", "0x1"):
+            outside = c("SELECT", wrong)
+            self.assertIsInstance(outside, harness.ReplyError)
+            replies = c.pipeline([("MULTI",), ("SELECT", wrong), ("SET", "a", "2"), ("EXEC",)])
+            self.assertEqual(str(replies[1]), str(outside))
+            self.assertError(replies[3], "EXECABORT")
+        self.assertEqual(c("GET", "a"), b"1")

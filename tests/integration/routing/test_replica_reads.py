@@ -1,0 +1,244 @@
+"""
+read-from: which node serves a read, told by the nodes' own command counters; writes always go to the primary, and a
+shard without its replicas is read from the primary.
+"""
+
+import socket
+import threading
+import time
+
+import harness
+
+READS = 60
+
+
+class Distance:
+    """A relay before a node that holds all it is given for a moment, as a long way does."""
+
+    def __init__(self, port, seconds):
+        self.port, self.seconds = port, seconds
+        self.door = socket.create_server((harness.HOST, 0))
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            try:
+                near = self.door.accept()[0]
+                far = socket.create_connection((harness.HOST, self.port))
+            except OSError:  # the node has ended, and the test with it
+                return
+            for ends in ((near, far), (far, near)):
+                threading.Thread(target=self.carry, args=ends, daemon=True).start()
+
+    def carry(self, source, target):
+        try:
+            while data := source.recv(65536):
+                time.sleep(self.seconds)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_RDWR)
+        except OSError:
+            pass
+
+
+class Nearest(harness.ProxyTest):
+    """The primary is far away, its replica near."""
+
+    PRIMARIES = 1
+    REPLICAS = 1
+    NODE_TIMEOUT = 15000  # nobody takes over while the replica is away
+    DIRECTIVES = {"read-from": "nearest", "workers": 1}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.primary, cls.replica = cls.cluster.nodes
+        relay = Distance(cls.primary.port, 0.005)
+        cls.primary("CONFIG", "SET", "cluster-announce-port", relay.door.getsockname()[1])
+
+    def reads_at_replica(self, c):
+        before = self.replica.calls("get")
+        for _ in range(5):
+            c.ok("GET", "k")
+        return self.replica.calls("get") - before == 5
+
+    def nearest_again(self, c):
+        harness.wait_until(lambda: self.reads_at_replica(c), 15, "reads to go to the near replica")
+
+    def test_a_slow_moment_is_forgiven(self):
+        c = self.client()
+        self.nearest_again(c)
+        self.replica.freeze()
+        try:
+            c.cmd("GET", "k")
+            harness.wait_until(lambda: self.replica.unread_bytes() > 0, 5, "the read to wait at the replica")
+            time.sleep(0.5)  # what is measured
+        finally:
+            self.replica.thaw()
+        self.assertIsNone(c.read())
+        self.nearest_again(c)
+
+    def test_a_replica_that_was_down_comes_back(self):
+        c = self.client()
+        self.nearest_again(c)
+        self.replica.kill()
+        self.assertEqual([c("GET", "k") for _ in range(5)], [None] * 5)
+        self.replica.start()
+        self.nearest_again(c)
+
+
+class Cursors(harness.ProxyTest):
+    PRIMARIES = 1
+    REPLICAS = 2
+
+    def test_all_calls_of_a_scan_read_at_one_replica(self):
+        """Its cursor is good at one process only."""
+        members = {b"member:%d" % i for i in range(3000)}
+        self.client().ok("SADD", "k", *members)
+        primary, *replicas = self.cluster.nodes
+        harness.wait_until(lambda: all(r.info("keyspace") == primary.info("keyspace") for r in replicas), 10, "replication")
+        for read_from in ("replica", "nearest"):
+            with self.start_proxy({"read-from": read_from}).client() as c:
+                found, cursor, calls = set(), b"0", 0
+                while calls == 0 or cursor != b"0":
+                    cursor, some = c.ok("SSCAN", "k", cursor, "COUNT", 100)
+                    found.update(some)
+                    calls += 1
+                    self.assertLess(calls, 100)
+                self.assertEqual(found, members)
+        self.assertEqual(sorted([primary.calls("sscan")] + [r.calls("sscan") for r in replicas])[:2], [0, 0])
+
+
+class ReplicaReads(harness.ProxyTest):
+    PRIMARIES = 2
+    REPLICAS = 1
+
+    def setUp(self):
+        self.cluster.heal()
+        self.primary = self.cluster.primary_of(0)
+        (self.replica,) = self.cluster.replicas_of(self.primary)
+        self.key = self.cluster.key(0, "read")
+        self.hash = self.cluster.key(0, "readhash")
+        with self.client() as c:
+            c.ok("SET", self.key, "v")
+            c.ok("HSET", self.hash, "f", "v")
+        self.replicated()
+
+    def replicated(self):
+        def same():
+            offsets = [n.info("replication")["master_repl_offset"] for n in (self.primary, self.replica)]
+            return offsets[0] == offsets[1]
+
+        harness.wait_until(same, 10, "replication")
+
+    def counted(self, proxy, run, *commands):
+        """Runs and answers {command: (calls at the primary, calls at the replica)}."""
+        before = {c: (self.primary.calls(c), self.replica.calls(c)) for c in commands}
+        with proxy.client() as client:
+            run(client)
+        self.replicated()
+        return {c: (self.primary.calls(c) - b[0], self.replica.calls(c) - b[1]) for c, b in before.items()}
+
+    def read(self, client):
+        for _ in range(READS // 2):
+            self.assertEqual(client.ok("GET", self.key), b"v")
+        replies = client.pipeline([("GET", self.key)] * (READS // 2) + [("HGET", self.hash, "f")] * READS)
+        self.assertEqual(replies, [b"v"] * len(replies))
+
+    def test_primary_is_the_default(self):
+        calls = self.counted(self.proxy, self.read, "get", "hget")
+        self.assertEqual(calls, {"get": (READS, 0), "hget": (READS, 0)})
+
+    def test_replica(self):
+        calls = self.counted(self.start_proxy({"read-from": "replica"}), self.read, "get", "hget")
+        self.assertEqual(calls, {"get": (0, READS), "hget": (0, READS)})
+
+    def test_prefer_replica(self):
+        calls = self.counted(self.start_proxy({"read-from": "prefer-replica"}), self.read, "get", "hget")
+        self.assertEqual(calls, {"get": (0, READS), "hget": (0, READS)})
+
+    def test_nearest(self):
+        calls = self.counted(self.start_proxy({"read-from": "nearest"}), self.read, "get", "hget")
+        self.assertEqual({c: sum(n) for c, n in calls.items()}, {"get": READS, "hget": READS})
+
+    def test_writes_go_to_the_primary(self):
+        def write(client):
+            for i in range(20):
+                self.assertEqual(client.ok("SET", self.key + "w", i), b"OK")
+            self.assertEqual(client.ok("GETDEL", self.key + "w"), b"19")
+            self.assertEqual(client.ok("EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key + "i"), 1)
+            client.ok("DEL", self.key + "i")
+
+        calls = self.counted(self.start_proxy({"read-from": "replica"}), write, "set", "getdel", "eval", "del")
+        # What the replica counts came to it by replication (SET; GETDEL as DEL; the script's effects), not from us.
+        self.assertEqual(calls["set"][0], 20)
+        self.assertEqual(calls["getdel"], (1, 0))
+        self.assertEqual(calls["eval"], (1, 0))
+
+    def test_split_reads(self):
+        proxy = self.start_proxy({"read-from": "replica"})
+        other = self.cluster.key(1, "read")
+        with self.client() as c:
+            c.ok("SET", other, "w")
+        second = self.cluster.primary_of(1)
+        (second_replica,) = self.cluster.replicas_of(second)
+        offset = second.info("replication")["master_repl_offset"]
+        harness.wait_until(lambda: int(second_replica.info("replication")["master_repl_offset"]) >= int(offset))
+
+        def read(client):
+            for _ in range(READS):
+                self.assertEqual(client.ok("MGET", self.key, other), [b"v", b"w"])
+
+        calls = self.counted(proxy, read, "mget", "get")
+        self.assertEqual([sum(n[i] for n in calls.values()) for i in (0, 1)], [0, READS])
+
+    def test_order_of_a_clients_write_and_read(self):
+        """One connection that writes and reads a key gets some value of its own past, never a foreign or torn one."""
+        proxy = self.start_proxy({"read-from": "replica"})
+        with proxy.client() as c:
+            for i in range(100):
+                replies = c.pipeline([("SET", self.key + "o", "%d" % i), ("GET", self.key + "o")])
+                self.assertEqual(replies[0], b"OK")
+                self.assertTrue(replies[1] is None or int(replies[1]) <= i)
+
+    def test_dead_replica(self):
+        """Reads go to the primary when the replica is gone, and return to the replica when it is back."""
+        proxy = self.start_proxy({"read-from": "prefer-replica", "topology-refresh": 500})
+        with proxy.client() as c:
+            c.ok("GET", self.key)
+            self.replica("SAVE")  # Redis serves what it has, until it is in sync again
+            self.replica.kill()
+            for _ in range(50):
+                self.assertEqual(c("GET", self.key), b"v")
+            self.replica.start()
+            self.cluster.wait_ok()
+
+            def back():
+                before = self.replica.calls("get")
+                self.assertEqual(c("GET", self.key), b"v")
+                return self.replica.calls("get") > before
+
+            harness.wait_until(back, 20, "reads to return to the replica")
+
+    def test_strict_replica_reads_wait_for_the_replica(self):
+        """read-from replica: a read waits for the replica's return; a write is not held up."""
+        proxy = self.start_proxy({"read-from": "replica", "topology-refresh": 500, "request-timeout": 30000})
+        with proxy.client() as reader, proxy.client() as writer:
+            reader.ok("GET", self.key)
+            self.replica("SAVE")
+            self.replica.kill()
+            reader.cmd("GET", self.key)
+            self.assertEqual(writer("SET", self.key, "v"), b"OK")
+            self.replica.start()
+            self.assertEqual(reader.read(), b"v")
+
+    def test_runtime_change(self):
+        proxy = self.start_proxy({})
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "read-from", "replica")
+
+            def reads_there():
+                before = self.replica.calls("get")
+                self.assertEqual(c("GET", self.key), b"v")
+                return self.replica.calls("get") > before
+
+            harness.wait_until(reads_there, 10, "CONFIG SET read-from to take effect")

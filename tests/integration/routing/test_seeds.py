@@ -1,0 +1,170 @@
+"""
+What cluster-nodes may name, and what becomes of it: names whose resolver fails, and addresses at which something else than
+a Redis node answers. Nobody waits for what will never be there, and the log says what is wrong.
+"""
+
+import os
+import time
+import unittest
+
+import harness
+from harness import Cluster, Proxy, ProxyTest, ReplyError, Server, free_port, parse_info, spawn, wait_until
+
+SHIM = harness.bin_path("libnames_shim.so")
+
+
+class Names(ProxyTest):
+    """A proxy whose resolver is a file."""
+
+    DIRECTIVES = {"connect-timeout": 300, "request-timeout": 2000}
+
+    def setUp(self):
+        if not os.path.exists(SHIM):
+            self.skipTest("a preloaded resolver does not go with this build")
+        self.file = os.path.join(harness.temp_dir("names"), "names")
+        self.say("redis-1 127.0.0.1")
+
+    def say(self, text):
+        with open(self.file + ".new", "w") as f:
+            f.write(text + "\n")
+        os.replace(self.file + ".new", self.file)
+
+    def named_proxy(self, nodes):
+        env = dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=self.file)
+        return self.start_proxy(self.DIRECTIVES, nodes=nodes, env=env)
+
+    def test_the_map_has_addresses(self):
+        """A seed's name is forgotten once its node has told addresses: all links may be lost while nothing resolves."""
+        proxy = self.named_proxy(["redis-1:%d" % self.cluster.nodes[0].port])
+        keys = [self.cluster.key(shard) for shard in range(3)]
+        with proxy.client() as c:
+            c.ok("MSET", *[word for key in keys for word in (key, "v")])
+            shards = [v for k, v in parse_info(c.ok("INFO", "keyway")).items() if k.startswith("shard") and k[5:].isdigit()]
+            self.assertEqual(sorted(s.split(",")[0] for s in shards), sorted("primary=" + a for a in self.cluster.addresses()))
+            for outage in ("", "redis-1 hang"):
+                self.say(outage)
+                for node in self.cluster.nodes:
+                    node("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
+                self.assertEqual(c("MGET", *keys), [b"v"] * 3)
+        self.cluster.flush()
+
+    def test_a_single_server_by_name(self):
+        """Its name is all there is: it is resolved for each connection, and while that fails the last address serves."""
+        with Server() as server:
+            proxy = self.named_proxy(["redis-1:%d" % server.port])
+            with proxy.client() as c:
+                c.ok("SET", "k", "v")
+                for outage in ("", "redis-1 hang"):
+                    self.say(outage)
+                    server("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
+                    self.assertEqual(c("GET", "k"), b"v")
+
+
+class Strangers(unittest.TestCase):
+    """What is no Redis node is refused by name."""
+
+    def proxy(self, nodes, **directives):
+        proxy = Proxy(nodes, {"request-timeout": 20000, **{k.replace("_", "-"): v for k, v in directives.items()}}, wait=False)
+        self.addCleanup(lambda: proxy.proc and harness.end_process(proxy.proc))
+        return proxy
+
+    def refused_at_start(self, proxy, why):
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn(why, proxy.log())
+
+    def left_out(self, proxy, why):
+        """The log says why, and a command is refused at once, not at the end of request-timeout."""
+        wait_until(lambda: why in proxy.log(), 10, "%r in the log" % why)
+        began = time.monotonic()
+        with proxy.client() as c:
+            reply = c("GET", "k")
+        self.assertIsInstance(reply, ReplyError)
+        self.assertTrue(reply.text.startswith("CLUSTERDOWN cluster-nodes names no Redis node"), reply)
+        self.assertLess(time.monotonic() - began, 5 * harness.TIME_SCALE)
+
+    def test_itself(self):
+        """By any address of the machine at which it listens, and by either port."""
+        port, cluster_port = free_port(), free_port()
+        for bind, seed, directive in (
+            ("127.0.0.1", "127.0.0.1:%d" % port, "port"),
+            ("127.0.0.1", "localhost:%d" % port, "port"),
+            ("127.0.0.1", "127.0.0.1:%d" % cluster_port, "cluster-port"),
+            ("*", "127.0.0.7:%d" % port, "port"),
+            ("*", "0.0.0.0:%d" % cluster_port, "cluster-port"),
+        ):
+            with self.subTest(bind=bind, seed=seed):
+                proxy = self.proxy(["127.0.0.1:1", seed], bind=bind, port=port, cluster_port=cluster_port)
+                self.refused_at_start(proxy, "names %s, which is this proxy itself (directive %s)" % (seed, directive))
+
+    def test_another_proxy(self):
+        """By its ordinary port, where it looks like a single server, and by the other, where it looks like a cluster."""
+        with Server() as server:
+            other = Proxy([server.addr], {"cluster-port": free_port()})
+            self.addCleanup(other.stop)
+            for port in (other.port, other.cluster_port):
+                with self.subTest(port=port):
+                    self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is another keyway-proxy, not a Redis node" % port)
+
+    def test_itself_by_a_way_that_only_the_other_end_knows(self):
+        """A relay before it, as a load balancer is."""
+        with harness.socket.socket() as relay:
+            relay.bind(("127.0.0.1", 0))
+            relay.listen()
+            port = relay.getsockname()[1]
+            proxy = self.proxy(["127.0.0.1:%d" % port])
+
+            def carry():
+                while True:
+                    one = relay.accept()[0]
+                    two = harness.socket.create_connection(("127.0.0.1", proxy.port))
+                    for a, b in ((one, two), (two, one)):
+                        harness.threading.Thread(target=copy, args=(a, b), daemon=True).start()
+
+            def copy(source, target):
+                try:
+                    while data := source.recv(65536):
+                        target.sendall(data)
+                    target.close()
+                except OSError:
+                    pass
+
+            wait_until(proxy._answers, 10, "the proxy")
+            harness.threading.Thread(target=carry, daemon=True).start()
+            self.left_out(proxy, "127.0.0.1:%d is this keyway-proxy itself, not a Redis node" % port)
+
+    def test_a_sentinel(self):
+        folder = harness.temp_dir("sentinel")
+        port = free_port()
+        with open(os.path.join(folder, "conf"), "w") as f:
+            f.write("port %d\nbind 127.0.0.1\nsentinel monitor m 127.0.0.1 1 1\n" % port)
+        with open(os.path.join(folder, "log"), "wb") as log:
+            sentinel = spawn([harness.redis_server(), os.path.join(folder, "conf"), "--sentinel"], log, log, cwd=folder)
+        self.addCleanup(harness.end_process, sentinel)
+        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is a Sentinel, not a Redis node" % port)
+
+    def test_a_metadata_node(self):
+        folder = harness.temp_dir("meta")
+        port = free_port()
+        data = os.path.join(folder, "data")
+        os.mkdir(data)
+        peers = "1=127.0.0.1:%d:%d" % (port, free_port())
+        argv = [harness.bin_path("keyway-meta"), "--port", str(port), "--dir", data, "--peers", peers]
+        with open(os.path.join(folder, "log"), "wb") as log:
+            meta = spawn(argv, log, log, cwd=folder)
+        self.addCleanup(harness.end_process, meta)
+        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is a metadata node" % port)
+
+    def test_beside_real_nodes(self):
+        """The others serve; a plain server among them is left out as well, and alone it is the only shard."""
+        cluster = Cluster(1)
+        self.addCleanup(cluster.stop)
+        with Server() as plain:
+            other = Proxy(cluster)
+            self.addCleanup(other.stop)
+            proxy = self.proxy(["127.0.0.1:%d" % other.port, plain.addr] + cluster.addresses())
+            with wait_until(proxy.client, 10, "the proxy") as c:
+                self.assertEqual(c("SET", "k", "v"), b"OK")
+                self.assertEqual(c("GET", "k"), b"v")
+            self.assertIsNone(plain("GET", "k"))
+            wait_until(lambda: "is another keyway-proxy" in proxy.log(), 10, "the proxy in the log")
+            wait_until(lambda: "%s has no cluster mode" % plain.addr in proxy.log(), 10, "the plain server in the log")

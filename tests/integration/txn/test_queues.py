@@ -1,0 +1,60 @@
+"""
+Job queues with their ordinary names in database 0: the programs of tests/compat, which use database 3 there. With cross-slot they
+work as they are, and KEYWAY ADVICE says what would make it free. With the family that it names they need no cross-slot.
+"""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import harness
+import meta_harness
+from meta_harness import pairs
+
+pytestmark = pytest.mark.release_only
+
+COMPAT = os.path.join(harness.REPO, "tests", "compat")
+
+
+class Queues(harness.ProxyTest):
+    NODE_TIMEOUT = 60000
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta = meta_harness.MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.DIRECTIVES = {"workers": 2, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
+        super().setUpClass()
+
+    def passes(self, *argv):
+        """Answers the advice."""
+        c = self.client()
+        c.ok("KEYWAY", "ADVICE", "RESET")
+        ports = {"KEYWAY_" + name: str(self.proxy.port) for name in ("PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
+        env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0")
+        done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=100)
+        self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
+        c.ok("FLUSHALL")
+        return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
+
+    def advised(self, family, *argv):
+        advice = "KEYWAY FAMILY SET " + family
+        self.assertIn(advice, self.passes(*argv))
+        self.client().ok(*advice.split())
+        self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", family.split()[0], "FORCE")
+        self.assertEqual(self.passes(*argv), [])
+
+    def test_bullmq(self):
+        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
+            self.skipTest("needs Node.js 20")
+        harness.ensure_node_packages()
+        self.advised("BullMQ-5 {BullMQ-5}:*", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
+
+    def test_rq(self):
+        self.advised("rq {rq}:*", sys.executable, "-B", "rq_database.py")
+
+    def test_names_with_nothing_in_common(self):
+        for program in ("celery_database.py", "sidekiq_database.py"):
+            self.assertIn("SELECT 1", self.passes(sys.executable, "-B", program))

@@ -1,0 +1,83 @@
+"""Base classes for tests that run keyway-cli against a real metadata service."""
+
+import json
+import os
+import subprocess
+import unittest
+
+import harness
+import meta_harness
+from harness import Cluster, bin_path, wait_until
+from meta_harness import MetaCluster
+
+# Exit statuses of keyway-cli.
+HEALTHY, FAILED, USAGE, DEGRADED = 0, 1, 2, 3
+
+
+class CliTest(unittest.TestCase):
+    """One metadata service a class; `meta_nodes` says of how many."""
+
+    meta_nodes = 3
+    shards = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta = MetaCluster(cls.meta_nodes)
+        cls.addClassCleanup(cls.meta.close)
+        if cls.shards:
+            cls.cluster = Cluster(**cls.shards)
+            cls.addClassCleanup(cls.cluster.stop)
+
+    def cli(self, *args, secret=meta_harness.SECRET, meta=None, env=None, stdin=subprocess.DEVNULL, **kw):
+        environment = dict(os.environ, **(env or {}))
+        environment.pop("KEYWAY_SECRET", None)
+        if secret is not None:
+            environment["KEYWAY_SECRET"] = secret
+        argv = [bin_path("keyway-cli")] + [str(a) for a in args]
+        if meta is not False:
+            argv += ["--meta", ",".join(meta or self.meta.addresses())]
+        if not isinstance(stdin, str):
+            kw["stdin"] = stdin
+        else:
+            kw["input"] = stdin
+        return subprocess.run(
+            argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, timeout=90 * harness.TIME_SCALE, **kw
+        )
+
+    def good(self, result, *texts):
+        self.gives(result, 0, *texts)
+
+    def gives(self, result, code, *texts):
+        self.assertEqual(result.returncode, code, result.stdout)
+        for text in texts:
+            self.assertIn(text, result.stdout)
+
+    def status(self, *args, **kw):
+        return json.loads(self.cli("status", "--json", *args, **kw).stdout)
+
+    def attach(self, *args, **kw):
+        return self.cli("attach", self.cluster.nodes[0].addr, *args, **kw)
+
+    def healthy(self, *args, **kw):
+        """
+        What `status` says when all is well: the leader reaches every node of the attached cluster, and each metadata node
+        answers in time, which a busy machine can keep it from for a moment.
+        """
+
+        def well():
+            result = self.cli("status", *args, **kw)
+            return result if result.returncode == HEALTHY else None
+
+        return wait_until(well, what="a healthy status")
+
+
+class AttachedTest(CliTest):
+    """With a cluster that is attached."""
+
+    meta_nodes = 1
+    shards = {"primaries": 2, "replicas": 1}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))

@@ -1,0 +1,66 @@
+"""
+Certificates for tests, and servers that speak only TLS.
+
+    ca = Authority()
+    ann = ca.issue("ann")                        .directives() for a server, .flags() for a tool, .context() for Python
+    Proxy(cluster, machine=TlsOnly(ann))         also Server, Cluster and MetaCluster; their clients speak TLS by themselves
+"""
+
+import os
+import ssl
+import subprocess
+
+import harness
+
+
+def openssl(*args):
+    subprocess.run(["openssl", *args], check=True, capture_output=True)
+
+
+class Certificate:
+    def __init__(self, name, ca, *options):
+        folder = harness.temp_dir("cert")
+        self.cert, self.key, self.ca = os.path.join(folder, "cert.pem"), os.path.join(folder, "key.pem"), ca
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", self.key]
+        openssl("req", "-x509", "-days", "2", "-subj", "/CN=" + name, "-out", self.cert, *key, *options)
+
+    def directives(self):
+        return {"tls-cert-file": self.cert, "tls-key-file": self.key, "tls-ca-cert-file": self.ca.cert}
+
+    def flags(self):
+        return ["--tls", "--cacert", self.ca.cert, "--cert", self.cert, "--key", self.key]
+
+    def context(self):
+        return self.ca.trusting(self)
+
+
+class Authority(Certificate):
+    def __init__(self, name="authority"):
+        super().__init__(name, self, "-addext", "keyUsage=keyCertSign")
+
+    def issue(self, name, hosts="IP:127.0.0.1,DNS:localhost"):
+        extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=" + hosts]
+        return Certificate(name, self, "-CA", self.cert, "-CAkey", self.key, *extensions)
+
+    def trusting(self, shown=None):
+        """The context of a client that trusts this authority, and shows that certificate."""
+        context = ssl.create_default_context(cafile=self.cert)
+        context.check_hostname = False
+        if shown:
+            context.load_cert_chain(shown.cert, shown.key)
+        return context
+
+
+class TlsOnly(harness.Machine):
+    """Starts a server with its port as tls-port. The directives are the same for Redis, proxy and metadata node."""
+
+    def __init__(self, certificate):
+        self.certificate = certificate
+
+    def spawn(self, argv, *args, **kw):
+        at = argv.index("--port")
+        settings = {"port": 0, "tls-port": argv[at + 1], "tls-cluster": "yes", "tls-replication": "yes", **self.certificate.directives()}
+        port = int(argv[at + 1])
+        harness.TLS_PORTS[port] = self.certificate.context()
+        harness.at_end(lambda: harness.TLS_PORTS.pop(port, None))
+        return harness.spawn(argv[:at] + harness.directive_args(settings) + argv[at + 2 :], *args, **kw)
