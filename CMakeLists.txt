@@ -1,7 +1,7 @@
 cmake_minimum_required(VERSION 3.22)
+# CMake reads CFLAGS and LDFLAGS from the environment, but not CPPFLAGS.
+set(CMAKE_C_FLAGS_INIT "$ENV{CPPFLAGS}")
 project(keyway VERSION 0.1.0 LANGUAGES C)
-
-# One library a folder: the link graph is the include graph (base <- cluster <- lua <- raft <- proxy).
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)
@@ -12,16 +12,17 @@ if(NOT CMAKE_BUILD_TYPE)
 endif()
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
 
-option(KEYWAY_WERROR "Warnings are errors" OFF)
+option(KEYWAY_WERROR "Treat compiler warnings as errors" OFF)
 option(KEYWAY_TESTS "Build the unit tests" ON)
-option(KEYWAY_LTO "Optimise the programs as wholes; OFF: they are linked in a second, and slower" ON)
-option(KEYWAY_PORTABLE "For packages: carry the libraries whose versions differ between Debian's releases" OFF)
+option(KEYWAY_LTO "Use link-time optimization with GCC (faster programs, slower link)" ON)
+option(KEYWAY_PORTABLE "Build for Debian packages: link hiredis and libraft statically" OFF)
 option(KEYWAY_FUZZ "Build the fuzz targets (clang, libFuzzer)" OFF)
 set(KEYWAY_SANITIZE "" CACHE STRING "Sanitizers: '', 'address,undefined' or 'thread'")
 
 include(cmake/compile.cmake)
 include(cmake/dependencies.cmake)
 
+# Each directory is a library, and may depend only on the directories listed before it.
 add_subdirectory(base)
 add_subdirectory(cluster)
 add_subdirectory(lua)

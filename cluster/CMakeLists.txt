@@ -1,6 +1,6 @@
 kw_library(kw_cluster DEPENDS kw_base PkgConfig::UV PkgConfig::HIREDIS)
 
-# The status page: each file as a string, see status/page.h.
+# Embed each file of the status page as a string (see status/page.h).
 file(GLOB page CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/status/page/*)
 foreach(file ${page})
   get_filename_component(name ${file} NAME)

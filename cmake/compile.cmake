@@ -1,22 +1,65 @@
-# Warnings, hardening and sanitizers, the same for every target of ours.
+# Compiler and linker flags, and the functions that define Keyway's libraries and programs.
+include(CheckCCompilerFlag)
+
+# Flags that every Keyway target needs, whatever CFLAGS contains.
 add_library(kw_flags INTERFACE)
 target_include_directories(kw_flags INTERFACE ${PROJECT_SOURCE_DIR})
 target_compile_definitions(kw_flags INTERFACE _GNU_SOURCE KW_VERSION="${PROJECT_VERSION}")
 target_compile_options(kw_flags INTERFACE
   -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes -Wpointer-arith -Wvla
-  -fno-omit-frame-pointer)
+  -fno-omit-frame-pointer -fno-strict-aliasing)
 if(KEYWAY_WERROR)
   target_compile_options(kw_flags INTERFACE -Werror)
 endif()
-set(CMAKE_C_FLAGS_RELEASE "-O3 -g -fno-strict-aliasing")
 
-# The programs are optimised as wholes: an eighth fewer instructions a request. The tests are not, because what they put
-# in place of a function (kw_wrap) must be called from every file; so the objects carry both kinds of code.
-if(CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
-  target_compile_options(kw_flags INTERFACE -flto=auto -ffat-lto-objects)
-  set(KEYWAY_LINK_WHOLE $<IF:$<BOOL:${KEYWAY_LTO}>,-flto=auto,-fno-lto>)
-  set(KEYWAY_LINK_PARTS -fno-lto)
+# Defaults go in front of CFLAGS and LDFLAGS so that the user can override them. CMake also passes CMAKE_C_FLAGS to the
+# link step, which is where LTO generates the code.
+set(default_flags -fstack-protector-strong)
+foreach(flag -fstack-clash-protection -fcf-protection)
+  string(MAKE_C_IDENTIFIER "KW_HAVE${flag}" supported)
+  check_c_compiler_flag(${flag} ${supported})
+  if(${supported})
+    list(APPEND default_flags ${flag})
+  endif()
+endforeach()
+# CMake's stock release flags come after CFLAGS, where they would override the user's -O level.
+if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_FLAGS_RELEASE STREQUAL "-O3 -DNDEBUG")
+  set(CMAKE_C_FLAGS_RELEASE "")
+  list(PREPEND default_flags -O3 -g)
 endif()
+list(JOIN default_flags " " default_flags)
+string(PREPEND CMAKE_C_FLAGS "${default_flags} ")
+string(PREPEND CMAKE_EXE_LINKER_FLAGS "-pie -Wl,-z,relro,-z,now,-z,noexecstack ")
+# CMAKE_POSITION_INDEPENDENT_CODE would compile the static libraries with -fPIC, which generates slower code.
+target_compile_options(kw_flags INTERFACE -fPIE)
+
+# _FORTIFY_SOURCE requires optimization, and its checked functions bypass the sanitizers' interceptors. The -U is for
+# compilers that predefine it.
+string(TOUPPER "${CMAKE_BUILD_TYPE}" build_type)
+set(effective_flags " ${CMAKE_C_FLAGS} ${CMAKE_C_FLAGS_${build_type}}")
+string(REGEX MATCHALL " -O[^ ]*" levels " -O0${effective_flags}")
+list(GET levels -1 level)
+if(NOT level STREQUAL " -O0" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ
+    AND NOT effective_flags MATCHES "_FORTIFY_SOURCE|-fsanitize=")
+  target_compile_options(kw_flags INTERFACE -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2)
+endif()
+
+# Link-time optimization (LTO) saves about 12% of the instructions per request. Test programs link without it, because
+# --wrap has no effect on calls that LTO resolves. A build with tests therefore needs fat objects, which also contain
+# machine code and take longer to compile.
+if(KEYWAY_LTO AND CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
+  set(lto_compile_flags -flto=auto)
+  set(lto_link_flags -flto=auto)
+  if(KEYWAY_TESTS)
+    list(APPEND lto_compile_flags -ffat-lto-objects)
+    set(KEYWAY_LINK_PARTS -fno-lto)
+  elseif(CMAKE_C_COMPILER_AR AND CMAKE_C_COMPILER_RANLIB)
+    # Indexing an archive of LTO-only objects requires the compiler's plugin.
+    set(CMAKE_AR ${CMAKE_C_COMPILER_AR})
+    set(CMAKE_RANLIB ${CMAKE_C_COMPILER_RANLIB})
+  endif()
+endif()
+
 if(KEYWAY_SANITIZE)
   target_compile_options(kw_flags INTERFACE -fsanitize=${KEYWAY_SANITIZE} -g -O1)
   target_link_options(kw_flags INTERFACE -fsanitize=${KEYWAY_SANITIZE})
@@ -25,18 +68,33 @@ if(KEYWAY_SANITIZE)
   endif()
 endif()
 
-# kw_library(name DEPENDS ... EXCEPT ...): the static library of a folder and those in it: all sources but the mains.
+# kw_library(NAME [SOURCES pattern...] [DEPENDS library...])
+# Defines a static library from the files that match the patterns, by default every C file under the current directory.
+# main.c is always left out.
 function(kw_library name)
-  cmake_parse_arguments(ARG "" "" "DEPENDS;EXCEPT" ${ARGN})
-  file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*.c)
-  foreach(source ${ARG_EXCEPT})
-    list(REMOVE_ITEM sources ${CMAKE_CURRENT_SOURCE_DIR}/${source})
-  endforeach()
+  cmake_parse_arguments(ARG "" "" "SOURCES;DEPENDS" ${ARGN})
+  if(ARG_SOURCES)
+    file(GLOB sources CONFIGURE_DEPENDS ${ARG_SOURCES})
+  else()
+    file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.c)
+  endif()
+  list(REMOVE_ITEM sources ${CMAKE_CURRENT_SOURCE_DIR}/main.c)
   add_library(${name} STATIC ${sources})
+  target_compile_options(${name} PRIVATE ${lto_compile_flags})
   target_link_libraries(${name} PUBLIC kw_flags ${ARG_DEPENDS})
 endfunction()
 
-# kw_embed(library name header file ...): the files, one behind the other, as the string `name`, which `header` declares.
+# kw_program(NAME LIBRARY)
+# Defines a program from main.c in the current directory and LIBRARY.
+function(kw_program name library)
+  add_executable(${name} main.c)
+  target_compile_options(${name} PRIVATE ${lto_compile_flags})
+  target_link_options(${name} PRIVATE ${lto_link_flags})
+  target_link_libraries(${name} PRIVATE ${library})
+endfunction()
+
+# kw_embed(LIBRARY NAME HEADER FILE...)
+# Adds the concatenated files to LIBRARY as the string constant NAME, which HEADER declares.
 function(kw_embed library name header)
   set(script ${PROJECT_SOURCE_DIR}/cmake/embed_text.cmake)
   set(source ${CMAKE_CURRENT_BINARY_DIR}/${name}.c)

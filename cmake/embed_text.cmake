@@ -1,5 +1,5 @@
-# cmake -DOUT=FILE.c -DNAME=variable -DHEADER=header -DPARTS="a b" -P embed_text.cmake: the files, one behind the other, as a
-# string in C.
+# Usage: cmake -DOUT=FILE.c -DNAME=VARIABLE -DHEADER=HEADER -DPARTS="FILE..." -P embed_text.cmake
+# Writes a C file that defines the concatenated files as one string constant.
 separate_arguments(PARTS)
 set(text "")
 foreach(part ${PARTS})

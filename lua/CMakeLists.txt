@@ -1,12 +1,12 @@
 kw_library(kw_lua DEPENDS kw_cluster)
 
-# The bundled library is part of keyway-cli, as one text. base.lua is the first by its name: the others use what it has.
+# Embed the function library as one string. The other files depend on base.lua, which sorts first.
 file(GLOB library CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/library/*.lua)
 kw_embed(kw_lua kw_library_text lua/library.h ${library})
 
 kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.lua)
 
-# The steps of work over several slots: each file as a string, see across/texts.h.
+# Embed each script for cross-slot transactions as a string (see across/texts.h).
 file(GLOB steps CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/across/*.lua)
 foreach(step ${steps})
   get_filename_component(name ${step} NAME_WE)
