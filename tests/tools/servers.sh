@@ -1,0 +1,67 @@
+# shellcheck shell=bash
+#
+# Locates the Redis and Valkey releases that are newer than Debian's. Sourced by ./dev and the test runner.
+
+servers_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)/build-servers
+
+# server_has_version BINARY NAME: succeeds if BINARY is the product and release that NAME (such as redis-8.8) specifies.
+server_has_version() {
+    local banner
+    [ -f "$1" ] && banner=$("$1" --version 2>/dev/null) && [[ ${banner,,} == "${2%-*} server v=${2#*-}."* ]]
+}
+
+# server_install NAME PROGRAM VERSION: installs the conda-forge package into build-servers/NAME.
+# A conda environment cannot be renamed into place, so a marker file exists until the installation is complete.
+server_install() (
+    local dir=$servers_dir/$1 output
+    mkdir -p "$servers_dir" && exec 9>"$dir.lock" && flock 9 || return 1
+    server_is_installed "$1" "$2" && return 0 # Another process installed it while this one waited for the lock.
+    echo "Installing $2 $3 from conda-forge into build-servers/$1..." >&2
+    touch "$dir.incomplete" && rm -rf "$dir" || return 1
+    if ! output=$(micromamba create -y -q -p "$dir" --override-channels -c conda-forge "$2=$3" 2>&1); then
+        printf '%s\n' "$output" >&2
+        return 1
+    fi
+    server_has_version "$dir/bin/$2" "$1" && rm "$dir.incomplete"
+)
+
+server_is_installed() {
+    [ -x "$servers_dir/$1/bin/$2" ] && [ ! -e "$servers_dir/$1.incomplete" ]
+}
+
+# server_path NAME: prints the absolute path of the redis-8.8 or valkey-9.1 binary, installing it if necessary.
+# Returns 1 if the server is unavailable, and 2 if it is misconfigured or the installation fails.
+server_path() {
+    local name=$1 variable program version
+    case $name in
+        redis-8.8) variable=KEYWAY_REDIS_8_8 program=redis-server version=8.8.0 ;;
+        valkey-9.1) variable=KEYWAY_VALKEY_9_1 program=valkey-server version=9.1.0 ;;
+        *)
+            echo "Unknown server '$name'. Use redis-8.8 or valkey-9.1." >&2
+            return 2
+            ;;
+    esac
+
+    local path=${!variable:-}
+    if [ -n "$path" ]; then
+        [[ $path == /* ]] || path=$PWD/$path
+        if ! server_has_version "$path" "$name"; then
+            echo "$variable is set to '${!variable}', which is not a $program ${name#*-} executable." >&2
+            return 2
+        fi
+        echo "$path"
+        return 0
+    fi
+
+    if ! server_is_installed "$name" "$program"; then
+        if ! command -v micromamba >/dev/null; then
+            echo "$name is not available. Set $variable to its $program binary, or add micromamba to the PATH." >&2
+            return 1
+        fi
+        if ! server_install "$name" "$program" "$version"; then
+            echo "Failed to install $program $version. Try again, or set $variable to an existing binary." >&2
+            return 2
+        fi
+    fi
+    echo "$servers_dir/$name/bin/$program"
+}
