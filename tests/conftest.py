@@ -74,5 +74,5 @@ def class_scope(request):
     finally:
         scope.close()
     # pytest 7 runs the callbacks of addClassCleanup() but discards their exceptions.
-    for _, error, _ in getattr(request.cls, "tearDown_exceptions", []):
+    for _, error, _ in vars(request.cls or object).get("tearDown_exceptions", []):
         raise error

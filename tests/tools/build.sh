@@ -1,27 +1,23 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2034,SC2054  # the lists are for those who source this; commas belong to sanitizer names
+# shellcheck disable=SC2034,SC2054  # the callers use the arrays, and the commas are part of the sanitizer names
 #
-# The build folders, sourced by ./dev and stages.sh: which compiler and options each has, and how it is made.
+# The build directories and their CMake options. Sourced by ./dev and tests/run.
 
-# Folders with the same options share their objects: those of the packages are the release's. Sources are named by whole paths.
-export CCACHE_NOHASHDIR=1
+# Let ccache share objects between build directories and between clones.
+export CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD
 
 build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
-# The fuzz targets are in the folder of the address sanitizer, whose objects count coverage for them: the libraries too,
-# or the fuzzer would search blindly.
-build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefined -DKEYWAY_FUZZ=ON
-    -DCMAKE_C_FLAGS=-fsanitize=fuzzer-no-link)
+build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefined)
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
-
-# For ./dev package.
+# libFuzzer needs coverage instrumentation in the libraries as well as in the fuzz targets.
+build_fuzz_options=("${build_asan_options[@]}" -DKEYWAY_TESTS=OFF -DKEYWAY_FUZZ=ON -DCMAKE_C_FLAGS=-fsanitize=fuzzer-no-link)
 build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=OFF -DKEYWAY_PORTABLE=ON)
 
-# Versions of clang-format differ in small things. That of Debian 12 judges; another one neither checks nor changes.
-format_judge=14
-format_version() { clang-format --version | sed 's/.*version \([0-9]*\).*/\1/'; }
+# Versions of clang-format disagree in details. The sources follow the version in Debian 12.
+clang_format=clang-format-14
 
-# build_configure FOLDER OPTION...: runs CMake; one line of output unless it fails.
+# build_configure DIRECTORY OPTION...: runs CMake, and prints its output only if it fails.
 build_configure() {
     local folder=$1
     shift
@@ -34,7 +30,7 @@ build_configure() {
     fi
 }
 
-# build_all FOLDER OPTION...: configures and builds everything in it.
+# build_all DIRECTORY OPTION...: configures the directory and builds every target.
 build_all() {
     build_configure "$@" && ninja -C "$1" --quiet >&2
 }

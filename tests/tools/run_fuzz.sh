@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 #
-# run_fuzz.sh SECONDS TARGET...: runs libFuzzer targets for a while each, two at a time. The corpus grows in
-# build-asan/fuzz/corpus/ and begins with the committed cases; a crash is left beside it, named in the output, to be
-# committed as a case with its fix. The last line says how many targets passed.
+# run_fuzz.sh SECONDS TARGET...: runs each libFuzzer target for that long, one per core. The corpus in
+# build-fuzz/fuzz/corpus/ starts from the committed cases. If a target crashes, the output names the input: commit it to
+# tests/fuzz/cases/ together with the fix.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 
@@ -10,16 +10,16 @@ fuzz_one() {
     local seconds=$1
     local target=$2
     local name=${target##*/fuzz_}
-    local corpus=build-asan/fuzz/corpus/$name
-    local log=build-asan/fuzz/$name.log
+    local corpus=build-fuzz/fuzz/corpus/$name
+    local log=build-fuzz/fuzz/$name.log
     local cases=()
     local dictionary=()
     mkdir -p "$corpus"
     [ -d "tests/fuzz/cases/$name" ] && cases=("tests/fuzz/cases/$name")
     [ -f "tests/fuzz/$name.dict" ] && dictionary=(-dict="tests/fuzz/$name.dict")
-    local seed=${KEYWAY_TEST_SEED:-0} # 0: another one each time
+    local seed=${KEYWAY_TEST_SEED:-0} # 0 selects a random seed
     if timeout -k 10 $((seconds + 120)) "$target" -seed="$seed" -max_total_time="$seconds" -timeout=10 \
-        -rss_limit_mb=2048 -artifact_prefix="build-asan/fuzz/$name-" "${dictionary[@]}" "$corpus" "${cases[@]}" >"$log" 2>&1; then
+        -rss_limit_mb=2048 -artifact_prefix="build-fuzz/fuzz/$name-" "${dictionary[@]}" "$corpus" "${cases[@]}" >"$log" 2>&1; then
         printf 'ok      %-20s %s\n' "$name" "$(grep -E '^#[0-9]+.*(DONE|pulse)' "$log" | tail -n 1 | tr -s '\t ' ' ')"
         return 0
     fi

@@ -1,8 +1,8 @@
 // ioredis and node-redis over TLS, for test_tls.py: node tls_clients.js PORT CLUSTER_PORT CA CERT KEY
 const assert = require('assert');
 const fs = require('fs');
-const Redis = require('../compat/node_modules/ioredis');
-const { createClient } = require('../compat/node_modules/redis5');
+const Redis = require('../../compat/node_modules/ioredis');
+const { createClient } = require('../../compat/node_modules/redis5');
 
 const host = '127.0.0.1';
 const [port, clusterPort] = process.argv.slice(2, 4).map(Number);

@@ -1,5 +1,5 @@
 # For `promtool test rules`: no alert fires in a healthy hour, and each one does when everything has gone wrong.
-rule_files: [../../cmake/package/monitoring/alerts.yml]
+rule_files: [../../../cmake/package/monitoring/alerts.yml]
 tests:
   - interval: 1m
     input_series:
