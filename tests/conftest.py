@@ -32,12 +32,15 @@ def pytest_report_header():
 
 def pytest_collection_modifyitems(config, items):
     for item in items:
+        markers = {marker.name for marker in item.iter_markers()}
+        if "timing" in markers and markers & {"core", "asan", "tsan"}:
+            raise pytest.UsageError("%s: a timing test runs alone, so it cannot be marked core, asan or tsan" % item.nodeid)
         if config.getoption("--skip-all"):
             item.add_marker(pytest.mark.skip(reason=config.getoption("--skip-all")))
-        if not item.get_closest_marker("timeout"):
+        if "timeout" not in markers:
             seconds = getattr(item.cls, "TEST_TIMEOUT", DEFAULT_TIMEOUT_S)
             item.add_marker(pytest.mark.timeout(seconds * harness.TIME_SCALE))
-        if harness.SANITIZER and item.get_closest_marker("release_only"):
+        if harness.SANITIZER and "release_only" in markers:
             item.add_marker(pytest.mark.skip(reason="needs a build without sanitizers"))
 
 

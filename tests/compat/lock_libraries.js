@@ -1,7 +1,7 @@
 'use strict';
 /*
  * Lock libraries, unmodified, on the lock prefix: five clients of each library take one lock in turn, through the proxies
- * whose ports are the arguments, and two are never inside at once. tests/integration/test_recipes.py runs it, and may end
+ * whose ports are the arguments, and two are never inside at once. test_recipes.py runs it, and may end
  * metadata nodes meanwhile. A line for each library, JSON: name, how often its lock was taken, how often two were inside,
  * how often it threw, and after how many ms one that was not given back was free. The libraries of Debian's packages are in
  * lock_libraries.py and lock_libraries.php, which answer alike.

@@ -1,6 +1,6 @@
 /*
  * Runs discovery alone and prints every topology that it publishes as a line
- * of JSON, for tests/integration/test_discovery.py and for people:
+ * of JSON, for tests/integration/routing/test_discovery.py and for people:
  *
  *   discovery_probe SEEDS [PASSWORD [USER]]
  *
