@@ -1,98 +1,180 @@
 # shellcheck shell=bash
 #
-# Debian packages, sourced by ./dev. packages_ensure run|test|bench|package|ansible installs what is missing and does nothing at all, apt
-# included, when nothing is. Some packages are only in bookworm-backports; that source is added, with the address and
-# keyring of the machine's own Debian source. Servers that come with packages are neither started nor enabled, and
-# those that were there before are left as they are.
+# System dependencies, sourced by ./dev. `packages_ensure GROUP...` installs the missing packages of the given groups,
+# and does not run apt if none are missing. Newly installed servers are neither started nor enabled.
+#
+# On systems without apt, or with KEYWAY_NO_APT=1, it installs nothing and reports what is missing instead.
 
-packages_run=(gcc libc6-dev cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
-    libssl-dev liblua5.1-0-dev redis-server redis-tools)
-packages_test=(clang clang-format clang-tidy libclang-rt-dev libcmocka-dev libnghttp2-dev netcat-openbsd openssl python3 python3-redis python3-flask python3-flask-session nodejs npm
-    python3-django-redis python3-kombu python3-rq python3-celery ruby-sidekiq php-cli php-redis php-symfony-lock php-symfony-redis-messenger php-illuminate-cache php-illuminate-redis
-    gdb shellcheck strace valgrind lua-check)
-# What reads metrics-port.
-packages_test+=(prometheus prometheus-redis-exporter python3-prometheus-client chromium iproute2)
-# What `./dev bench` compares with.
-packages_bench=(haproxy nutcracker etcd-server)
-# What `./dev package` makes the manual pages with.
-packages_package=(help2man)
-# For the playbooks and their test hosts.
-packages_ansible=(ansible-core ansible-lint ansible-mitogen mmdebstrap dpkg-dev openssh-client iproute2)
-packages_backports_run=()
-packages_backports_test=(valkey-server valkey-tools)
-# The metadata service needs a consensus library newer than the one of plain bookworm.
-packages_raft_least=0.22
-if [ -f raft/CMakeLists.txt ]; then
-    packages_backports_run+=(libraft-dev)
-else
-    packages_backports_test+=(libraft-dev)
-fi
+# GCC needs make to run link-time optimization in parallel.
+packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
+    libssl-dev liblua5.1-0-dev libraft-dev redis-server redis-tools)
+packages_test=("${packages_run[@]}" libcmocka-dev python3-pytest python3-pytest-xdist python3-pytest-timeout
+    python3-redis openssl)
+packages_format=(clang-format)
+packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-dev)
+# CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
+packages_package=("${packages_run[@]}" dpkg-dev file)
+packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
+    valkey-server valkey-tools
+    # Checkers and debugging tools
+    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck strace valgrind
+    # Client libraries and frameworks
+    nodejs npm php-cli php-illuminate-cache php-illuminate-redis php-redis php-symfony-lock php-symfony-redis-messenger
+    python3 python3-celery python3-django-redis python3-flask python3-flask-session python3-kombu python3-rq ruby-sidekiq
+    # Consumers of the metrics and the status page
+    chromium prometheus prometheus-redis-exporter python3-prometheus-client
+    # Playbooks and their test hosts
+    ansible-core ansible-lint ansible-mitogen iproute2 mmdebstrap openssh-client)
+packages_bench=("${packages_ci[@]}" etcd-server haproxy nutcracker)
 
-policy_file=/usr/sbin/policy-rc.d
-policy_saved=/usr/sbin/policy-rc.d.keyway-saved
+# On Debian 12, these packages come from bookworm-backports.
+packages_backported=(libraft-dev valkey-server valkey-tools)
+packages_raft_minimum=0.22
+# These packages start a service when they are installed.
+packages_services=(redis-server valkey-server prometheus prometheus-redis-exporter etcd-server haproxy nutcracker)
+
+packages_os_release=/etc/os-release
+packages_backports_file=/etc/apt/sources.list.d/keyway-backports.sources
+packages_policy_file=/usr/sbin/policy-rc.d
 
 packages_die() {
     printf 'dev: %s\n' "$*" >&2
     exit 1
 }
 
-# The name of the compiler's runtime library, which carries the version that the release's `clang` has. With "installed"
-# by the clang that is here, else by the one that apt would install.
-packages_clang_runtime() {
-    local version
-    if [ "${1:-}" = installed ]; then
-        # shellcheck disable=SC2016  # dpkg's own placeholder
-        version=$(dpkg-query -W -f='${Version}' clang 2>/dev/null) || return 0
-    else
-        version=$(apt-cache policy clang | sed -n 's/^ *Candidate: //p')
+# ---- Systems without apt
+
+# packages_need_program PROGRAM [ALTERNATIVE]: prints PROGRAM unless one of the two is on the PATH.
+packages_need_program() {
+    command -v "$1" >/dev/null || command -v "${2:-$1}" >/dev/null || echo "$1"
+}
+
+# packages_need_library DESCRIPTION MODULE...: prints DESCRIPTION unless pkg-config finds one of the modules.
+packages_need_library() {
+    local module
+    if ! command -v pkg-config >/dev/null; then
+        echo "$1 (cannot be checked without pkg-config)"
+        return
     fi
-    version=${version#*:}
+    for module in "${@:2}"; do
+        pkg-config --exists "$module" && return
+    done
+    echo "$1 (development files)"
+}
+
+packages_need_python() {
+    python3 -c "import $2" 2>/dev/null || echo "$1 (Python package)"
+}
+
+# Prints the upstream name of a Debian package if the system lacks its contents. Packages that are optional or used
+# only by individual tests are not checked. The library versions match cmake/dependencies.cmake.
+packages_probe() {
+    case $1 in
+        gcc | make | cmake | pkg-config | openssl | clang | clang-format | clang-tidy | file) packages_need_program "$1" ;;
+        ninja-build) packages_need_program ninja ;;
+        dpkg-dev) packages_need_program dpkg-shlibdeps ;;
+        redis-server) packages_need_program redis-server valkey-server ;;
+        redis-tools) packages_need_program redis-cli valkey-cli ;;
+        libuv1-dev) packages_need_library 'libuv 1.40 or later' 'libuv >= 1.40' ;;
+        libhiredis-dev) packages_need_library 'hiredis 0.14 or later' 'hiredis >= 0.14' ;;
+        libjemalloc-dev) packages_need_library jemalloc jemalloc ;;
+        libssl-dev) packages_need_library 'OpenSSL 3.0 or later' 'libssl >= 3.0' ;;
+        liblua5.1-0-dev) packages_need_library 'Lua 5.1' lua5.1 lua-5.1 lua51 ;;
+        libraft-dev) packages_need_library "libraft $packages_raft_minimum or later" "raft >= $packages_raft_minimum" ;;
+        libcmocka-dev) packages_need_library cmocka cmocka ;;
+        python3-pytest) packages_need_python pytest pytest ;;
+        python3-pytest-xdist) packages_need_python pytest-xdist xdist ;;
+        python3-pytest-timeout) packages_need_python pytest-timeout pytest_timeout ;;
+        python3-redis) packages_need_python redis redis ;;
+    esac
+}
+
+packages_report_missing() {
+    local package missing
+    missing=$(for package in "$@"; do packages_probe "$package"; done | sed 's/^/  /')
+    [ -z "$missing" ] || packages_die "the following dependencies are missing:
+$missing
+Install them with your package manager, then run this command again. See docs/building.md."
+}
+
+# ---- Debian and its derivatives
+
+# Prints the version of a package, or nothing if it is not installed.
+packages_installed_version() {
+    # shellcheck disable=SC2016  # dpkg expands these fields.
+    { dpkg-query -W -f='${db:Status-Status} ${Version}\n' "$1" 2>/dev/null || true; } | sed -n 's/^installed //p'
+}
+
+# Prints the version that apt would install, or nothing if there is none.
+packages_candidate_version() {
+    LC_ALL=C apt-cache policy "$1" | sed -n '/(none)/d; s/^ *Candidate: //p'
+}
+
+# packages_clang_runtime VERSION: prints the name of the sanitizer runtime package for that version of clang.
+packages_clang_runtime() {
+    local version=${1#*:}
     echo "libclang-rt-${version%%.*}-dev"
 }
 
-# Prints those of the arguments that are not installed, or too old.
+# Prints the arguments that are not installed or are too old.
 packages_missing() {
-    local package version
-    declare -A have=()
-    while read -r package version; do
-        have[${package%%:*}]=$version
-    done < <(dpkg-query -W -f='${Package} ${Version} ${db:Status-Status}\n' "$@" 2>/dev/null |
-        awk '$3 == "installed" { print $1, $2 }')
+    local package status version
+    local -A installed=()
+    # shellcheck disable=SC2016  # dpkg expands these fields.
+    while read -r package status version; do
+        [ "$status" != installed ] || installed[$package]=$version
+    done < <(dpkg-query -W -f='${Package} ${db:Status-Status} ${Version}\n' "$@" 2>/dev/null || true)
     for package in "$@"; do
-        version=${have[$package]:-}
+        version=${installed[$package]:-}
         case $package in
-            nodejs) [ -n "$version" ] || command -v node >/dev/null || echo "$package" ;;
-            npm) [ -n "$version" ] || command -v npm >/dev/null || echo "$package" ;; # other nodejs packages bring it
+            # Third-party Node.js packages include npm and conflict with Debian's.
+            nodejs) version+=$(command -v node || true) ;;
+            npm) version+=$(command -v npm || true) ;;
             libclang-rt-dev)
-                version=$(packages_clang_runtime installed)
-                [ -n "$version" ] && [ -z "$(packages_missing "$version")" ] || echo "$package"
+                version=$(packages_installed_version "$(packages_clang_runtime "$(packages_installed_version clang)")")
                 ;;
             libraft-dev)
-                if [ -z "$version" ] || dpkg --compare-versions "$version" lt "$packages_raft_least"; then
-                    echo "$package"
-                fi
+                # A libraft that was built from source also counts.
+                dpkg --compare-versions "${version:-0}" ge "$packages_raft_minimum" ||
+                    pkg-config --exists "raft >= $packages_raft_minimum" 2>/dev/null || echo "$package"
+                continue
                 ;;
-            *) [ -n "$version" ] || echo "$package" ;;
         esac
+        [ -n "$version" ] || echo "$package"
     done
 }
 
-# Runs a command as root. Its output goes to a log that is shown only if it fails.
+# Runs a command as root, and shows its output only if it fails.
 packages_root() {
-    local log=$packages_log
-    local sudo=()
+    local sudo=() output
     [ "$(id -u)" -eq 0 ] || sudo=(sudo)
-    if ! "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive "$@" >>"$log" 2>&1; then
-        tail -n 30 "$log" >&2
-        packages_die "this failed: $*"
+    if ! output=$("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive "$@" 2>&1); then
+        tail -n 30 <<<"$output" >&2
+        packages_die "command failed: $*"
     fi
 }
 
-# The Signed-By of a source entry "file:number" as apt names it; the archive's own keyring where it names none.
+# packages_write FILE MODE: writes standard input to FILE as root.
+packages_write() {
+    packages_root tee "$1"
+    packages_root chmod "$2" "$1"
+}
+
+packages_is_bookworm() {
+    grep -Eqs '^(VERSION|DEBIAN)_CODENAME="?bookworm' "$packages_os_release"
+}
+
+# With --no-release-info, apt reads only the configured sources, so this also works while the package lists are empty.
+packages_has_backports() {
+    local sources
+    # shellcheck disable=SC2016  # apt expands these fields.
+    sources=$(apt-get indextargets --no-release-info --format '$(RELEASE)|$(COMPONENT)' 'Created-By: Packages')
+    grep -qx 'bookworm-backports|main' <<<"$sources"
+}
+
+# packages_keyring FILE:NUMBER: prints the keyring of that apt source entry, by default the Debian archive keyring.
 packages_keyring() {
-    local file=${1%:*}
-    local number=${1##*:}
-    local keyring=
+    local file=${1%:*} number=${1##*:} keyring
     case $file in
         *.sources)
             keyring=$(grep -v '^#' "$file" | awk -v RS= -v n="$number" 'NR == n' |
@@ -103,98 +185,139 @@ packages_keyring() {
     echo "${keyring:-/usr/share/keyrings/debian-archive-keyring.gpg}"
 }
 
-# Adds bookworm-backports beside the machine's bookworm source, unless it is there. Elsewhere than on bookworm these
-# packages are in the release itself.
-packages_backports_enable() {
-    local codename entry uri source
-    # shellcheck source=/dev/null
-    codename=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
-    [ "$codename" = bookworm ] || return 0
-    # shellcheck disable=SC2016  # apt's own placeholders
-    entry=$(apt-get indextargets --format '$(RELEASE)|$(COMPONENT)|$(REPO_URI)|$(SOURCESENTRY)' 'Created-By: Packages')
-    if ! grep -q '^bookworm-backports|main|' <<<"$entry"; then
-        entry=$(grep '^bookworm|main|' <<<"$entry" | grep -v '|cdrom:' | head -n 1) || true
-        [ -n "$entry" ] || packages_die "apt has no bookworm source to derive bookworm-backports from"
-        IFS='|' read -r _ _ uri source <<<"$entry"
-        local text
-        text=$(printf 'Types: deb\nURIs: %s\nSuites: bookworm-backports\nComponents: main\nSigned-By: %s\n' \
-            "$uri" "$(packages_keyring "$source")")
-        # shellcheck disable=SC2016  # expanded by the inner shell
-        packages_root sh -c 'printf "%s\n" "$1" >/etc/apt/sources.list.d/keyway-backports.sources' sh "$text"
-    fi
-    packages_target=(-t bookworm-backports)
+# Adds bookworm-backports with the mirror and keyring of the system's Debian source. Requires current package lists.
+packages_add_backports() {
+    local entry uri source
+    # shellcheck disable=SC2016  # apt expands these fields.
+    entry=$(apt-get indextargets --format '$(REPO_URI)|$(SOURCESENTRY)' 'Created-By: Packages' 'Origin: Debian' \
+        'Codename: bookworm' 'Component: main' | sed '/^cdrom:/d')
+    [ -n "$entry" ] || packages_die "cannot add bookworm-backports, because apt has no Debian 12 mirror configured.
+Add the bookworm-backports source manually, then run this command again."
+    IFS='|' read -r uri source <<<"$entry"
+    packages_write "$packages_backports_file" 644 <<TEXT
+Types: deb
+URIs: $uri
+Suites: bookworm-backports
+Components: main
+Signed-By: $(packages_keyring "$source")
+TEXT
 }
 
-# While packages are unpacked, a policy that keeps the servers and proxies from being started and leaves every other service
-# to the policy that was there. An earlier run that was killed in between is cleared up first.
+# Fails with one message that lists every argument that apt cannot provide. Derivatives may lack some packages.
+packages_check_available() {
+    local package version unavailable=()
+    for package in "$@"; do
+        version=$(packages_candidate_version "$package")
+        if [ "$package" = libraft-dev ]; then
+            dpkg --compare-versions "${version:-0}" ge "$packages_raft_minimum" ||
+                unavailable+=("$package (>= $packages_raft_minimum)")
+        elif [ -z "$version" ]; then
+            unavailable+=("$package")
+        fi
+    done
+    [ ${#unavailable[@]} -eq 0 ] || packages_die "this system's apt sources do not provide: ${unavailable[*]}
+No packages were installed. Install the dependencies manually and set KEYWAY_NO_APT=1. See docs/building.md."
+}
+
+# Installs a temporary policy-rc.d that keeps the servers from starting. Other services follow the previous policy.
 packages_policy_set() {
-    packages_policy_restore
-    [ -e $policy_file ] && packages_root mv $policy_file $policy_saved
-    packages_root sh -c "cat >$policy_file && chmod 755 $policy_file" <<TEXT
+    local saved=$packages_policy_file.keyway-saved
+    packages_policy_restore # An earlier run may have been killed.
+    [ ! -e "$packages_policy_file" ] || packages_root mv "$packages_policy_file" "$saved"
+    packages_write "$packages_policy_file" 755 <<TEXT
 #!/bin/sh
-# Put here by Keyway's ./dev while it installs packages; goes again right after.
+# Temporary policy, in place only while Keyway's ./dev installs packages.
 for word in "\$@"; do
     case \$word in redis* | valkey* | haproxy* | nutcracker* | etcd* | prometheus*) exit 101 ;; esac
 done
-[ -x $policy_saved ] && exec $policy_saved "\$@"
+[ -x $saved ] && exec $saved "\$@"
 exit 0
 TEXT
 }
 
 packages_policy_restore() {
-    if [ -e $policy_saved ]; then
-        packages_root mv $policy_saved $policy_file
-    elif [ -e $policy_file ] && grep -q "Put here by Keyway" $policy_file; then
-        packages_root rm -f $policy_file
+    if [ -e "$packages_policy_file.keyway-saved" ]; then
+        packages_root mv "$packages_policy_file.keyway-saved" "$packages_policy_file"
+    elif grep -qs "Keyway's ./dev" "$packages_policy_file"; then
+        packages_root rm -f "$packages_policy_file"
     fi
 }
 
-# Installs; a service that was not on the machine before is switched off for the next boot as well.
-packages_install() {
-    local service
-    local fresh=()
-    for service in redis-server valkey-server prometheus prometheus-redis-exporter "${packages_bench[@]}"; do
-        [ -n "$(packages_missing "$service")" ] && fresh+=("$service")
+# Installs the given packages. Runs in a subshell so that its trap does not replace the caller's.
+packages_install() (
+    local package regular=() backported=() add_backports=false
+    for package in "$@"; do
+        if [[ " ${packages_backported[*]} " == *" $package "* ]] && packages_is_bookworm; then
+            backported+=("$package")
+        else
+            regular+=("$package")
+        fi
     done
-    packages_policy_set
-    trap packages_policy_restore EXIT
-    [ $# -eq 0 ] || packages_root apt-get install -y --no-install-recommends "$@"
-    [ ${#packages_late[@]} -eq 0 ] ||
-        packages_root apt-get install -y --no-install-recommends "${packages_target[@]}" "${packages_late[@]}"
-    packages_policy_restore
-    trap - EXIT
-    for service in "${fresh[@]}"; do
-        [ -z "$(packages_missing "$service")" ] && command -v systemctl >/dev/null &&
-            packages_root sh -c "systemctl disable ${service/#etcd-server/etcd}.service || true"
-    done
-    return 0
-}
+    [ ${#backported[@]} -eq 0 ] || packages_has_backports || add_backports=true
 
-packages_ensure() {
-    local wanted=("${packages_run[@]}")
-    local late=("${packages_backports_run[@]}")
-    [ "$1" != ansible ] || wanted+=("${packages_ansible[@]}")
-    [ "$1" != package ] || wanted+=("${packages_package[@]}")
-    if [ "$1" != run ] && [ "$1" != package ]; then
-        wanted+=("${packages_test[@]}")
-        late+=("${packages_backports_test[@]}")
-    fi
-    [ "$1" != bench ] || wanted+=("${packages_bench[@]}")
-    command -v dpkg-query >/dev/null || return 0 # not a Debian: CMake says what is missing
-    mapfile -t wanted < <(packages_missing "${wanted[@]}")
-    packages_late=()
-    [ ${#late[@]} -eq 0 ] || mapfile -t packages_late < <(packages_missing "${late[@]}")
-    [ $((${#wanted[@]} + ${#packages_late[@]})) -gt 0 ] || return 0
+    {
+        echo "Installing these packages and their dependencies with apt:"
+        echo "$*" | fold -s -w 100 | sed 's/^/  /; s/ $//'
+        if $add_backports; then
+            echo "Adding the bookworm-backports source (needed for ${backported[*]}):"
+            echo "  $packages_backports_file"
+        fi
+    } >&2
 
-    [ "$(id -u)" -eq 0 ] || command -v sudo >/dev/null ||
-        packages_die "missing, and there is no sudo to install them: ${wanted[*]} ${packages_late[*]}"
-    echo "Installing: ${wanted[*]} ${packages_late[*]}" >&2
-    packages_log=$(mktemp)
-    packages_target=()
-    [ ${#packages_late[@]} -eq 0 ] || packages_backports_enable
     packages_root apt-get update
-    packages_install "${wanted[@]/#libclang-rt-dev/$(packages_clang_runtime)}"
-    rm -f "$packages_log"
-    mapfile -t wanted < <(packages_missing "${wanted[@]}" "${packages_late[@]}")
-    [ ${#wanted[@]} -eq 0 ] || packages_die "apt did not install: ${wanted[*]}"
+    if $add_backports; then
+        packages_add_backports
+        packages_root apt-get update
+    fi
+    regular=("${regular[@]/#libclang-rt-dev/$(packages_clang_runtime "$(packages_candidate_version clang)")}")
+    packages_check_available "${regular[@]}"
+
+    trap packages_policy_restore EXIT
+    packages_policy_set
+    local install=(apt-get install -y --no-install-recommends)
+    [ ${#regular[@]} -eq 0 ] || packages_root "${install[@]}" "${regular[@]}"
+    [ ${#backported[@]} -eq 0 ] || packages_root "${install[@]}" -t bookworm-backports "${backported[@]}"
+
+    command -v systemctl >/dev/null || return 0
+    for package in "$@"; do
+        [[ " ${packages_services[*]} " == *" $package "* ]] || continue
+        packages_root sh -c "systemctl disable ${package/#etcd-server/etcd}.service || true"
+    done
+)
+
+# packages_list GROUP...: prints the packages of the groups, one per line.
+packages_list() {
+    local group packages=()
+    for group in "$@"; do
+        case $group in
+            run) packages+=("${packages_run[@]}") ;;
+            test) packages+=("${packages_test[@]}") ;;
+            format) packages+=("${packages_format[@]}") ;;
+            lint) packages+=("${packages_lint[@]}") ;;
+            package) packages+=("${packages_package[@]}") ;;
+            ci) packages+=("${packages_ci[@]}") ;;
+            bench) packages+=("${packages_bench[@]}") ;;
+            *) packages_die "unknown package group '$group'" ;;
+        esac
+    done
+    printf '%s\n' "${packages[@]}" | sort -u
+}
+
+# packages_ensure GROUP...: installs what the groups need. Exits on failure.
+packages_ensure() {
+    local list wanted missing
+    list=$(packages_list "$@") || exit 1
+    mapfile -t wanted <<<"$list"
+    if [ -n "${KEYWAY_NO_APT:-}" ] || ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then
+        packages_report_missing "${wanted[@]}"
+        return
+    fi
+
+    mapfile -t missing < <(packages_missing "${wanted[@]}")
+    [ ${#missing[@]} -gt 0 ] || return 0
+    [ "$(id -u)" -eq 0 ] || command -v sudo >/dev/null ||
+        packages_die "cannot install packages without sudo. Run this command as root, or install: ${missing[*]}"
+    packages_install "${missing[@]}" || exit 1
+    mapfile -t missing < <(packages_missing "${missing[@]}")
+    [ ${#missing[@]} -eq 0 ] || packages_die "these packages are still missing after the installation: ${missing[*]}"
 }
