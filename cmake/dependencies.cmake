@@ -1,24 +1,63 @@
-# Debian packages; `./dev build` installs what is missing.
-find_package(PkgConfig REQUIRED)
+# Finds the libraries, and reports all missing ones in a single error. Keep the versions in sync with
+# tests/tools/packages.sh and docs/building.md.
 find_package(Threads REQUIRED)
-pkg_check_modules(UV REQUIRED IMPORTED_TARGET libuv>=1.40)
-pkg_check_modules(HIREDIS REQUIRED IMPORTED_TARGET hiredis>=0.14)
-# TLS and digests; 3.0 is that of Debian 12.
-pkg_check_modules(CRYPTO REQUIRED IMPORTED_TARGET libssl>=3.0 libcrypto>=3.0)
-# Scripts of lock libraries, in the metadata service: the version that Redis has.
-pkg_check_modules(LUA REQUIRED IMPORTED_TARGET lua5.1)
-# Older ones lose acknowledged entries (docs/decisions/0007).
-pkg_check_modules(RAFT REQUIRED IMPORTED_TARGET raft>=0.22)
+find_package(PkgConfig QUIET)
 
-# jemalloc under everything, but not beside a sanitizer's own allocator.
+set(missing "")
+if(NOT PKG_CONFIG_FOUND)
+  string(APPEND missing "  pkg-config, which is needed to find the libraries below (Debian: pkg-config)\n")
+endif()
+
+# kw_require(PREFIX DESCRIPTION DEBIAN_PACKAGE MODULE...)
+# Defines PkgConfig::PREFIX from the first pkg-config module that exists, or adds the library to `missing`.
+macro(kw_require prefix description package)
+  if(PKG_CONFIG_FOUND)
+    pkg_search_module(${prefix} QUIET IMPORTED_TARGET ${ARGN})
+  endif()
+  if(NOT TARGET PkgConfig::${prefix})
+    string(APPEND missing "  ${description} (Debian: ${package})\n")
+  endif()
+endmacro()
+
+kw_require(UV "libuv 1.40 or later" libuv1-dev libuv>=1.40)
+kw_require(HIREDIS "hiredis 0.14 or later" libhiredis-dev hiredis>=0.14)
+kw_require(CRYPTO "OpenSSL 3.0 or later" libssl-dev openssl>=3.0)
+# The metadata service runs the scripts of lock libraries, so it needs the same Lua version as Redis.
+kw_require(LUA "Lua 5.1" liblua5.1-0-dev lua5.1 lua-5.1 lua51)
+# Sanitizers provide their own allocator.
 if(NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
-  pkg_check_modules(JEMALLOC REQUIRED IMPORTED_TARGET jemalloc)
+  kw_require(JEMALLOC jemalloc libjemalloc-dev jemalloc)
 endif()
 if(KEYWAY_TESTS)
-  pkg_check_modules(CMOCKA REQUIRED IMPORTED_TARGET cmocka)
+  kw_require(CMOCKA "cmocka, for the tests" libcmocka-dev cmocka)
 endif()
 
-# Only the libraries that are no shared ones of one name in all releases; liblz4 is what libraft needs.
+# Versions of libraft before 0.22 can lose acknowledged entries (docs/decisions/0007).
+string(TOUPPER "${KEYWAY_META}" meta)
+if(KEYWAY_TESTS OR KEYWAY_FUZZ OR KEYWAY_PORTABLE)
+  if(NOT meta)
+    message(FATAL_ERROR "KEYWAY_TESTS, KEYWAY_FUZZ and KEYWAY_PORTABLE need keyway-meta. Set KEYWAY_META to ON or AUTO.")
+  endif()
+  set(meta ON)
+endif()
+if(meta STREQUAL "AUTO")
+  if(PKG_CONFIG_FOUND)
+    pkg_search_module(RAFT QUIET IMPORTED_TARGET raft>=0.22)
+  endif()
+elseif(meta)
+  kw_require(RAFT "libraft 0.22 or later, for keyway-meta" "libraft-dev, from backports on Debian 12" raft>=0.22)
+endif()
+
+if(missing)
+  message(FATAL_ERROR "The following dependencies are missing or too old:\n${missing}"
+    "Install them, including their development files, then run CMake again. See docs/building.md.")
+endif()
+if(meta STREQUAL "AUTO" AND NOT TARGET PkgConfig::RAFT)
+  message(NOTICE "keyway-meta will not be built, because libraft 0.22 or later was not found.\n"
+    "keyway-proxy and keyway-cli do not need it. See docs/building.md.")
+endif()
+
+# The sonames of hiredis and libraft differ between Debian releases, so the packages link them statically.
 if(KEYWAY_PORTABLE)
   set_target_properties(PkgConfig::HIREDIS PROPERTIES INTERFACE_LINK_LIBRARIES "-l:libhiredis.a")
   set_target_properties(PkgConfig::RAFT PROPERTIES INTERFACE_LINK_LIBRARIES "-l:libraft.a;-l:liblz4.so.1;PkgConfig::UV")

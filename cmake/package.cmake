@@ -1,38 +1,12 @@
-# The three .deb packages: `./dev package`. One build serves Debian 12 and 13 (KEYWAY_PORTABLE).
-set(KEYWAY_PACKAGE_FILES ${PROJECT_SOURCE_DIR}/cmake/package)
+# The three Debian packages that `./dev package` builds. Packages built on Debian 12 also run on Debian 13.
 
-install(TARGETS keyway-proxy RUNTIME DESTINATION bin COMPONENT keyway-proxy)
-install(TARGETS keyway-meta RUNTIME DESTINATION bin COMPONENT keyway-meta)
-install(TARGETS keyway-cli RUNTIME DESTINATION bin COMPONENT keyway-cli)
-foreach(name keyway-proxy keyway-meta)
-  install(DIRECTORY ${KEYWAY_PACKAGE_FILES}/monitoring/ DESTINATION share/${name} COMPONENT ${name})
-endforeach()
-# The program writes its own completion, so that both are of one version.
-install(CODE [[
-  set(folder "$ENV{DESTDIR}${CMAKE_INSTALL_PREFIX}/share/bash-completion/completions")
-  file(MAKE_DIRECTORY "${folder}")
-  execute_process(
-    COMMAND "$ENV{DESTDIR}${CMAKE_INSTALL_PREFIX}/bin/keyway-cli" completion bash
-    OUTPUT_FILE "${folder}/keyway-cli" COMMAND_ERROR_IS_FATAL ANY)
-]] COMPONENT keyway-cli)
+# The default is a placeholder in a reserved domain, because the project has no contact address yet.
+set(KEYWAY_MAINTAINER "Keyway developers <keyway@example.org>" CACHE STRING "Maintainer of the Debian packages")
 
-if(NOT KEYWAY_PORTABLE)
-  return()
-endif()
-
-add_custom_command(OUTPUT ${CMAKE_BINARY_DIR}/man/made
-  COMMAND ${KEYWAY_PACKAGE_FILES}/man.sh ${CMAKE_RUNTIME_OUTPUT_DIRECTORY} ${CMAKE_BINARY_DIR}/man
-  COMMAND ${CMAKE_COMMAND} -E touch ${CMAKE_BINARY_DIR}/man/made
-  DEPENDS keyway-proxy keyway-meta keyway-cli ${KEYWAY_PACKAGE_FILES}/man.sh)
-add_custom_target(manual ALL DEPENDS ${CMAKE_BINARY_DIR}/man/made)
-install(FILES ${CMAKE_BINARY_DIR}/man/man1/keyway-cli.1.gz DESTINATION share/man/man1 COMPONENT keyway-cli)
-
-# kw_service(name conf state): a package with a service: its unit, configuration and maintainer scripts.
-function(kw_service NAME CONF STATE)
-  install(FILES ${KEYWAY_PACKAGE_FILES}/${NAME}.service DESTINATION /lib/systemd/system COMPONENT ${NAME})
-  install(FILES ${KEYWAY_PACKAGE_FILES}/${CONF} DESTINATION /etc/keyway COMPONENT ${NAME})
-  install(FILES ${CMAKE_BINARY_DIR}/man/man8/${NAME}.8.gz DESTINATION share/man/man8 COMPONENT ${NAME})
-  set(control ${CMAKE_BINARY_DIR}/control/${NAME})
+# kw_package_service(NAME CONFIG_FILE STATE_DIR)
+# Adds the maintainer scripts for a service. Purging the package removes STATE_DIR.
+function(kw_package_service NAME CONF STATE)
+  set(control ${PROJECT_BINARY_DIR}/control/${NAME})
   foreach(script postinst prerm postrm)
     configure_file(${KEYWAY_PACKAGE_FILES}/${script}.in ${control}/${script} @ONLY
       FILE_PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)
@@ -44,35 +18,40 @@ function(kw_service NAME CONF STATE)
   set(CPACK_DEBIAN_${upper}_PACKAGE_DEPENDS "adduser" PARENT_SCOPE)
 endfunction()
 
-kw_service(keyway-proxy proxy.conf "")
-kw_service(keyway-meta meta.conf /var/lib/keyway)
+kw_package_service(keyway-proxy proxy.conf "")
+kw_package_service(keyway-meta meta.conf /var/lib/keyway)
 
-foreach(name keyway-proxy keyway-meta keyway-cli)
-  install(FILES ${PROJECT_SOURCE_DIR}/CHANGELOG.md DESTINATION share/doc/${name} COMPONENT ${name})
+# Debian requires a changelog in its own format. string(TIMESTAMP) honors SOURCE_DATE_EPOCH.
+string(TIMESTAMP DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)
+set(CPACK_COMPONENTS_ALL keyway-proxy keyway-meta keyway-cli)
+foreach(NAME ${CPACK_COMPONENTS_ALL})
+  set(changelog ${PROJECT_BINARY_DIR}/doc/${NAME}/changelog)
+  configure_file(${KEYWAY_PACKAGE_FILES}/changelog.in ${changelog} @ONLY)
+  execute_process(COMMAND gzip -9nf ${changelog} COMMAND_ERROR_IS_FATAL ANY)
+  install(FILES ${changelog}.gz ${PROJECT_SOURCE_DIR}/CHANGELOG.md DESTINATION share/doc/${NAME} COMPONENT ${NAME})
+  string(TOUPPER ${NAME} upper)
+  set(CPACK_DEBIAN_${upper}_PACKAGE_NAME ${NAME})
 endforeach()
 
 set(CPACK_GENERATOR DEB)
 set(CPACK_DEB_COMPONENT_INSTALL ON)
-set(CPACK_COMPONENTS_ALL keyway-proxy keyway-meta keyway-cli)
 set(CPACK_PACKAGING_INSTALL_PREFIX /usr)
-set(CPACK_PACKAGE_CONTACT "Keyway <keyway@localhost>")
+set(CPACK_PACKAGE_CONTACT "${KEYWAY_MAINTAINER}")
 set(CPACK_STRIP_FILES ON)
 set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION database)
 set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 set(CPACK_DEBIAN_DEBUGINFO_PACKAGE OFF)
-foreach(name proxy meta cli)
-  string(TOUPPER ${name} upper)
-  set(CPACK_DEBIAN_KEYWAY-${upper}_PACKAGE_NAME keyway-${name})
-endforeach()
-set(CPACK_COMPONENT_KEYWAY-PROXY_DESCRIPTION "One Redis endpoint in front of many shards
-Applications keep their ordinary client; the proxy routes each key to the
-stock Redis or Valkey node that has it.")
-set(CPACK_COMPONENT_KEYWAY-META_DESCRIPTION "Metadata service of Keyway
-Three or five of these nodes agree by Raft on who owns which slot, replace a
-dead primary within 0.3 s, and grant locks.")
-set(CPACK_COMPONENT_KEYWAY-CLI_DESCRIPTION "Runs a Keyway cluster and looks into it
-Adds and removes shards, moves slots, imports a live Redis, and says what is
-wrong and what to type.")
+# The first line of each description is the synopsis. An empty summary keeps CPack from inserting its own.
+set(CPACK_PACKAGE_DESCRIPTION_SUMMARY "")
+set(CPACK_DEBIAN_KEYWAY-PROXY_DESCRIPTION "proxy that presents a Redis Cluster as a single server
+Applications connect to Keyway with a standalone Redis client. The proxy
+routes each command to the Redis or Valkey shard that stores its keys.")
+set(CPACK_DEBIAN_KEYWAY-META_DESCRIPTION "metadata service for Keyway clusters
+Three or five metadata nodes use Raft to agree on slot ownership. They handle
+failover, resharding and distributed locks.")
+set(CPACK_DEBIAN_KEYWAY-CLI_DESCRIPTION "command-line tool to manage Keyway clusters
+Adds and removes shards, migrates slots, imports data from a running Redis
+server, and diagnoses problems.")
 include(CPack)

@@ -1,31 +1,70 @@
 #!/bin/sh
 #
-# man.sh BIN FOLDER: writes the manual pages from what the programs in BIN say of themselves. That of keyway-cli has the
-# help of each of its commands.
+# Usage: man.sh PROGRAM OUTPUT
+# Generates a man page from the program's --help output. Needs only POSIX tools.
 set -eu
-bin=$1
-folder=$2
-mkdir -p "$folder/man1" "$folder/man8"
+program=$1
+output=$2
+name=${program##*/}
+
+# Escapes backslashes, hyphens, and leading characters that roff would interpret as a request.
+escape() {
+    sed "s/\\\\/\\\\e/g; s/-/\\\\-/g; s/^[.']/\\\\\\&&/"
+}
+
+# header SECTION SUMMARY
+header() {
+    version=$("$program" --version)
+    printf '.TH %s %s "" "%s" "Keyway Manual"\n' "$(echo "$name" | tr '[:lower:]' '[:upper:]')" "$1" "$version"
+    printf '.ad l\n.nh\n.SH NAME\n%s \\- %s\n' "$name" "$2"
+}
+
+# The help of a service has usage lines, an empty line, and then the options, each followed by an indented description.
+service_help() {
+    help=$("$program" --help)
+    printf '%s\n' "$help" | escape | awk '
+        BEGIN { print ".SH SYNOPSIS" }
+        /^$/ { print (options++ ? ".PP" : ".SH OPTIONS"); next }
+        !options { print; print ".br"; next }
+        /^  \\-/ { print ".TP"; print "\\fB" substr($0, 3) "\\fR"; next }
+        { sub(/^ +/, "\\\\\\&"); print }'
+}
+
+# Prints the help of keyway-cli or one of its commands, keeping the line breaks and columns.
+cli_help() {
+    help=$("$program" "$@" --help)
+    printf '%s\n' "$help" | escape | awk '/^$/ { print ".PP"; next } { print; print ".br" }'
+}
 
 page() {
-    help2man --no-info --section="$2" --name="$3" --include="$4" "$bin/$1" | gzip -9n >"$folder/man$2/$1.$2.gz"
+    case $name in
+        keyway-proxy)
+            header 8 'proxy that presents a Redis Cluster as a single server'
+            service_help
+            printf '.SH FILES\n.TP\n.I /etc/keyway/proxy.conf\nConfiguration file of the systemd service.\n'
+            printf '.SH SEE ALSO\n.BR keyway\\-cli (1),\n.BR keyway\\-meta (8)\n'
+            ;;
+        keyway-meta)
+            header 8 'metadata service for Keyway clusters'
+            service_help
+            printf '.SH FILES\n.TP\n.I /etc/keyway/meta.conf\nConfiguration file of the systemd service.\n'
+            printf '.TP\n.I /var/lib/keyway\nData directory of the systemd service.\n'
+            printf '.SH SEE ALSO\n.BR keyway\\-cli (1),\n.BR keyway\\-proxy (8)\n'
+            ;;
+        keyway-cli)
+            header 1 'manage and inspect a Keyway cluster'
+            echo '.SH DESCRIPTION'
+            cli_help
+            echo '.SH COMMANDS'
+            for command in $("$program" --help | awk '/^  [a-z]/ && $1 != "help" && $1 != "completion" { print $1 }'); do
+                echo ".SS $command"
+                cli_help "$command"
+            done
+            printf '.SH SEE ALSO\n.BR keyway\\-meta (8),\n.BR keyway\\-proxy (8)\n'
+            ;;
+    esac
 }
 
-commands() {
-    "$bin/keyway-cli" --help | awk '/^  [a-z]/ { print $1 }' | while read -r command; do
-        case $command in help | completion) continue ;; esac
-        printf '[%s]\n.nf\n' "$command"
-        # A line that begins with a dot or a quote would be taken for a request to the formatter.
-        "$bin/keyway-cli" "$command" --help | sed 's/\\/\\e/g; s/-/\\-/g; s/^[.'"'"']/\\\&&/'
-        printf '.fi\n'
-    done
-}
-
-more=$(mktemp)
-trap 'rm -f "$more"' EXIT
-printf '[FILES]\n.I /etc/keyway/proxy.conf\n' >"$more"
-page keyway-proxy 8 'one Redis endpoint in front of many shards' "$more"
-printf '[FILES]\n.I /etc/keyway/meta.conf\n\n.I /var/lib/keyway\n' >"$more"
-page keyway-meta 8 'a node of the metadata service of Keyway' "$more"
-commands >"$more"
-page keyway-cli 1 'runs a Keyway cluster and looks into it' "$more"
+mkdir -p "$(dirname "$output")"
+page >"$output.tmp"
+mv "$output.tmp" "$output"

@@ -1,0 +1,49 @@
+"""Checks the Debian packages in build-package/packages. Run `./dev package` first."""
+
+import pathlib
+import subprocess
+
+import pytest
+
+pytestmark = pytest.mark.packages
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+
+# Besides the program and its changelog. The Ansible roles depend on these paths.
+FILES = {
+    "keyway-proxy": [
+        "/etc/keyway/proxy.conf",
+        "/lib/systemd/system/keyway-proxy.service",
+        "/usr/share/keyway-proxy/alerts.yml",
+        "/usr/share/man/man8/keyway-proxy.8.gz",
+    ],
+    "keyway-meta": [
+        "/etc/keyway/meta.conf",
+        "/lib/systemd/system/keyway-meta.service",
+        "/usr/share/keyway-meta/alerts.yml",
+        "/usr/share/man/man8/keyway-meta.8.gz",
+    ],
+    "keyway-cli": ["/usr/share/bash-completion/completions/keyway-cli", "/usr/share/man/man1/keyway-cli.1.gz"],
+}
+
+
+def package(name):
+    found = list((ROOT / "build-package/packages").glob(f"{name}_*.deb"))
+    assert len(found) == 1, f"expected one {name} package; run ./dev package"
+    return found[0]
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_contents(name):
+    listing = subprocess.run(["dpkg-deb", "--contents", package(name)], check=True, capture_output=True, text=True).stdout
+    paths = {line.split()[-1][1:] for line in listing.splitlines()}
+    assert {f"/usr/bin/{name}", f"/usr/share/doc/{name}/changelog.gz", *FILES[name]} <= paths
+
+
+def test_lintian_reports_no_errors():
+    command = ["lintian", "--no-cfg", "--no-override", "--fail-on", "none", *map(package, FILES)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    errors = [line for line in result.stdout.splitlines() if line.startswith("E:")]
+    # The project has no license yet. Remove this exception when it has one.
+    assert [line for line in errors if "no-copyright-file" not in line] == []
