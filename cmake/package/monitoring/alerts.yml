@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: name this file under rule_files. They take each `job` for one cluster.
+# Prometheus alert rules. List this file under rule_files. The rules treat each `job` as one cluster.
 groups:
   - name: keyway
     rules:
@@ -8,15 +8,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "The process has ended, cannot be reached, or has another password. See its log."
+          description: "The process exited, is unreachable, or rejected the scrape password. Check its log."
 
       - alert: KeywayCertificateExpiring
         expr: keyway_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace the file and reload the service; no client is dropped."
+          summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the certificate and reload the service. Clients stay connected."
 
   - name: keyway-proxy
     rules:
@@ -34,8 +34,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the commands at {{ $labels.instance }} fail"
-          description: "These errors come from the cluster, not from applications. The proxy's log names the node."
+          summary: "{{ $value | humanizePercentage }} of commands on {{ $labels.instance }} are failing"
+          description: "These errors come from the cluster, not from applications. Check the proxy's log to find the node."
 
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0
@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Redis node {{ $labels.node }} is down for at least one proxy"
-          description: "Start it, or remove it from the cluster."
+          description: "Restart the node, or remove it from the cluster."
 
       - alert: KeywayReplicationBroken
         expr: max by (job, node) (keyway_node_replication_up) == 0
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replica {{ $labels.node }} has no link to its primary"
-          description: "It could not take over without loss. See its log."
+          description: "A failover to this replica would lose data. Check its log."
 
       - alert: KeywayReplicaBehind
         expr: min by (job, node) (keyway_node_replication_lag_bytes) > 16 * 1024 * 1024
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replica {{ $labels.node }} is {{ $value | humanize1024 }}B behind"
-          description: "A failover would lose that much. Look at its network and processor."
+          description: "A failover would lose the unreplicated writes. Check the replica's network and CPU."
 
       - alert: KeywayNodeMemoryHigh
         expr: max by (job, node) (keyway_node_memory_bytes / (keyway_node_max_memory_bytes > 0)) > 0.9
@@ -67,14 +67,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} uses {{ $value | humanizePercentage }} of its maxmemory"
-          description: "Normal for a cache that evicts. Otherwise run keyway-cli bigkeys, or add a shard."
+          description: "This is normal for a cache with eviction enabled. Otherwise run keyway-cli bigkeys, or add a shard."
 
       - alert: KeywayShardSlow
         expr: histogram_quantile(0.99, sum by (job, shard, le) (rate(keyway_node_request_duration_seconds_bucket[5m]))) > 0.05
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The p99 of shard {{ $labels.shard }} is {{ $value | humanizeDuration }}"
+          summary: "The p99 latency of shard {{ $labels.shard }} is {{ $value | humanizeDuration }}"
           description: "See the slow commands and hot keys on the status page."
 
       - alert: KeywayWorkerSaturated
@@ -82,7 +82,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A worker of {{ $labels.instance }} has no processor time left"
+          summary: "A worker on {{ $labels.instance }} is using over 90% of a CPU core"
           description: "Add workers or proxies."
 
       - alert: KeywayClientsNearLimit
@@ -90,24 +90,24 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
-          description: "See CLIENT LIST; raise maxclients, or set a timeout."
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of maxclients"
+          description: "Check CLIENT LIST, then raise maxclients or set an idle timeout."
 
       - alert: KeywayAuthFailures
         expr: rate(keyway_auth_failures_total[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Logins keep failing at {{ $labels.instance }}"
-          description: "ACL LOG shows from where."
+          summary: "Authentication keeps failing on {{ $labels.instance }}"
+          description: "Run ACL LOG to identify the clients."
 
       - alert: KeywayMetadataUnreachable
         expr: keyway_metadata_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reaches no leader of the metadata service"
-          description: "Data is still served, locks are not. Run keyway-cli status."
+          summary: "{{ $labels.instance }} cannot reach the metadata service leader"
+          description: "Data is still served, but locks are unavailable. Run keyway-cli status."
 
   - name: keyway-meta
     rules:
@@ -117,7 +117,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The metadata service has no leader"
-          description: "More than half of its nodes must run and reach each other."
+          description: "A majority of the metadata nodes must be running and able to reach each other."
 
       - alert: KeywayMetaMemberDown
         expr: keyway_meta_members_connected < keyway_meta_members and keyway_meta_is_leader == 1
@@ -125,7 +125,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The leader reaches only {{ $value }} metadata nodes"
-          description: "keyway-cli status shows which one is missing."
+          description: "Run keyway-cli status to find the unreachable node."
 
       - alert: KeywayMetaElections
         expr: max by (job) (changes(keyway_meta_term[15m])) > 4
@@ -140,8 +140,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Commits take {{ $value | humanizeDuration }} at {{ $labels.instance }}"
-          description: "Locks and failovers wait for them. Give the data folders faster disks."
+          summary: "Commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          description: "Slow commits delay locks and failovers. Move the data directories to faster disks."
 
       - alert: KeywayMetaDiskLow
         expr: keyway_meta_disk_free_bytes < 1024 * 1024 * 1024
@@ -149,15 +149,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
-          description: "Make room for its data folder."
+          description: "Free up space on the disk that holds its data directory."
 
       - alert: KeywayClusterAtRisk
         expr: max by (job) (keyway_meta_warnings) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The next failure of a node may lose data or service"
-          description: "keyway-cli status says why, and what to do."
+          summary: "The next node failure may cause data loss or an outage"
+          description: "Run keyway-cli status for the cause and the fix."
 
       - alert: KeywaySlotMoveStalled
         expr: max by (job) (keyway_meta_slots_to_move > 0 and changes(keyway_meta_slots_to_move[30m]) == 0)
@@ -165,4 +165,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} slots are waiting to move"
-          description: "keyway-cli ops shows whether the move is paused, or what it waits for."
+          description: "Run keyway-cli ops to see whether the migration is paused or blocked."
