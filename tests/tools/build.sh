@@ -35,15 +35,13 @@ build_all() {
     build_configure "$@" && ninja -C "$1" --quiet >&2
 }
 
-# The release programs alone, in build/. Unit tests are configured where their library is there, so that `./dev test`
-# finds a folder that it need not make anew.
+# Builds only the programs, in build/. A new directory is configured like that of `./dev test` if cmocka is installed, so
+# that both commands share their objects.
 build_programs() {
-    local programs
     if [ ! -f build/build.ninja ]; then
-        local tests=OFF
-        pkg-config --exists cmocka && tests=ON
-        build_configure build -DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=$tests || return 1
+        local options=(-DCMAKE_C_COMPILER=gcc)
+        if pkg-config --exists cmocka; then options+=(-DKEYWAY_TESTS=ON); fi
+        build_configure build "${options[@]}" -DKEYWAY_META=ON || return 1
     fi
-    mapfile -t programs < <(ninja -C build -t targets all | sed -n 's/^\(keyway-[a-z]*\): phony$/\1/p')
-    ninja -C build --quiet "${programs[@]}" >&2
+    ninja -C build --quiet keyway-proxy keyway-meta keyway-cli >&2
 }
