@@ -496,8 +496,9 @@ class Live(harness.ProxyTest):
             same = self.start_proxy(dict(self.directives, **({"family": family} if family else {})))
             with same.client() as c:
                 self.assertEqual(self.names(c), ["l"])
-        with self.assertRaisesRegex(AssertionError, "only here: 'family rq {rq}:\\*'; only there: 'family l limiter"):
-            self.start_proxy(dict(self.directives, family=FAMILIES[3:5]))
+        different = harness.Proxy(self.cluster, dict(self.directives, family=FAMILIES[3:5]), wait=False)
+        self.assertEqual(different.wait(), 1)
+        self.assertRegex(different.log(), "only here: 'family rq {rq}:\\*'; only there: 'family l limiter")
 
     def test_a_proxy_that_does_not_answer(self):
         """Its clients are served by the old names, or will be: so these stay."""
