@@ -99,7 +99,7 @@ for (const { name, bull, connection } of variants) {
     const delayed = await makeQueue('delayed');
     const began = Date.now();
     const order = [];
-    await delayed.addBulk([90, 30, 60].map((delay) => ({ name: 'd', data: { delay }, opts: { delay } })));
+    await delayed.addBulk([90, 30, 60].map((delay) => ({ name: 'd', data: { delay }, opts: { delay, timestamp: began } })));
     assert.equal((await counts(delayed, 'delayed')).delayed, 3);
     await makeWorker('delayed', async (job) => order.push([job.data.delay, Date.now() - began]));
     await until(() => order.length === 3, 'the delayed jobs');

@@ -101,11 +101,12 @@ class FlaskSessions(unittest.TestCase):
         self.assertEqual(browser.post("/basket/sugar").text, "tea,milk,sugar")
 
     def test_expiry(self):
-        app = make_app(self.r, datetime.timedelta(seconds=3))
+        app = make_app(self.r, datetime.timedelta(seconds=60))
         browser = app.test_client()
         browser.post("/login/cat")
         (key,) = self.kept()
-        self.assertTrue(0 < self.r.pttl(key) <= 3000)
+        self.assertTrue(0 < self.r.pttl(key) <= 60000)
+        self.r.pexpire(key, 1)
         support.wait_until(lambda: not self.r.exists(key), "the session to expire")
         self.assertEqual(browser.get("/me").text, "nobody")
 

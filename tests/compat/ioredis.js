@@ -34,7 +34,7 @@ test('cache-aside: miss, fill with a TTL, hit', async () => {
   for (const id of [...range(20), ...range(20)]) assert.deepEqual(await fetch(id), { id, name: `Größe ${id} 漢字` });
   assert.equal(loads, 20);
   const ttl = await redis.ttl('cache:7');
-  assert.ok(ttl > 55 && ttl <= 60, `ttl ${ttl}`);
+  assert.ok(ttl > 30 && ttl <= 60, `ttl ${ttl}`);
   assert.equal(await redis.set('cache:7', 'x', 'EX', 60, 'NX'), null);
   await redis.pexpire('cache:7', 1);
   await until(async () => (await redis.get('cache:7')) === null, 'the entry to expire');

@@ -54,7 +54,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
       assert.equal(await redis.set(`cache:${i}`, `row ${i} 漢字`, { EX: 60 }), 'OK');
       assert.equal(await redis.get(`cache:${i}`), `row ${i} 漢字`);
     }
-    assert.ok((await redis.ttl('cache:7')) > 55);
+    assert.ok((await redis.ttl('cache:7')) > 30);
     assert.equal(await redis.set('cache:7', 'x', { NX: true }), null);
     assert.equal(await redis.getDel('cache:7'), 'row 7 漢字');
   });

@@ -43,13 +43,17 @@ for (const { name, connect } of clients) {
   });
 
   test(`${name}: points, penalty, reward, delete, set, and the window that ends`, async () => {
-    const limiter = new RateLimiterRedis({ ...(await connect()), points: 10, duration: 2, keyPrefix: keyPrefix('points') });
+    const store = await connect();
+    const limiter = new RateLimiterRedis({ ...store, points: 10, duration: 60, keyPrefix: keyPrefix('points') });
     assert.equal((await limiter.consume('a', 4)).remainingPoints, 6);
     assert.equal((await limiter.penalty('a', 3)).consumedPoints, 7);
     assert.equal((await limiter.reward('a', 2)).consumedPoints, 5);
     assert.equal((await limiter.consume('a', 5)).remainingPoints, 0);
     const refused = await limiter.consume('a').catch((e) => e);
-    assert.ok(refused instanceof RateLimiterRes && refused.msBeforeNext > 0 && refused.msBeforeNext <= 2000);
+    assert.ok(refused instanceof RateLimiterRes && refused.msBeforeNext > 0 && refused.msBeforeNext <= 60000);
+    // End the window early instead of waiting for it.
+    const { storeClient } = store;
+    await (storeClient.pExpire ?? storeClient.pexpire).call(storeClient, limiter.getKey('a'), 1);
     await until(async () => (await passed([limiter.consume('a', 0)])) === 1, 'the next window');
     assert.equal((await limiter.set('b', 9, 60)).consumedPoints, 9);
     assert.equal((await limiter.consume('b')).remainingPoints, 0);

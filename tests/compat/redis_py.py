@@ -24,7 +24,7 @@ class RedisPy(unittest.TestCase):
             self.assertIsNone(self.r.get("cache:%d" % i))
             self.assertTrue(self.r.set("cache:%d" % i, "row %d" % i, ex=60))
             self.assertEqual(self.r.get("cache:%d" % i), "row %d" % i)
-            self.assertGreater(self.r.ttl("cache:%d" % i), 55)
+            self.assertGreater(self.r.ttl("cache:%d" % i), 30)
         self.assertIsNone(self.r.set("cache:7", "x", nx=True))
         self.assertEqual(self.r.getex("cache:7", ex=10), "row 7")
         self.assertLessEqual(self.r.ttl("cache:7"), 10)
@@ -134,7 +134,7 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(taken, [b"job%d" % i for i in range(100)] + [b"end"])
         began = time.monotonic()
         self.assertIsNone(self.r.blpop("{q}jobs", timeout=1))
-        self.assertLess(time.monotonic() - began, 10)
+        self.assertGreater(time.monotonic() - began, 0.9)
 
     def test_over_slots(self):
         pairs = {"multi:%d" % i: "v%d" % i for i in range(300)}

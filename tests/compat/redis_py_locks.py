@@ -64,9 +64,13 @@ class Watch(Meeting):
             p.multi()
             p.set("{w}done", 1)
             self.assertRaises(redis.WatchError, p.execute)
-        self.r.set("{w}short", 1, px=1000)  # it must still be there when it is watched
         with self.r.pipeline() as p:
-            p.watch("{w}short")
+            for ttl_ms in (200, 2000, 15000):  # the key must outlive the WATCH, which takes longer on a busy host
+                p.reset()
+                self.r.set("{w}short", 1, px=ttl_ms)
+                p.watch("{w}short")
+                if p.exists("{w}short"):
+                    break
             support.wait_until(lambda: not self.r.exists("{w}short"), "the key to expire")
             p.multi()
             p.set("{w}done", 1)
