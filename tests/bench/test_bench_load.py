@@ -8,6 +8,8 @@ import os
 import subprocess
 import time
 
+import pytest
+
 import harness
 
 MB = 1024 * 1024
@@ -79,6 +81,8 @@ def measure(targets, words):
 
 
 class Generator(harness.ProxyTest):
+    NODE_TIMEOUT = 15000
+
     def setUp(self):
         self.cluster.flush()
         for node in self.cluster.nodes:
@@ -287,25 +291,26 @@ class Generator(harness.ProxyTest):
             self.assertGreaterEqual(result["seconds"], 0.29)
             self.assertLess(result["seconds"], time.monotonic() - began)
 
-    def check_rate(self, result, rate, stalls):
+    def check_rate(self, result, rate):
         """
         A second's worth of requests, never faster. It ends later only by what the latest reply took from when its request
         was due: the machine may stand still at the end of the second. Who falls behind steadily shows in the middle one.
         """
         self.assertLess(result["per_second"], rate * 1.1)
         self.assertLess(result["seconds"], 1.01 + result["max_us"] / 1e6)
-        self.assertLess(result["p50_us"], (0.05 * harness.TIME_SCALE + stalls.worst_s) * 1e6)
+        self.assertLess(result["p50_us"], 0.05 * harness.TIME_SCALE * 1e6)
 
+    @pytest.mark.timing
     def test_rate(self):
-        stalls = self.stalls()
         for targets, words in self.both():
             words = words + ["--workload", "set", "--rate"]
             for rate, length in ((400, ["--seconds", 1]), (2000, ["--seconds", 1]), (1000, ["--requests", 1000])):
                 result = measure(targets, words + [rate] + length)
                 self.check_result(result, rate)
-                self.check_rate(result, rate, stalls)
+                self.check_rate(result, rate)
             self.assertEqual(total(self.cluster.nodes, "set"), 400 + 2000 + 1000)
 
+    @pytest.mark.timing
     def test_no_coordinated_omission(self):
         """
         While a server stands still requests go on being due: a fifth of them waits for more than 100 ms. The run is so much

@@ -47,6 +47,7 @@ def read_digest(client, size):
 
 class BigValues(harness.ProxyTest):
     PRIMARIES = 2
+    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 1, "request-timeout": 30000}
     TEST_TIMEOUT = 300
 

@@ -11,6 +11,11 @@ import harness
 from harness import encode, parse_info, wait_until
 
 
+def cpu_seconds(proxy):
+    """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
+    return time.clock_gettime(~proxy.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+
+
 class Base(harness.ProxyTest):
     def blocked(self, count):
         wait_until(lambda: int(self.proxy.info("clients")["blocked_clients"]) == count, what="%d blocked clients" % count)
@@ -91,6 +96,7 @@ class Judged(harness.JudgedTest, Base):
 
 
 class Leaving(Base):
+    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def test_who_leaves_swallows_nothing(self):
@@ -120,7 +126,7 @@ class Leaving(Base):
 
     def test_who_waited_for_long_swallows_nothing_either(self):
         """Longer than the proxy waits for a node's silence; and then the node is busy when the client leaves."""
-        proxy = self.start_proxy({"request-timeout": 1000})
+        proxy = self.start_proxy({"request-timeout": 3000})  # must outlast the DEBUG SLEEP below on a busy host
         node = self.cluster.primary_of(0)
         key = self.cluster.key(0, "long")
         leaver, pusher = proxy.client(), proxy.client()
@@ -129,7 +135,7 @@ class Leaving(Base):
         began = time.monotonic()
         leaver.cmd("BLPOP", key, 0)
         wait_until(lambda: node.info("clients")["blocked_clients"] == "1", 10, "it to block")
-        wait_until(lambda: time.monotonic() > began + 2.5, 10 + 2.5, "more than twice request-timeout to go by")
+        wait_until(lambda: time.monotonic() > began + 6.5, 10 + 6.5, "more than twice request-timeout to go by")
         with node.client() as sleeper:
             sleeper.cmd("DEBUG", "SLEEP", "0.6")
             pusher.cmd("RPUSH", key, "kept")
@@ -210,17 +216,15 @@ class Leaving(Base):
         count = 300 if harness.SANITIZER else 2000
         p = self.client()
 
-        def latency():
-            samples = []
+        def cpu_per_request():
+            began = cpu_seconds(self.proxy)
             for i in range(500):
-                began = time.perf_counter()
                 p.ok("SET", "{fast}%d" % i, "v")
-                samples.append(time.perf_counter() - began)
-            return harness.percentile(samples, 0.5)
+            return (cpu_seconds(self.proxy) - began) / 500
 
         def best():
-            """Whatever else the machine does adds to some rounds; what blocked clients cost would add to all."""
-            return min(latency() for _ in range(5))
+            """One-time work, such as opening connections, inflates some rounds. A cost per blocked client inflates all."""
+            return min(cpu_per_request() for _ in range(5))
 
         before = best()
         clients = [self.proxy.client() for _ in range(count)]
@@ -299,17 +303,20 @@ class Followed(Base):
 
     def test_the_timeout_goes_on_over_a_failover(self):
         """What is left of it, not all of it again."""
-
-        def ended(c):
-            self.assertIsNone(c.read(60))
-            return time.monotonic()
-
-        timeout = 5 + 3 * harness.TIME_SCALE
-        clients = self.wait_on(*self.commands(0, "%g" % timeout))
-        began = time.monotonic()
-        waits = [harness.Worker(ended, c) for c in clients]
-        # Half of it has gone by then: all of it again would end half of it late, whatever the machine adds to both.
-        wait_until(lambda: time.monotonic() > began + timeout / 2, timeout, "half of the timeout to go by")
-        asked = time.monotonic()
-        self.cluster.failover(0)
-        self.assertLess(max(w.finish() for w in waits), asked + timeout)
+        timeout = 600
+        clients = self.wait_on(*self.commands(0, str(timeout)))
+        time.sleep(1)  # uses up at least this much of the timeout
+        (replica,) = self.cluster.replicas_of(self.cluster.primary_of(0))
+        left = {}
+        with replica.client() as monitor:
+            monitor.ok("MONITOR")
+            self.cluster.failover(0)
+            self.wake(0, clients)
+            while len(left) < len(clients):
+                name, *args = monitor.read().decode().split('"')[1::2]
+                if name.upper() == "XREAD" and "BLOCK" in args:
+                    left["XREAD"] = int(args[args.index("BLOCK") + 1]) / 1000
+                elif name.upper() in ("BLPOP", "BLMOVE", "BZPOPMIN"):
+                    left[name] = float(args[-1])
+        for name, seconds in left.items():
+            self.assertTrue(timeout / 2 < seconds < timeout - 0.9, "%s was resent with a timeout of %g s" % (name, seconds))

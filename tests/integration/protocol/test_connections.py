@@ -9,6 +9,8 @@ import socket
 import subprocess
 import time
 
+import pytest
+
 import harness
 
 
@@ -106,9 +108,12 @@ class Connections(harness.ProxyTest):
         self.addCleanup(busy.close)
         began = time.monotonic()
         idle.ok("PING")
-        while not idle.closed():
+
+        def idle_client_closed():
             self.assertEqual(busy("PING"), b"PONG")
-            self.assertLess(time.monotonic() - began, idle_s + 10 * harness.TIME_SCALE, "the idle client is still there")
+            return idle.closed()
+
+        harness.wait_until(idle_client_closed, idle_s + 10, "the idle client to be disconnected")
         self.assertGreater(time.monotonic() - began, idle_s - 0.1)
         self.assertEqual(busy("PING"), b"PONG")
 
@@ -227,7 +232,7 @@ class Ending(harness.ProxyTest):
     def drain(self, signal_number):
         node = self.cluster.nodes[0]
         slow, fast = self.cluster.key(0, "slow" + LONG_NAME), self.cluster.key(1, "fast")
-        proxy = harness.Proxy(self.cluster, {"workers": 2, "shutdown-timeout": 20})
+        proxy = harness.Proxy(self.cluster, {"workers": 2, "shutdown-timeout": 600, "request-timeout": 600000})
         self.addCleanup(harness.end_process, proxy.proc)
         clients = [proxy.client() for _ in range(10)]
         for c in clients:
@@ -256,20 +261,18 @@ class Ending(harness.ProxyTest):
         self.drain(signal.SIGINT)
 
     def test_idle_clients_do_not_hold_it(self):
-        proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 30})
+        proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 3600})  # stop() fails long before this
         clients = [proxy.client() for _ in range(20)]
         for c in clients:
             c.ok("PING")
-        began = time.monotonic()
         proxy.stop()
-        self.assertLess(time.monotonic() - began, 5 * harness.TIME_SCALE)
         for c in clients:
             self.assertEqual(c.read_until_close(), b"")
             c.close()
 
     def test_shutdown_timeout(self):
         """A node that never answers holds the end up to shutdown-timeout only."""
-        proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 1, "request-timeout": 60000})
+        proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 1, "request-timeout": 600000})
         self.addCleanup(harness.end_process, proxy.proc)
         key = self.cluster.key(0, "never" + LONG_NAME)
         with proxy.client() as c:
@@ -280,10 +283,9 @@ class Ending(harness.ProxyTest):
             harness.wait_until(lambda: self.cluster.nodes[0].unread_bytes() >= len(data), 10, "the request to be sent")
             began = time.monotonic()
             proxy.terminate()
-            proxy.wait(15)
+            proxy.wait(9)  # less than the default shutdown-timeout
             took = time.monotonic() - began
         self.assertGreater(took, 0.9)
-        self.assertLess(took, 5 * harness.TIME_SCALE)
 
     def test_terminate_right_after_the_start(self):
         """The end may come while the first topology arrives."""
@@ -325,9 +327,10 @@ class EarlyStart(harness.ProxyTest):
             self.assertEqual(replies[2], b"x")
         self.assertEqual(clients[0].ok("GET", "a"), b"6")
 
+    @pytest.mark.timing
     def test_waiting_ends_by_the_timeout(self):
         dead = "%s:%d" % (harness.HOST, harness.free_port())
-        proxy = self.start_proxy({"request-timeout": 700}, nodes=[dead])
+        proxy = self.start_proxy({"request-timeout": 1000}, nodes=[dead])
         with proxy.client() as c:
             began = time.monotonic()
             replies = c.pipeline([("GET", "k"), ("SET", "k", "v"), ("MGET", "a", "b"), ("PING",)])
@@ -338,10 +341,9 @@ class EarlyStart(harness.ProxyTest):
             self.assertFalse(replies[1].text.startswith("INDOUBT"), replies[1])
             self.assertEqual(replies[3], b"PONG")
         # Nor does a long pipeline wait anew with each part of it.
-        stalls = self.stalls()
         for _ in range(6):
             with proxy.client() as c:
                 began = time.monotonic()
                 for reply in c.pipeline([("GET", "k")] * 5000):
                     self.assertError(reply, "CLUSTERDOWN")
-                self.assertLess(time.monotonic() - began, 1.3 * harness.TIME_SCALE + stalls.worst_s)
+                self.assertLess(time.monotonic() - began, 1.9 * harness.TIME_SCALE)

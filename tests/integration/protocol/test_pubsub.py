@@ -346,7 +346,7 @@ class Trouble(Base):
         """It answers nothing for longer than the proxy's housekeeping takes to come round: the link is not given up."""
         primaries = [self.cluster.primary_of(i) for i in range(self.cluster.primaries)]
         for tracking in (False, True):
-            with self.start_proxy().client() as c:
+            with self.start_proxy({"connect-timeout": 30000}).client() as c:
                 c.ok("HELLO", 3)
                 before = sum(n.calls("subscribe") + n.calls("client|tracking") for n in primaries)
                 sleepers = [n.client() for n in primaries]

@@ -79,21 +79,23 @@ class Busy(harness.ProxyTest):
     def told(self, request_timeout, after_s):
         """An endless script: clients are told after so long, and from then on at once. SCRIPT KILL always comes through."""
         proxy = self.start_proxy({"workers": 1, "request-timeout": request_timeout})
+        before = self.node.error_count("BUSY")
         runner = self.occupy(ENDLESS)
         with proxy.client() as c:
             began = time.monotonic()
             for command in (("GET", self.key), ("SET", self.key, "v"), ("DBSIZE",), ("GET", self.key)):
                 self.assertError(c(*command), "BUSY Redis is busy running a script. You can only call SCRIPT KILL")
                 self.assertGreater(time.monotonic() - began, after_s)
-            spent = time.monotonic() - began
+            c.ok("CONFIG", "SET", "request-timeout", 20000)
             self.assertEqual(c("SCRIPT", "KILL"), b"OK")
             self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
             self.assertEqual(c.pipeline([("SET", self.key, "v"), ("GET", self.key)]), [b"OK", b"v"])
-        return spent
+        return self.node.error_count("BUSY") - before
 
     def test_clients_are_told_after_five_seconds(self):
         """As by one Redis; once the time is over, nobody waits that long again."""
-        self.assertLess(self.told(30000, 4.5), 10 * harness.TIME_SCALE)
+        # A waiting request is retried at most every 20 ms, so one five-second wait causes up to 250 BUSY replies.
+        self.assertLess(self.told(600000, 4.5), 275, "more than one request waited")
 
     def test_clients_are_told_by_request_timeout(self):
         self.told(700, 0.6)
@@ -108,7 +110,6 @@ class Busy(harness.ProxyTest):
         self.assertEqual(sorted(client.read() for client in waiting), [1, 2, 3, 4])
 
     def test_errors_of_scripts_are_theirs(self):
-        began = time.monotonic()
-        reply = self.client()("EVAL", "return redis.error_reply('BUSY with other things')", 1, self.key)
-        self.assertError(reply, "BUSY with other things")
-        self.assertLess(time.monotonic() - began, 10)
+        script = "redis.call('INCR', KEYS[1]) return redis.error_reply('BUSY with other things')"
+        self.assertError(self.client()("EVAL", script, 1, self.key), "BUSY with other things")
+        self.assertEqual(self.node("GET", self.key), b"1", "the proxy retried the script")

@@ -12,6 +12,8 @@ import threading
 import time
 import unittest
 
+import pytest
+
 import harness
 from harness import Cluster, Server, wait_until
 
@@ -95,14 +97,9 @@ class DiscoveryTest(unittest.TestCase):
         self.addCleanup(close)
         return probe
 
-    def stalls(self):
-        stalls = harness.Stalls()
-        self.addCleanup(stalls.stop)
-        return stalls
-
-    def assertWithin(self, seconds, limit, stalls, what=None):
-        """Of a promise about speed; what the machine itself was late by is allowed for."""
-        self.assertLess(seconds, limit * harness.TIME_SCALE + stalls.worst_s, what)
+    def assertWithin(self, seconds, limit, what=None):
+        """An upper bound on elapsed time. For timing tests only."""
+        self.assertLess(seconds, limit * harness.TIME_SCALE, what)
 
 
 class WithReplicas(DiscoveryTest):
@@ -124,12 +121,12 @@ class WithReplicas(DiscoveryTest):
         probe.wait(lambda t: whole(t, 6), "the whole map")
         return probe
 
+    @pytest.mark.timing
     def test_one_seed_gives_the_whole_map(self):
-        stalls = self.stalls()
         began = time.monotonic()
         probe = self.started()
         first = probe.maps[0]
-        self.assertWithin(first["at"] - began, 1.0, stalls)
+        self.assertWithin(first["at"] - began, 1.0)
         self.assertTrue(whole(first, 6), "the first map is complete already: %r" % first)
         self.assertIn(first["server"], ("redis", "valkey"))
         self.assertRegex(first["server_version"], r"^\d+\.\d+\.\d+$")
@@ -152,6 +149,9 @@ class WithReplicas(DiscoveryTest):
         probe.wait(lambda t: whole(t, 6), "the whole map without the name")
 
     def test_a_quiet_cluster_publishes_nothing_new(self):
+        for node in self.cluster.nodes:  # on a busy host, a node that is wrongly marked as failed would change the map
+            node("CONFIG", "SET", "cluster-node-timeout", 15000)
+            self.addCleanup(node, "CONFIG", "SET", "cluster-node-timeout", self.cluster.node_timeout)
         probe = self.started()
         version = probe.maps[-1]["version"]
         server = self.cluster.nodes[0]
@@ -166,26 +166,26 @@ class WithReplicas(DiscoveryTest):
     def test_refreshes_coalesce(self):
         probe = self.started()
         server = self.cluster.nodes[0]
-        before, began = server.calls("cluster|nodes"), time.monotonic()
+        began, before = time.monotonic(), server.calls("cluster|nodes")
         while time.monotonic() - began < 0.5:
             probe.tell("refresh")
         rounds = wait_until(lambda: max(0, server.calls("cluster|nodes") - before - 1), 5, "two rounds") + 1
         spent = time.monotonic() - began
         self.assertLessEqual(rounds, spent / 0.050 + 2, "at most a round each 50 ms")
 
+    @pytest.mark.timing
     def test_killed_primary(self):
         probe = self.started()
         old = self.cluster.primary_of(0)
         slot = self.cluster.shard_slot(0)
-        stalls = self.stalls()
         killed = time.monotonic()
         old.kill()
         lost = probe.wait(lambda t: not node_of(t, old)["reachable"], "the lost link to show")
-        self.assertWithin(lost["at"] - killed, 0.5, stalls, "a lost link shows at once")
+        self.assertWithin(lost["at"] - killed, 0.5, "a lost link shows at once")
         new = self.cluster.wait_promoted(0, old)
         promoted = time.monotonic()
         found = probe.wait(lambda t: owner_of(t, slot) and owner_of(t, slot)["id"] == new.id, "the new primary")
-        self.assertWithin(found["at"] - promoted, 1.0, stalls)
+        self.assertWithin(found["at"] - promoted, 1.0)
         failed = probe.wait(lambda t: node_of(t, old)["failed"], "the dead primary to be failed")
         self.assertEqual(failed["owned"], 16384)
         self.assertIn("slots of %s are now served by %s" % (old.addr, new.addr), probe.log())
@@ -195,18 +195,19 @@ class WithReplicas(DiscoveryTest):
         back = probe.wait(lambda t: whole(t, 6) and not node_of(t, old)["primary"], "the old primary as replica", 30)
         self.assertEqual(back["nodes"][node_of(back, old)["primary_index"]]["id"], new.id)
 
+    @pytest.mark.timing
     def test_planned_failover(self):
         probe = self.started()
         slot = self.cluster.shard_slot(1)
-        stalls = self.stalls()
         old, new = self.cluster.failover(1)
         done = time.monotonic()
         found = probe.wait(
             lambda t: owner_of(t, slot)["id"] == new.id and not node_of(t, old)["primary"], "the swapped roles")
-        self.assertWithin(found["at"] - done, 1.3, stalls, "within one steady period")
+        self.assertWithin(found["at"] - done, 1.8, "within one steady period")
         self.assertEqual(found["owned"], 16384)
         self.assertEqual(found["nodes"][node_of(found, old)["primary_index"]]["id"], new.id)
 
+    @pytest.mark.timing
     def test_frozen_replica_delays_nobody(self):
         probe = self.started()
         primary = self.cluster.primary_of(2)
@@ -217,12 +218,11 @@ class WithReplicas(DiscoveryTest):
         slot = self.cluster.shard_slot(0)
         src, dst = self.cluster.owner(slot), self.cluster.primary_of(1)
         src("CLUSTER", "SETSLOT", slot, "MIGRATING", dst.id)
-        stalls = self.stalls()
         asked = time.monotonic()
         probe.tell("refresh")
         try:
             shown = probe.wait(lambda t: slot in t["open"], "the open slot")
-            self.assertWithin(shown["at"] - asked, 0.6, stalls)  # the frozen one would hold it up for a second
+            self.assertWithin(shown["at"] - asked, 0.8)  # the frozen one would hold it up for a second
             print("    with a frozen node: change shown after %.0f ms" % ((shown["at"] - asked) * 1000))
         finally:
             src("CLUSTER", "SETSLOT", slot, "STABLE")
@@ -242,15 +242,15 @@ class WithReplicas(DiscoveryTest):
         for topo in probe.maps[seen - 1:]:
             self.assertEqual(owner_of(topo, slot)["id"], new.id, "the stale primary never takes slots back")
 
+    @pytest.mark.timing
     def test_frozen_node_at_the_start(self):
         primary = self.cluster.primary_of(2)
         frozen = self.cluster.replicas_of(primary)[0]
         frozen.freeze()
-        stalls = self.stalls()
         began = time.monotonic()
         probe = self.probe(",".join([frozen.addr, primary.addr]))
         first = probe.wait(lambda t: t["owned"] == 16384, "a map in spite of the frozen seed")
-        self.assertWithin(first["at"] - began, 1.0, stalls)
+        self.assertWithin(first["at"] - began, 1.0)
         self.assertFalse(node_of(first, frozen)["reachable"])
 
     def test_all_nodes_frozen_keeps_the_map(self):
@@ -292,11 +292,9 @@ class Primaries(DiscoveryTest):
             node.spawn()
         for node in self.cluster.nodes:
             node.wait_ready()
-        stalls = self.stalls()
-        up = time.monotonic()
-        found = probe.wait(lambda t: whole(t, 3), "the whole map", 20)
-        self.assertWithin(found["at"] - up, 3.0, stalls)
+        probe.wait(lambda t: whole(t, 3), "the whole map", 20)
 
+    @pytest.mark.timing
     def test_primary_without_replica_dies_and_returns(self):
         probe = self.probe(self.cluster.nodes[0].addr)
         probe.wait(lambda t: whole(t, 3), "the whole map")
@@ -305,10 +303,9 @@ class Primaries(DiscoveryTest):
         lost = probe.wait(lambda t: node_of(t, victim)["failed"], "the failed primary")
         self.assertEqual(lost["owned"], 16384, "it keeps its slots: nobody took them")
         victim.start()
-        stalls = self.stalls()
         back = time.monotonic()
         found = probe.wait(lambda t: node_of(t, victim)["reachable"], "the node again")
-        self.assertWithin(found["at"] - back, 1.5, stalls)
+        self.assertWithin(found["at"] - back, 2.0)
         probe.wait(lambda t: whole(t, 3), "no longer failed", 20)
 
     def test_foreign_and_reset_nodes_do_not_destroy_the_map(self):

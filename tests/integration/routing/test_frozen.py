@@ -6,6 +6,8 @@ by request-timeout with an error, and after SIGCONT everything is answered with 
 import socket
 import time
 
+import pytest
+
 import harness
 
 TIMEOUT_S = max(3.0, 2.0 * harness.TIME_SCALE)
@@ -31,22 +33,32 @@ class Frozen(harness.ProxyTest):
         with self.proxy.client() as c:
             return c("GET", self.frozen_key) == self.frozen_key.encode()
 
+    def patient_proxy(self):
+        """A proxy whose requests do not time out during a test: anything that waits for the frozen node hangs."""
+        proxy = self.start_proxy({"workers": 1, "request-timeout": 600000})
+        self.addCleanup(self.node.thaw)
+        with proxy.client() as c:
+            c.ok("MGET", self.frozen_key, *self.live_keys)
+        return proxy
+
     def test_other_shards_keep_flowing(self):
-        stuck = [self.client() for _ in range(10)]
+        proxy = self.patient_proxy()
+        c, *stuck = clients = [proxy.client() for _ in range(11)]
+        for client in clients:
+            self.addCleanup(client.close)
+        request = harness.encode("GET", self.frozen_key)
         self.node.freeze()
-        for c in stuck:
-            c.send(harness.encode("GET", self.frozen_key) * 20)
-        c = self.client()
-        stalls = self.stalls()
-        took = []
+        for client in stuck:
+            client.send(request * 20)
+        harness.wait_until(lambda: self.node.unread_bytes() >= len(request) * len(stuck), 15, "requests to reach the frozen node")
         for i in range(1000):
             key = self.live_keys[i % 2]
-            began = time.monotonic()
             self.assertEqual(c("GET", key), key.encode())
-            took.append(time.monotonic() - began)
-        self.assertLess(harness.percentile(took, 0.99), 0.05 * harness.TIME_SCALE + stalls.worst_s)
-        self.assertLess(max(took), 0.7 * harness.TIME_SCALE + stalls.worst_s)
+        self.node.thaw()
+        for client in stuck:
+            self.assertEqual(client.read_n(20), [self.frozen_key.encode()] * 20)
 
+    @pytest.mark.timing
     def test_requests_end_by_the_timeout(self):
         read, write, split = self.client(), self.client(), self.client()
         self.node.freeze()
@@ -65,6 +77,7 @@ class Frozen(harness.ProxyTest):
         for c in (read, write, split):
             self.assertEqual(c("GET", self.live_keys[0]), self.live_keys[0].encode())
 
+    @pytest.mark.timing
     def test_a_pipeline_ends_by_the_timeout_as_a_whole(self):
         """Far more than may be on its way at once, and than the proxy reads ahead."""
         count = 40000
@@ -132,16 +145,16 @@ class Frozen(harness.ProxyTest):
         self.assertEqual(reader("GET", self.live_keys[0]), self.live_keys[0].encode())
 
     def test_new_connections_are_served(self):
-        stalls = self.stalls()
-        with self.client() as c:
+        proxy = self.patient_proxy()
+        with proxy.client() as c:
             self.node.freeze()
             c.cmd("GET", self.frozen_key)
             for _ in range(20):
-                with self.proxy.client() as fresh:
-                    began = time.monotonic()
+                with proxy.client() as fresh:
                     self.assertEqual(fresh("PING"), b"PONG")
                     self.assertEqual(fresh("GET", self.live_keys[1]), self.live_keys[1].encode())
-                    self.assertLess(time.monotonic() - began, 0.5 * harness.TIME_SCALE + stalls.worst_s)
+            self.node.thaw()
+            self.assertEqual(c.read(), self.frozen_key.encode())
 
     def test_thawed_node_answers_right(self):
         """Late replies of the thawed node must not be taken for those of later requests."""
@@ -159,12 +172,13 @@ class Frozen(harness.ProxyTest):
 
     def test_short_freeze_is_only_a_delay(self):
         keys = [self.cluster.key(0, "short%d" % i) for i in range(50)]
-        c = self.client()
+        c = self.patient_proxy().client()
+        self.addCleanup(c.close)
         self.assertNoErrors(c.pipeline([("SET", k, k) for k in keys]))
         self.node.freeze()
         data = b"".join(harness.encode("GET", k) for k in keys) + harness.encode("INCR", self.frozen_key + "s")
         c.send(data)
-        harness.wait_until(lambda: self.node.unread_bytes() >= len(data), 1.5, "the proxy to send")
+        harness.wait_until(lambda: self.node.unread_bytes() >= len(data), 15, "the proxy to send")
         self.node.thaw()
         replies = c.read_n(len(keys) + 1)
         self.assertEqual(replies[:-1], [k.encode() for k in keys])

@@ -7,10 +7,15 @@ import time
 
 import harness
 
-TIMEOUT_S = 1.0
+
+def cpu_seconds(proxy):
+    """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
+    return time.clock_gettime(~proxy.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
 
 
 class Split(harness.ProxyTest):
+    NODE_TIMEOUT = 15000
+
     def setUp(self):
         self.cluster.flush()
         self.keys = [self.cluster.key(i % 3, "k%d" % i, n=i) for i in range(30)]
@@ -57,12 +62,11 @@ class Split(harness.ProxyTest):
     def test_many_keys(self):
         """10,000 keys over all slots; also quick (not quadratic)."""
         c = self.client()
-        stalls = self.stalls()
         keys = ["many:%d" % i for i in range(10000)]
         self.assertEqual(c("MSET", *[x for k in keys for x in (k, k)]), b"OK")
-        began = time.monotonic()
+        before = cpu_seconds(self.proxy)
         self.assertEqual(c("MGET", *keys), [k.encode() for k in keys])
-        self.assertLess(time.monotonic() - began, 1.0 * harness.TIME_SCALE + stalls.worst_s)
+        self.assertLess(cpu_seconds(self.proxy) - before, 1.0 * harness.TIME_SCALE)
         self.assertEqual(c("EXISTS", *keys), 10000)
         self.assertEqual(c("DEL", *keys), 10000)
 
@@ -91,7 +95,7 @@ class Split(harness.ProxyTest):
 
 
 class FailedPart(harness.ProxyTest):
-    DIRECTIVES = {"request-timeout": int(TIMEOUT_S * 1000)}
+    DIRECTIVES = {"request-timeout": 20000}
 
     @classmethod
     def setUpClass(cls):
@@ -103,17 +107,18 @@ class FailedPart(harness.ProxyTest):
 
     def check(self, *command):
         c = self.client()
-        began = time.monotonic()
+        c.ok("CONFIG", "SET", "request-timeout", 300)
         reply = c(*command)
-        took = time.monotonic() - began
         self.assertIsInstance(reply, harness.ReplyError, "a part failed, and the reply was %r" % (reply,))
-        self.assertLess(took, TIMEOUT_S * 2 + 2 * harness.TIME_SCALE)
+        c.ok("CONFIG", "SET", "request-timeout", 20000)
         # The connection is fit for use, and what lives is served.
         self.assertEqual(c("GET", self.keys[0]), b"v")
         self.assertEqual(c("MGET", self.keys[0], self.keys[2]), [b"v", b"v"])
 
     def test_mget(self):
         self.check("MGET", *self.keys)
+        # The parts share one deadline. One timeout for each of about 1,000 failed parts would outlast the client.
+        self.check("MGET", *["spread:%d" % i for i in range(3000)])
 
     def test_exists(self):
         self.check("EXISTS", *self.keys)
@@ -136,6 +141,7 @@ class FailedPart(harness.ProxyTest):
     def test_pipeline_goes_on(self):
         """Errors of the dead shard stand exactly at their places."""
         c = self.client()
+        c.ok("CONFIG", "SET", "request-timeout", 3000)  # the live shards must reply within it
         replies = c.pipeline([("MGET", *self.keys), ("GET", self.keys[0]), ("EXISTS", *self.keys), ("GET", self.keys[2])])
         self.assertIsInstance(replies[0], harness.ReplyError)
         self.assertIsInstance(replies[2], harness.ReplyError)

@@ -4,6 +4,7 @@ functions are at every shard. Two proxies that know each other by the metadata s
 """
 
 import hashlib
+import time
 
 import harness
 from harness import wait_until
@@ -162,8 +163,10 @@ class Registry(harness.ProxyTest):
         self.assertTrue(0 < row["p50_us"] <= row["p99_us"] <= row["max_us"] <= row["total_us"])
         # Those of a pipeline are answered together, and have each their share of the time.
         short = harness.LUA_BUSY + "busy(0.01) return #KEYS"
+        began = time.monotonic()
         self.assertEqual(here.pipeline([("EVAL", short, 2, key, key)] * 31), [2] * 31)
-        self.assertLess(self.count(here, sha1(short))["p50_us"], 100000)
+        pipeline_us = (time.monotonic() - began) * 1e6
+        self.assertLess(self.count(here, sha1(short))["p50_us"], pipeline_us / 4)
         long = harness.LUA_BUSY + "busy(0.1)"
 
         def named():
