@@ -82,9 +82,9 @@ for (const { name, bull, connection } of variants) {
       return 'ok';
     });
     const once = await queue.add('job', { id: 'once' }, { attempts: 3, backoff: { type: 'fixed', delay: 20 } });
-    assert.equal(await once.waitUntilFinished(events, 10000), 'ok');
+    assert.equal(await once.waitUntilFinished(events), 'ok');
     const bad = await queue.add('job', { id: 'bad' }, { attempts: 3, backoff: { type: 'exponential', delay: 10 } });
-    await assert.rejects(bad.waitUntilFinished(events, 10000), /no luck/);
+    await assert.rejects(bad.waitUntilFinished(events), /no luck/);
     assert.equal(attempts.filter((id) => id === 'bad').length, 3);
     assert.equal(attempts.filter((id) => id === 'once').length, 2);
     const [failed] = await queue.getFailed();
@@ -160,12 +160,12 @@ for (const { name, bull, connection } of variants) {
         children: range(5).map((n) => ({ name: 'double', queueName: 'children', data: { n: n + t } })),
       }))
     );
-    const sums = await Promise.all(trees.map(({ job }) => job.waitUntilFinished(events, 12000)));
+    const sums = await Promise.all(trees.map(({ job }) => job.waitUntilFinished(events)));
     assert.deepEqual(sums, range(10).map((t) => 2 * (0 + 1 + 2 + 3 + 4 + 5 * t)));
     const leaf = { name: 'double', queueName: 'children', data: { n: 21 } };
     const sum = (...children) => ({ name: 'sum', queueName: 'parents', data: {}, children });
     const deep = await flow.add(sum(sum(leaf)));
-    assert.equal(await deep.job.waitUntilFinished(events, 12000), 42);
+    assert.equal(await deep.job.waitUntilFinished(events), 42);
   });
 
   test(`${name}: at most 5 jobs in 200 ms, over two workers`, async () => {

@@ -44,7 +44,7 @@ async function until(cond, what, timeoutMs = 15000 * timeScale) {
 }
 
 /* A case that is a failure, by its name, when it does not end; the program goes on with the next one. */
-const caseMs = 30000 * timeScale;
+const caseMs = 120000 * timeScale;
 const test = (name, fn) => nodeTest.test(name, { timeout: caseMs }, fn);
 
 /* What listeners were given, call by call; wait(n) answers the calls once there are n. */

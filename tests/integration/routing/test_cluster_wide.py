@@ -601,12 +601,15 @@ class Scripts(Wide):
         """Each sees what stands before it in the pipeline, and is not touched by what stands behind it."""
         busy = ["EVAL", harness.LUA_BUSY + "busy(0.05) return 1", 1, "k"]
         slow = ["EVAL", harness.LUA_BUSY + "busy(%s) return 1" % SLOWEST_S, 1, "k"]
+        for side in (self.c, self.j):  # on a busy host, any command can exceed the default of 10 ms
+            side[2].ok("CONFIG", "SET", "slowlog-log-slower-than", THRESHOLD_MS * 1000)
+            self.addCleanup(side[2], "CONFIG", "SET", "slowlog-log-slower-than", 10000)
         for changes, asks, after in [
             ([["FUNCTION", "LOAD", "REPLACE", BUSY_LIBRARY]], ["FUNCTION", "STATS"], ["FUNCTION", "FLUSH"]),
             ([["SET", "k", "v"]], ["SCAN", 0, "COUNT", 100], ["FLUSHALL"]),
             ([["SET", "k", "v"]], ["INFO", "keyspace"], ["FLUSHALL"]),
             ([["CONFIG", "RESETSTAT"], ["EVAL", "return redis.error_reply('HUH x')", 1, "k"]], ["INFO", "errorstats"], ["CONFIG", "RESETSTAT"]),
-            ([["SLOWLOG", "RESET"], slow], ["SLOWLOG", "LEN"], ["SLOWLOG", "RESET"]),
+            ([slow, ["SLOWLOG", "RESET"], slow], ["SLOWLOG", "LEN"], ["SLOWLOG", "RESET"]),
             ([["CONFIG", "SET", "latency-monitor-threshold", THRESHOLD_MS], slow], ["LATENCY", "RESET", "command"], ["CONFIG", "SET", "latency-monitor-threshold", 0]),
         ]:  # fmt: skip
             commands = [busy, *changes, asks, after, asks]

@@ -93,14 +93,13 @@ class Frozen(harness.ProxyTest):
 
     def test_a_node_that_works_through_a_pipeline_is_given_time(self):
         """Each answer comes in time; all of them together take longer than request-timeout."""
-        slow = "local n = 0; for i = 1, 1e7 do n = n + 1 end; return redis.call('INCR', KEYS[1])"
+        slow = harness.LUA_BUSY + "busy(0.05) return redis.call('INCR', KEYS[1])"
         slow += " " * 100000  # a node answers when it has done all that it read, and so much it reads singly
         key = self.frozen_key + "slow"
         proxy = self.start_proxy({"workers": 1, "request-timeout": int(1500 * harness.TIME_SCALE)})
         with proxy.client() as c:
-            began = time.monotonic()
             c.ok("EVAL", slow, 1, key)
-            count = int(3.5 * harness.TIME_SCALE / (time.monotonic() - began)) + 2
+            count = int(3.5 * harness.TIME_SCALE / 0.05)
             self.assertEqual(c.pipeline([("EVAL", slow, 1, key)] * count), list(range(2, count + 2)))
 
     def test_who_asks_every_node_waits_no_longer(self):

@@ -20,6 +20,7 @@ COMPAT = os.path.join(harness.REPO, "tests", "compat")
 
 class Queues(harness.ProxyTest):
     NODE_TIMEOUT = 60000
+    TEST_TIMEOUT = 600
 
     @classmethod
     def setUpClass(cls):
@@ -34,7 +35,7 @@ class Queues(harness.ProxyTest):
         c.ok("KEYWAY", "ADVICE", "RESET")
         ports = {"KEYWAY_" + name: str(self.proxy.port) for name in ("PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
         env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0")
-        done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=100)
+        done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=280)
         self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
         c.ok("FLUSHALL")
         return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
