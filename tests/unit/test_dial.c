@@ -245,6 +245,7 @@ static void test_deaf_address(void **state) {
     assert_int_equal(dial(&options).err, UV_ETIMEDOUT);
     int server = listen_at("127.0.0.2", options.port, 8);
     options.host = "two.test";
+    options.address_timeout_ms = 2000; /* also applies to the second address, which must not time out */
     check_peer(dial(&options).fd, "127.0.0.2");
     close(server);
     deaf_close(&deaf);

@@ -538,7 +538,7 @@ static void test_watchdog_knows_a_stopped_process(void **state KW_UNUSED) {
 /* After a stop it still watches. */
 static void run_stopped_then_stalled(struct kw_disk *disk) {
     char byte = 'x';
-    if (kw_disk_watch(disk, LIMIT_MS) != 0) _exit(1);
+    if (kw_disk_watch(disk, BUSY_LIMIT_MS) != 0) _exit(1); /* the parent must stop it before this expires */
     kw_disk_watch_append(&disk->watch, true);
     if (write(to_parent[1], &byte, 1) != 1) _exit(2);
     for (;;) pause();

@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -33,6 +34,9 @@
 #include "raft/store/transport.h"
 
 enum { PATIENCE_MS = 15000, STREAMS_MAX = 4, IDS = 4, BYTES = 100000, STRANGERS = 1000, LARGE = 4 << 20 };
+
+/* Handshake timeouts. UNTIL() outlasts the first one and fails long before the second one expires. */
+enum { HANDSHAKE_MS = 10 * 1000, NEVER_MS = 600 * 1000 };
 
 static uv_loop_t loop;
 static uv_timer_t tick; /* so that conditions are looked at when nothing happens, too */
@@ -148,6 +152,7 @@ static struct kw_meta_transport_options options_of(struct node *node) {
                                               .raft_port = node->port,
                                               .secret = "correct horse",
                                               .cluster = "orders",
+                                              .handshake_timeout_ms = HANDSHAKE_MS,
                                               .on_peer = on_peer,
                                               .incarnation = 1000 + node->id,
                                               .judge = judge,
@@ -534,24 +539,31 @@ static const struct kw_handshake_self honest = {
 /* Garbage, at once; nothing or half a handshake, when the time is up; even in drops that never end. */
 static void test_strangers_are_shown_out(void **state) {
     (void)state;
-    struct node a, b = {.id = 2, .port = free_port()};
+    struct node a = {.id = 1, .port = free_port()}, b = {.id = 2};
     struct attempt attempt, late;
     struct kw_handshake shake;
     unsigned char hello[KW_HANDSHAKE_HELLO], proof[KW_HANDSHAKE_PROOF] = "none";
     begin();
-    node_open(&a, 1);
-    struct kw_meta_transport_options options = options_of(&b);
-    options.handshake_timeout_ms = 1000;
+    struct kw_meta_transport_options options = options_of(&a);
+    options.handshake_timeout_ms = NEVER_MS;
+    node_open_with(&a, &options);
+    b.port = free_port();
+    options = options_of(&b);
+    options.handshake_timeout_ms = 2000;
     node_open_with(&b, &options);
     hello_for(&shake, hello, &honest);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
     UNTIL(b.accepted_count == 1);
 
-    uint64_t began_ms = kw_clock_ms();
-    int garbage = stranger_open(b.port);
+    /* Node a never times out a handshake, so only the garbage itself can make it close the connection. */
+    int garbage = stranger_open(a.port);
     assert_true(stranger_says(garbage, "*1\r\n$4\r\nPING\r\n", 14));
     UNTIL(stranger_ended(garbage));
-    assert_true(kw_clock_ms() - began_ms < 1000);
+    close(garbage);
+
+    garbage = stranger_open(b.port);
+    assert_true(stranger_says(garbage, "*1\r\n$4\r\nPING\r\n", 14));
+    UNTIL(stranger_ended(garbage));
     assert_int_equal(facts_of(&b).refused_protocol, 1);
 
     int guess = stranger_open(b.port);
@@ -566,7 +578,7 @@ static void test_strangers_are_shown_out(void **state) {
 
     int silent = stranger_open(b.port), half = stranger_open(b.port), hanging = stranger_open(b.port),
         dripping = stranger_open(b.port);
-    began_ms = uv_now(&loop); /* the time by which timers run: older than the clock's on a busy machine */
+    uint64_t began_ms = uv_now(&loop); /* the time by which timers run: older than the clock's on a busy machine */
     assert_true(stranger_says(half, hello, sizeof(hello) - 1));
     assert_true(stranger_says(hanging, hello, sizeof(hello)));
     size_t dripped = 0;
@@ -576,7 +588,7 @@ static void test_strangers_are_shown_out(void **state) {
         pass_bytes(&attempt.end, &b.accepted[0], 10);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_true(uv_now(&loop) - began_ms >= 1000);
+    assert_true(uv_now(&loop) - began_ms >= 2000);
     UNTIL(stranger_ended(silent) && stranger_ended(half) && stranger_ended(hanging) && stranger_ended(dripping));
 
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
@@ -650,7 +662,7 @@ static void test_a_thousand_strangers(void **state) {
     begin();
     node_open(&a, 1);
     struct kw_meta_transport_options options = options_of(&b);
-    options.handshake_timeout_ms = 4 * PATIENCE_MS; /* nobody has to go because his time is up */
+    options.handshake_timeout_ms = NEVER_MS; /* the peer must get in without waiting for a stranger to time out */
     node_open_with(&b, &options);
     hello_for(&shake, hello, &honest);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
@@ -664,9 +676,7 @@ static void test_a_thousand_strangers(void **state) {
     }
     UNTIL(facts_of(&b).refused_busy == STRANGERS - 64);
     assert_int_equal(open_files(), files + STRANGERS + 64);
-    uint64_t began_ms = kw_clock_ms();
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
-    assert_true(kw_clock_ms() - began_ms < 5000); /* long before the strangers' time is up */
     UNTIL(b.accepted_count == 2);
     pass_bytes(&late.end, &b.accepted[1], 1000);
     pass_bytes(&attempt.end, &b.accepted[0], 1000);
@@ -912,7 +922,7 @@ static void test_a_killed_process_is_known_at_once(void **state) {
     struct node nodes[3] = {{0}, {.id = 2, .port = free_port()}, {.id = 3, .port = free_port()}};
     struct node *own = &nodes[0];
     struct raft_configuration conf;
-    uint64_t fastest_us = UINT64_MAX;
+    unsigned fewest_turns = UINT_MAX;
     begin();
     node_open(own, 1);
     peers_of(&conf, nodes, 3);
@@ -921,14 +931,13 @@ static void test_a_killed_process_is_known_at_once(void **state) {
     for (unsigned round = 1; round <= 5; round++) {
         pid_t second = process_start(&nodes[1]);
         UNTIL(own->ups[2] == round);
-        uint64_t killed_us = kw_clock_us();
         process_kill(second);
-        UNTIL(own->downs[2] == round);
-        uint64_t took_us = kw_clock_us() - killed_us;
-        if (took_us < fastest_us) fastest_us = took_us;
+        unsigned turns = 0;
+        UNTIL((turns++, own->downs[2] == round));
+        if (turns < fewest_turns) fewest_turns = turns;
     }
-    print_message("fastest of 5 hints: %llu us after the kill\n", (unsigned long long)fastest_us);
-    assert_true(fastest_us < 200000); /* one that waited for a timeout would be late each time */
+    /* An idle loop turns every 5 ms, so waiting for a timeout takes many turns. A busy host does not add any. */
+    assert_in_range(fewest_turns, 1, 20);
     UNTIL(own->ups[3] == 1);
     assert_int_equal(own->downs[3], 0);
     assert_int_equal(own->ups[1], 0); /* own id: never so much as dialled */

@@ -257,12 +257,17 @@ static bool is_settled(void *ctx KW_UNUSED) {
     return facts.queue_records == 0 && facts.commit_index == facts.last_index;
 }
 
-static struct node *settle(void) {
-    if (!wait_for(is_settled, NULL)) fail_msg("no leader");
+/* Keeps a busy host from causing another election. */
+static void raise_election_timeouts(void) {
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
         struct kw_replica *replica = t.nodes[id].replica;
         if (replica && replica->raft.election_timeout != CALM_MS) raft_set_election_timeout(&replica->raft, CALM_MS);
     }
+}
+
+static struct node *settle(void) {
+    if (!wait_for(is_settled, NULL)) fail_msg("no leader");
+    raise_election_timeouts();
     return leader();
 }
 
@@ -441,6 +446,7 @@ static void test_level_after_a_restart(void **state KW_UNUSED) {
     for (uint64_t id = 1; id <= 3; id++) stop(id);
     start_three();
     if (!wait_for(group_is_taken, &tally)) fail_msg("the level is forgotten");
+    raise_election_timeouts();
     await(&tally, 1);
     assert_int_equal(tally.good, 1);
 }
@@ -962,14 +968,16 @@ static void test_longest_turn(void **state KW_UNUSED) {
     uv_timer_t timer;
     uv_timer_init(&t.loop, &timer);
     uv_timer_stop(&t.beat);
-    uint64_t longest_us = UINT64_MAX;
-    for (unsigned attempt = 0; attempt < 5 && longest_us >= 200000; attempt++) { /* a busy machine stalls, too */
-        kw_replica_turn_reset(head->replica);
-        uint64_t until = kw_clock_ms() + 600;
-        while (kw_clock_ms() < until) uv_run(&t.loop, UV_RUN_ONCE);
-        longest_us = facts_of(head).longest_turn_us;
+    /* Time blocked in poll is not a stall, so no turn can be longer than the total time spent outside of poll. */
+    uint64_t began_us = kw_clock_us(), idle_before_ns = uv_metrics_idle_time(&t.loop), idle_us = 0;
+    uv_run(&t.loop, UV_RUN_NOWAIT); /* ends the turn that started before began_us */
+    kw_replica_turn_reset(head->replica);
+    while (idle_us < 600000) {
+        uv_run(&t.loop, UV_RUN_ONCE);
+        idle_us = (uv_metrics_idle_time(&t.loop) - idle_before_ns) / 1000;
     }
-    assert_true(longest_us < 200000); /* time spent blocked is no stall */
+    uint64_t rounding_us = 1000, busy_us = kw_clock_us() - began_us + rounding_us - idle_us;
+    assert_in_range(facts_of(head).longest_turn_us, 0, busy_us);
     uv_timer_start(&t.beat, on_beat, 5, 5);
     kw_replica_turn_reset(head->replica);
     uv_timer_start(&timer, on_stall, 1, 0);
