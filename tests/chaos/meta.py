@@ -214,19 +214,23 @@ class Faults:
         self.relay.cut((a, b))
         return "nothing from node %d to node %d" % (a, b)
 
-    def disk_stall(self):
+    def _break_disk(self, order):
+        """Injects a disk fault into one node and returns the node. The node is designed to exit in response."""
         node = self.leader_or_any()
-        self.disks.control(node, "stall 5000")
+        node.proc.expect_exit()
+        self.disks.control(node, order)
+        return node
+
+    def disk_stall(self):
+        node = self._break_disk("stall 5000")
         return "disk of node %d stalls" % node.id
 
     def disk_fails(self):
-        node = self.leader_or_any()
-        self.disks.control(node, "fail EIO")
+        node = self._break_disk("fail EIO")
         return "disk of node %d fails" % node.id
 
     def disk_full(self):
-        node = self.leader_or_any()
-        self.disks.control(node, "fail ENOSPC")
+        node = self._break_disk("fail ENOSPC")
         return "disk of node %d is full" % node.id
 
     def clock_jump(self):
@@ -261,6 +265,7 @@ class Faults:
 
     def part(self):
         guest, self.guest = self.guest, None
+        guest.proc.expect_exit()  # a removed node exits
         self.change_members(lambda voters: guest.id not in voters, "REMOVE", guest.id)
         self.cluster.nodes.remove(guest)
         guest.wait_end(60)

@@ -58,5 +58,6 @@ class Faults(unittest.TestCase):
             self.assertTrue(run.verdict(), run.judge.failures)
         finally:
             run.close()
+        self.assertEqual(run.judge.failures, [])  # close() records unplanned exits here
         self.assertGreater(len(run.judge.holds), 100)
         self.assertGreater(run.judge.renewed, 20)

@@ -36,6 +36,7 @@ class Chaos(harness.unittest.TestCase):
             self.assertTrue(run.verdict(), run.judge.failures)
         finally:
             run.close()
+        self.assertEqual(run.judge.failures, [])  # close() records unplanned exits here
         self.assertGreater(run.judge.writes, 100)
         self.assertGreater(run.judge.reads, 50)
 
