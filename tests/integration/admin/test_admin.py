@@ -9,6 +9,7 @@ import harness
 
 
 class Admin(harness.JudgedTest):
+    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):

@@ -10,6 +10,7 @@ LINE = re.compile(rb"(\d+)\.(\d{6}) \[0 ([0-9.]+:\d+|lua)\] (.*)", re.S)
 
 
 class MonitorTest(harness.JudgedTest):
+    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):

@@ -4,13 +4,16 @@ import os
 import select
 import time
 
+import pytest
+
 import harness
 from harness import encode, wait_until
 
-LONG = "100000"
+LONG = "600000"
 
 
 class PauseTest(harness.JudgedTest):
+    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
@@ -157,15 +160,15 @@ class All(PauseTest):
     def ends_on_time(self, pause_s, wait):
         """wait() waits for the end of a pause: never too early, and of several times mostly not late either."""
         late = []
-        stalls = self.stalls()
         for _ in range(5):
             start = time.monotonic()
             wait()
             took = time.monotonic() - start
             self.assertGreaterEqual(took, pause_s)
             late.append(took - pause_s)
-        self.assertLess(harness.percentile(late, 0.5), 0.1 * harness.TIME_SCALE + stalls.worst_s)
+        self.assertLess(harness.percentile(late, 0.5), 0.1 * harness.TIME_SCALE)
 
+    @pytest.mark.timing
     def test_everything_waits_until_the_end(self):
         clients = [self.open(self.proxy) for _ in range(6)]
         boss = self.open(self.proxy)
@@ -188,6 +191,7 @@ class All(PauseTest):
             self.assertEqual(c("CLIENT", "UNPAUSE"), b"OK")
             self.assertGreaterEqual(time.monotonic() - start, 0.3)
 
+    @pytest.mark.timing
     def test_the_stricter_and_longer_holds(self):
         boss, c = self.open(self.proxy), self.open(self.proxy)
 
@@ -210,27 +214,38 @@ class All(PauseTest):
         self.assertEqual(c.read(), b"OK")
         self.assertGreaterEqual(time.monotonic() - again, first_ms / 1000 + 0.5)
 
+    def monitor(self, where):
+        """A client in MONITOR mode. Pauses do not apply to it, so it is the only one that can end CLIENT PAUSE ALL early."""
+        m = self.open(where)
+        m.ok("MONITOR")
+        return m
+
     def test_monitors_go_on(self):
         for where in (self.judge, self.proxy):
-            m, boss = self.open(where), self.open(where)
-            m.ok("MONITOR")
-            start = time.monotonic()
-            boss.ok("CLIENT", "PAUSE", "2500", "ALL")
+            m, boss = self.monitor(where), self.open(where)
+            boss.ok("CLIENT", "PAUSE", LONG, "ALL")
+            boss.cmd("PING")
             self.assertEqual(m("PING"), b"PONG")
-            self.assertLess(time.monotonic() - start, 2.4)
-            self.assertEqual(boss("PING"), b"PONG")
+            self.silent(boss)
+            m.cmd("CLIENT", "UNPAUSE")
+            self.assertEqual(boss.read(), b"PONG")
 
     def test_in_flight_goes_on(self):
-        """It blocks for long enough to be seen and to be overtaken by the pause, which is longer."""
-        blocked, boss = self.open(self.proxy), self.open(self.proxy)
-        blocks_s = max(2.5, harness.TIME_SCALE)
-        pause_s = blocks_s + 3
-        blocked.cmd("BLPOP", "nolist", blocks_s)
-        wait_until(lambda: self.blocked(self.proxy))
-        start = time.monotonic()
-        boss.ok("CLIENT", "PAUSE", int(1000 * pause_s), "ALL")
-        self.assertIsNone(blocked.read())
-        self.assertLess(time.monotonic() - start, pause_s - 0.1)
+        """Commands that blocked before the pause complete during it, with an element or with a timeout."""
+        popping, expiring, boss = (self.open(self.proxy) for _ in range(3))
+        key, node = self.cluster.key(0, "list"), self.cluster.primary_of(0)
+        popping.cmd("BLPOP", key, 0)
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", what="BLPOP to block on the node")
+        expiring.cmd("BLPOP", "nolist", 1)
+        wait_until(lambda: len(self.blocked(self.proxy)) == 2 or select.select([expiring.sock], [], [], 0)[0], what="BLPOP to start")
+        m = self.monitor(self.proxy)
+        boss.ok("CLIENT", "PAUSE", LONG, "ALL")
+        try:
+            node("RPUSH", key, "element")
+            self.assertEqual(popping.read(), [key.encode(), b"element"])
+            self.assertIsNone(expiring.read())
+        finally:
+            m.cmd("CLIENT", "UNPAUSE")
 
 
 class Many(PauseTest):
@@ -251,15 +266,13 @@ class Many(PauseTest):
                 other.ok("GET", "a")
             return self.cpu_s() - before
 
-        stalls = self.stalls()
         plain = cost()
         boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
         for i, c in enumerate(clients):
             c.send(encode("SET", "k%d" % i, i) + encode("GET", "k%d" % i))
         wait_until(lambda: len(self.blocked(self.proxy)) == self.COUNT)
-        paused = cost()
-        # A virtual machine may count what was taken from it as spent.
-        self.assertLess(paused, plain * 2 + 0.1 + stalls.worst_s)
+        paused = min(cost() for _ in range(3))  # contention for the CPU can only inflate a sample
+        self.assertLess(paused, plain * 2 + 0.1)
         for c in clients[::2]:
             c.close()
         wait_until(lambda: int(self.proxy.info("clients")["connected_clients"]) <= self.COUNT // 2 + 3, what="those who left to be seen")

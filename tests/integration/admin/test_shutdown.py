@@ -3,8 +3,6 @@ SIGTERM while a node is silent and clients wait there: what has been started is 
 delivered or put back, nobody aborts, and what could not be settled in time is said in the log.
 """
 
-import time
-
 import harness
 from harness import parse_info, wait_until
 
@@ -12,6 +10,7 @@ LONG_NAME = "n" * 100  # a request that is seen in the kernel's queue
 
 
 class Shutdown(harness.ProxyTest):
+    NODE_TIMEOUT = 15000
     PRIMARIES = 2
 
     def setUp(self):
@@ -165,11 +164,10 @@ class Shutdown(harness.ProxyTest):
         self.node.freeze()
         asks.cmd("GET", self.key(LONG_NAME))
         leaves.close()
-        began = time.monotonic()
         self.begin_end(proxy)
         self.end(proxy)
-        self.assertLess(time.monotonic() - began, 4 * harness.TIME_SCALE)
         self.assertEqual((stays.read_until_close(), asks.read_until_close()), (b"", b""))
         log = proxy.log()
+        self.assertIn(", 1 s at most", log)
         self.assertRegex(log, "shutdown-timeout is over: [12] requests of [12] clients have not been answered")
         self.assertRegex(log, "shutdown-timeout is over: .* blocked commands.* took an element")

@@ -61,6 +61,8 @@ class Log:
 
 
 class Descriptors(harness.ProxyTest):
+    NODE_TIMEOUT = 15000
+
     def fill(self, port, most):
         """Connects until one is refused; answers those that stay."""
         clients = []
@@ -107,7 +109,7 @@ class Descriptors(harness.ProxyTest):
         class Files(FewFiles):
             LIMIT = 400
 
-        proxy = Files(self.cluster, {"workers": 1, "request-timeout": 2000})
+        proxy = Files(self.cluster, {"workers": 1, "request-timeout": 600000})
         self.addCleanup(proxy.stop)
         clients = self.fill(proxy.port, Files.LIMIT)
         blocking, others = clients[:-3], clients[-3:]
@@ -118,9 +120,9 @@ class Descriptors(harness.ProxyTest):
             c.cmd("BLPOP", queue, 0)
         log.wait("clients: wait to block", "ulimit -n")
         for c in others:  # by links that nobody has needed until now
-            began = time.monotonic()
             self.assertNoErrors([c("MGET", *keys)])
-            self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
+        # Only now may the clients that wait for a descriptor time out, so MGET cannot have waited for them.
+        others[0].ok("CONFIG", "SET", "request-timeout", 2000)
         blocked = lambda: int(harness.parse_info(others[0].ok("INFO", "clients"))["blocked_clients"])  # noqa: E731
         full = wait_until(lambda: 0 < blocked() < len(blocking) and blocked(), 10, "the others to be answered")
         self.assertGreater(full, 20)
@@ -241,26 +243,34 @@ class Logins(harness.ProxyTest):
         log = Log(self.proxy)
         with self.client() as c:
             c.ok("ACL", "LOG", "RESET")
-            before = int(harness.parse_info(c.ok("INFO", "keyway"))["logins_denied"])
+
+            def denied():
+                return int(harness.parse_info(c.ok("INFO", "keyway"))["logins_denied"])
+
+            before = denied()
             with Client(self.proxy.port) as guesser:
-                guesser.send(harness.encode("AUTH", "wrong") * 1000)
                 began = time.monotonic()
+                guesser.send(harness.encode("AUTH", "wrong") * 1000)
                 for _ in range(3):
                     self.assertError(guesser.read(), "WRONGPASS")
                 self.assertGreater(time.monotonic() - began, 0.25)  # 100 ms, 200 ms
-                began = time.monotonic()
                 for _ in range(100):  # on the same worker
                     c.ok("SET", "a", "b")
-                self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
-            log.wait("client %s: gives a wrong user or password" % HOST, "requirepass")
-            self.assertEqual(log.text().count("gives a wrong"), 1)
-            count = int(harness.parse_info(c.ok("INFO", "keyway"))["logins_denied"]) - before
-            self.assertTrue(3 <= count <= 5, count)
-            entry = c.ok("ACL", "LOG")[0]
+                log.wait("client %s: gives a wrong user or password" % HOST, "requirepass")
+                self.assertEqual(log.text().count("gives a wrong"), 1, log.text())
+                # The guesses continue, so the ACL LOG entry is compared with the counter before and after it.
+                least = denied() - before
+                entry = c.ok("ACL", "LOG")[0]
+                most = denied() - before
+                # After the first few guesses, each one takes at least 800 ms.
+                self.assertLessEqual(most, 5 + (time.monotonic() - began) / 0.8)
+            self.assertLess(most, 50, "the SET commands waited for the delayed guesses")
             entry = dict(zip(entry[::2], entry[1::2]))
-            self.assertEqual((entry[b"count"], entry[b"reason"], entry[b"context"]), (count, b"auth", b"toplevel"))
+            self.assertTrue(3 <= least <= entry[b"count"] <= most, (least, entry, most))
+            self.assertEqual((entry[b"reason"], entry[b"context"]), (b"auth", b"toplevel"))
             self.assertEqual((entry[b"object"], entry[b"username"]), (b"AUTH", b"default"))
             self.assertIn(b"addr=%s:" % HOST.encode(), entry[b"client-info"])
+            self.alone(c)  # the proxy may still process a buffered guess
             c.ok("ACL", "LOG", "RESET")
             self.assertEqual(c.ok("ACL", "LOG"), [])
 

@@ -23,6 +23,7 @@ import web
 from harness import Client, bin_path, free_port, temp_dir, wait_until
 
 NOT_RUNNING = 3
+REMOVED = 2  # exit status of a metadata node that was removed from the cluster
 
 
 def start_time(pid):
@@ -207,7 +208,7 @@ class Repair(LocalTest):
             before["proxy"]["pid"],
             next(n["pid"] for n in before["nodes"] if n["role"] == "primary"),
             next(n["pid"] for n in before["nodes"] if n["role"] == "replica"),
-            next(m["pid"] for m in before["meta"] if m["role"] == "leader"),
+            folder.meta_leader()["pid"],
         ]
         for victim in victims:
             self.assertIn(victim, folder.running())
@@ -261,7 +262,8 @@ class Metadata(LocalTest):
         self.good(folder.up("--replicas", 0), "3 of 3 metadata nodes")
         status = folder.status()
         self.assertEqual([m["state"] for m in status["meta"]], ["ok"] * 3)
-        self.assertEqual(sorted(m["role"] for m in status["meta"]), ["follower", "follower", "leader"])
+        roles = ["follower", "follower", "leader"]  # a busy host can cause an election at any time
+        wait_until(lambda: sorted(m.get("role", "") for m in folder.status()["meta"]) == roles, what="one leader and two followers")
         self.assertEqual([m["id"] for m in status["meta"]], [1, 2, 3])
         shards = [dict(zip(s[0::2], s[1::2])) for s in self.keyway(folder, "SHARDS")]
         addresses = sorted(s[b"address"].decode() for s in shards)
@@ -365,6 +367,8 @@ class Metadata(LocalTest):
         argv = [bin_path("keyway-cli"), "meta", "remove", "3", "--dir", folder.dir]
         self.good(run_to_end(argv), "is out")
         wait_until(lambda: start_time(pid) is None, what="the removed node's process to end")
+        # The test process has adopted the daemon. Reap it here, because the supervisor does not know that this exit is planned.
+        self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), REMOVED)
         for _ in range(2):  # while the others run, and when all are started
             self.good(folder.up(), "metadata node 3", "the others go on without it", "was removed from the cluster")
             self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok", "ok", "down"])
@@ -385,7 +389,7 @@ class Metadata(LocalTest):
         self.serves(folder)
         self.good(folder.run("down"))
         self.damage(folder, 3)
-        result = folder.up("--timeout", 15)
+        result = folder.up()
         self.bad(result, "metadata node 3", "ended")  # at once, not because the first has waited in vain
         self.assertNotIn("not ready in time", result.stdout)
 

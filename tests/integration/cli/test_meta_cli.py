@@ -26,7 +26,7 @@ from meta_harness import MetaCluster
 
 
 class Status(CliTest):
-    shards = {"primaries": 2, "replicas": 1}
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 5000}
 
     @classmethod
     def setUpClass(cls):
@@ -240,9 +240,12 @@ class Create(CliTest):
 class Tools(AttachedTest):
     """What people look into a cluster with at night: doctor, slots, bigkeys, hotkeys, top."""
 
+    shards = {**AttachedTest.shards, "node_timeout": 15000}
+
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
+        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
         cls.first, cls.second = (cls.cluster.primary_of(shard) for shard in range(2))
 
     def doctor(self, *args, **kw):
@@ -450,7 +453,7 @@ class Tools(AttachedTest):
 
     def test_import_of_a_redis_cluster(self):
         """Clients write to it, and one of its slots moves meanwhile."""
-        source, proxy = harness.Cluster(2), harness.Proxy(self.cluster.addresses())
+        source, proxy = harness.Cluster(2, node_timeout=5000), harness.Proxy(self.cluster.addresses())
         before = harness.Proxy(source)
         for end in (source.stop, before.stop, proxy.stop, self.cluster.flush):
             self.addCleanup(end)
@@ -603,6 +606,7 @@ class Members(CliTest):
         self.good(self.cli("meta", "transfer"), "Another metadata node leads now")
         self.gives(self.cli("meta", "transfer", 99), FAILED, "99")
 
+        node.proc.expect_exit()  # a removed node exits
         self.good(self.cli("meta", "remove", node.id), "is out")
         self.assertEqual([m["id"] for m in json.loads(self.cli("meta", "list", "--json").stdout)], [1, 2, 3])
         self.gives(self.cli("meta", "remove", node.id), FAILED, "no metadata node has the id 4")
@@ -702,7 +706,7 @@ class Backup(CliTest):
 
 
 class Snapshot(CliTest):
-    shards = {"primaries": 3, "replicas": 0}
+    shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 
     def test_one_moment(self):
         """A writer sets one number at all shards in turn. In the files it may be ahead of another by one at most."""
@@ -721,10 +725,16 @@ class Snapshot(CliTest):
 
             writer = harness.Worker(write)
             try:
-                for _ in range(3):
+                wait_until(lambda: self.cluster.primary_of(2)("EXISTS", keys[2]), what="a write on every shard")
+                # The last save outlasts the 3 s pause, so the command fails if it holds writes until the files are written.
+                for delay_us in (0, 0, 3200000):
+                    for node in self.cluster.nodes:
+                        node("CONFIG", "SET", "rdb-key-save-delay", delay_us)
+                        node("CONFIG", "RESETSTAT")
                     saved = json.loads(self.cli("snapshot", "--json").stdout)
                     self.assertEqual(sum(last - first + 1 for s in saved["shards"] for first, last in s["slots"]), 16384)
-                    self.assertLess(saved["held_ms"], 1000 * harness.TIME_SCALE)
+                    self.assertGreaterEqual(saved["held_ms"], 0)
+                    self.assertEqual([node.calls("client|unpause") for node in self.cluster.nodes], [1] * 3)
                     found = dict(self.pair_in(shard["file"], keys) for shard in saved["shards"])
                     values = [found[key] for key in keys]
                     self.assertEqual(values, sorted(values, reverse=True))
@@ -740,7 +750,7 @@ class Snapshot(CliTest):
 
 
 class Attach(CliTest):
-    shards = {"primaries": 3, "replicas": 0, "password": "open sesame"}
+    shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000, "password": "open sesame"}
     password = {"KEYWAY_CLUSTER_PASSWORD": "open sesame"}
 
     def setUp(self):

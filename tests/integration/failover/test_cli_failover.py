@@ -15,6 +15,13 @@ from cli_harness import DEGRADED, FAILED, HEALTHY, USAGE, AttachedTest
 class FailoverTest(AttachedTest):
     """The cluster is whole at the start of each test."""
 
+    shards = {**AttachedTest.shards, "node_timeout": 15000}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
+
     def setUp(self):
         for node in self.cluster.nodes:
             if not node.alive():

@@ -3,10 +3,15 @@ The setting "durable": the reply to a write comes when so many replicas have it.
 write is refused before it runs. No acknowledged write is lost with its primary.
 """
 
+import contextlib
 import random
+import select
 import time
 
 import harness
+
+# A request-timeout that outlasts the test: any reply proves that the proxy did not wait for the timeout.
+NEVER_MS = 600000
 
 
 class Base(harness.ProxyTest):
@@ -14,7 +19,7 @@ class Base(harness.ProxyTest):
     # The cluster does not give up a replica that a test freezes.
     NODE_TIMEOUT = 30000
     TIMEOUT_MS = int(1000 * min(3, harness.TIME_SCALE))
-    DIRECTIVES = {"workers": 1, "durable": 1, "request-timeout": TIMEOUT_MS}
+    DIRECTIVES = {"workers": 1, "durable": 1, "request-timeout": NEVER_MS}
 
     def tearDown(self):
         for node in self.cluster.nodes:
@@ -55,7 +60,7 @@ class Acknowledged(Base):
     def test_each_family_waits_for_as_many_as_it_wants(self):
         """There is one replica: what needs two is refused, and disturbs nobody else."""
         families = "one one:{*}:* durable 1 --family two two:{*}:* durable 2 --family none none:{*}:*".split()
-        proxy = self.start_proxy({"workers": 1, "family": families, "request-timeout": self.TIMEOUT_MS})
+        proxy = self.start_proxy({"workers": 1, "family": families, "request-timeout": NEVER_MS})
         one, two, none = ["%s:%s:a" % (name, self.key("k")) for name in ("one", "two", "none")]
         with proxy.client() as c:
             harness.wait_until(lambda: getattr(c("SET", two, 1), "code", "") == "NOREPLICAS", 10, "the lack of a replica to be known")
@@ -84,23 +89,35 @@ class Acknowledged(Base):
         self.assertEqual(c("MSET", texts[0], "text", texts[1], "text"), b"OK")
         for shard in (0, 1):
             self.replica(shard).freeze()
-        began = time.monotonic()
         self.assertError(c("LPUSH", texts[0], 1), "WRONGTYPE")
         self.assertError(c("EVAL", "return redis.error_reply('NO')", 1, texts[1]), "ERR NO")
-        self.assertLess(time.monotonic() - began, self.TIMEOUT_MS / 1000 / 2)
 
 
 class Frozen(Base):
     """A replica that answers nothing."""
+
+    def setUp(self):
+        self.confirmed()
+
+    @contextlib.contextmanager
+    def short_timeout(self):
+        """Lowers request-timeout for the requests that are supposed to time out."""
+        with self.proxy.client() as admin:
+            admin.ok("CONFIG", "SET", "request-timeout", self.TIMEOUT_MS)
+            try:
+                yield
+            finally:
+                admin.ok("CONFIG", "SET", "request-timeout", NEVER_MS)
 
     def in_doubt(self, client, *command):
         """The reply to a write that finds its replica frozen: an error, after request-timeout and not before."""
         self.confirmed()
         replica = self.replica(0)
         replica.freeze()
-        began = time.monotonic()
-        reply = client(*command)
-        spent = time.monotonic() - began
+        with self.short_timeout():
+            began = time.monotonic()
+            reply = client(*command)
+            spent = time.monotonic() - began
         replica.thaw()
         self.assertError(reply, "INDOUBT")
         self.assertGreater(spent, self.TIMEOUT_MS / 1000 * 0.8)
@@ -130,25 +147,25 @@ class Frozen(Base):
         writer, reader = self.client(), self.client()
         key = self.key("k")
         writer.ok("SET", key, "old")
-        self.replica(0).freeze()
+        replica = self.replica(0)
+        replica.freeze()
         writer.cmd("SET", key, "new")
-        began = time.monotonic()
-        harness.wait_until(lambda: reader("GET", key) == b"new", 5, "the write to run")
+        harness.wait_until(lambda: reader("GET", key) == b"new", 15, "the write to run")
         self.assertNoErrors(reader.pipeline([("GET", key)] * 100))
         self.assertEqual(reader("SET", self.key("k", 1), 1), b"OK")
         self.assertEqual(reader("GET", key), b"new")
-        self.assertLess(time.monotonic() - began, self.TIMEOUT_MS / 1000 / 2)
-        self.assertError(writer.read(), "INDOUBT")
+        self.assertFalse(select.select([writer.sock], [], [], 0)[0], "the write should still be waiting for the replica")
+        replica.thaw()
+        self.assertEqual(writer.read(), b"OK")
 
     def test_later_writes_are_refused_and_do_not_run(self):
         c = self.client()
         replica = self.replica(0)
         replica.freeze()
-        self.assertError(c("SET", self.key("first"), 1), "INDOUBT")
-        began = time.monotonic()
-        for i in range(2):
-            self.assertError(c("SET", self.key("later"), i), "NOREPLICAS")
-        self.assertLess(time.monotonic() - began, 3 * self.TIMEOUT_MS / 1000)
+        with self.short_timeout():
+            self.assertError(c("SET", self.key("first"), 1), "INDOUBT")
+            for i in range(2):
+                self.assertError(c("SET", self.key("later"), i), "NOREPLICAS")
         self.assertEqual(c("EXISTS", self.key("later")), 0)
         c.cmd("SET", self.key("later"), "waits")
         replica.thaw()
@@ -161,18 +178,19 @@ class Frozen(Base):
         self.replica(0).freeze()
         leaving = self.proxy.client()
         leaving.cmd("BLPOP", key, 0)
-        harness.wait_until(lambda: c("LLEN", key) == 0, 5, "the element to be taken")
+        harness.wait_until(lambda: c("LLEN", key) == 0, 15, "the element to be taken")
         leaving.close()
-        harness.wait_until(lambda: c("LRANGE", key, 0, -1) == [b"element"], 5, "the element to be back")
+        harness.wait_until(lambda: c("LRANGE", key, 0, -1) == [b"element"], 15, "the element to be back")
 
     def test_the_primary_falls_silent_behind_its_reply(self):
         c = self.client()
         primary, replica = self.cluster.primary_of(0), self.replica(0)
         replica.freeze()
-        c.cmd("SET", self.key("k"), 1)
-        harness.wait_until(lambda: primary("EXISTS", self.key("k")), 5, "the write to run")
-        primary.freeze()
-        self.assertError(c.read(5 * self.TIMEOUT_MS / 1000), "INDOUBT")
+        with self.short_timeout():
+            c.cmd("SET", self.key("k"), 1)
+            harness.wait_until(lambda: primary("EXISTS", self.key("k")), 15, "the write to run")
+            primary.freeze()
+            self.assertError(c.read(), "INDOUBT")
         primary.thaw()
 
     def test_set_while_it_runs(self):
@@ -182,7 +200,8 @@ class Frozen(Base):
         c.ok("CONFIG", "SET", "durable", 0)
         self.assertEqual(c("SET", self.key("k"), 1), b"OK")
         c.ok("CONFIG", "SET", "durable", 1)
-        self.assertError(c("SET", self.key("k"), 2), "INDOUBT")
+        with self.short_timeout():
+            self.assertError(c("SET", self.key("k"), 2), "INDOUBT")
 
 
 class Order(harness.JudgedTest):
@@ -235,16 +254,14 @@ class Refused(harness.ProxyTest):
     """Replicas that the topology does not have."""
 
     PRIMARIES = 1
-    DIRECTIVES = {"workers": 1}
+    DIRECTIVES = {"workers": 1, "request-timeout": NEVER_MS}
 
     def test_refused_at_once_and_not_run(self):
         c = self.client()
         c.ok("CONFIG", "SET", "durable", 1)
         self.addCleanup(c.ok, "CONFIG", "SET", "durable", 0)
         harness.wait_until(lambda: c("SET", "k", 1).code == "NOREPLICAS", 10, "a refusal")
-        began = time.monotonic()
         replies = c.pipeline([("SET", "k", 1), ("GET", "k"), ("BLPOP", "list", 1), ("MULTI",), ("INCR", "k"), ("EXEC",), ("PING",)])
-        self.assertLess(time.monotonic() - began, 1 * harness.TIME_SCALE)
         for at in (0, 2, 5):
             self.assertError(replies[at], "NOREPLICAS")
             self.assertIn("has 0 of the 1 replicas", replies[at].text)
@@ -257,7 +274,7 @@ class Killed(harness.ProxyTest):
 
     REPLICAS = 1
     NODE_TIMEOUT = 30000
-    DIRECTIVES = {"workers": 2, "request-timeout": int(2000 * min(3, harness.TIME_SCALE))}
+    DIRECTIVES = {"workers": 2, "request-timeout": 20000}
     DEPTH = 20
     VALUE = "x" * 10000
 

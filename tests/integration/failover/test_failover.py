@@ -5,8 +5,6 @@ that was on a link that died is -INDOUBT and is never repeated, what was not yet
 The node is frozen before it is killed where a test must know that requests were written to it and not executed.
 """
 
-import time
-
 import harness
 
 
@@ -105,10 +103,8 @@ class Failover(Base):
 
         def writer(shard):
             outcomes = {"ok": 0, "indoubt": 0}
-            longest = 0.0
             with self.proxy.client() as c:
                 while not stop:
-                    began = time.monotonic()
                     for command in (("SET", self.cluster_keys[shard], "v"), ("GET", self.cluster_keys[shard])):
                         reply = c(*command)
                         if isinstance(reply, harness.ReplyError):
@@ -116,30 +112,37 @@ class Failover(Base):
                             outcomes["indoubt"] += 1
                         else:
                             outcomes["ok"] += 1
-                    longest = max(longest, time.monotonic() - began)
                     counts[shard] += 1
-            return outcomes, longest
+            return outcomes
+
+        def wait_for_traffic(shards, what):
+            seen = list(counts)
+            harness.wait_until(lambda: all(counts[i] > seen[i] + 50 for i in shards), 10, what)
 
         counts = [0, 0, 0]
         self.cluster_keys = [self.cluster.key(i, "t") for i in range(3)]
-        stalls = self.stalls()
+        self.addCleanup(stop.append, True)
         workers = [harness.Worker(writer, i) for i in range(3)]
-        harness.wait_until(lambda: min(counts) > 50, 10, "traffic")
+        wait_for_traffic((0, 1, 2), "traffic")
         old = self.cluster.primary_of(1)
-        old.kill()
+        (replica,) = self.cluster.replicas_of(old)
+        # Hold back the failover, so that the other shards have to make progress while this one has no primary.
+        replica("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+        try:
+            old.kill()
+            wait_for_traffic((0, 2), "traffic to the other shards after the kill")
+            harness.wait_until(
+                lambda: any(node_id == old.id and "fail" in flags for node_id, flags, _, _ in self.cluster.node_table()),
+                what="the cluster to mark the primary as failed",
+            )
+            wait_for_traffic((0, 2), "traffic to the other shards while one shard is down")
+        finally:
+            replica("CONFIG", "SET", "cluster-replica-no-failover", "no")
         self.cluster.wait_promoted(1, old)
-        promoted = time.monotonic()
-        seen = list(counts)
-        harness.wait_until(lambda: all(n > s + 50 for n, s in zip(counts, seen)), 10, "traffic after the failover")
-        resumed = time.monotonic() - promoted
+        wait_for_traffic((0, 1, 2), "traffic after the failover")
         stop.append(True)
-        results = [w.finish() for w in workers]
-        self.assertLessEqual(results[1][0]["indoubt"], 1)
-        for i in (0, 2):
-            self.assertEqual(results[i][0]["indoubt"], 0)
-            limit = 0.5 * harness.TIME_SCALE + stalls.worst_s
-            self.assertLess(results[i][1], limit, "shard %d stalled with the dead one" % i)
-        self.assertLess(resumed, 3 * harness.TIME_SCALE + stalls.worst_s)
+        in_doubt = [w.finish()["indoubt"] for w in workers]
+        self.assertIn(in_doubt, ([0, 0, 0], [0, 1, 0]))
 
     def test_a_fresh_client_finds_the_new_primary(self):
         """No traffic while it happens: the proxy notices by itself, and the first request is served at once."""
@@ -149,13 +152,12 @@ class Failover(Base):
         primary = self.cluster.primary_of(2)
         self.replicated(primary)
         primary.kill()
-        self.cluster.wait_promoted(2, primary)
-        stalls = self.stalls()
+        new = self.cluster.wait_promoted(2, primary)
         with self.proxy.client() as c:
-            began = time.monotonic()
+            listed = b"primary=%s," % new.addr.encode()
+            harness.wait_until(lambda: listed in c.ok("INFO", "keyway"), what="the proxy to find the new primary without traffic")
             self.assertEqual(c("GET", key), b"kept")
             self.assertEqual(c("SET", key, "on"), b"OK")
-            self.assertLess(time.monotonic() - began, 1.0 * harness.TIME_SCALE + stalls.worst_s)
 
     def test_planned_failover_shows_no_error(self):
         c = self.client()

@@ -11,6 +11,8 @@ import socket
 import threading
 import time
 
+import pytest
+
 import harness
 from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
@@ -58,7 +60,8 @@ class Base(harness.ProxyTest):
     PRIMARIES = 3
     REPLICAS = 1
     META_DIRECTIVES = {}
-    PROXY_DIRECTIVES = {}
+    # Requests wait for a failover or for the metadata service, and a busy host can delay both.
+    PROXY_DIRECTIVES = {"request-timeout": 15000}
 
     @classmethod
     def setUpClass(cls):
@@ -123,15 +126,26 @@ class Death(Base):
     META_DIRECTIVES = {"keep-lost": "yes"}
 
     def test_a_killed_primary_is_replaced(self):
+        """With down-after at 10 minutes, only crash detection can start the failover."""
+        for node in self.meta.nodes:
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "down-after"))
+            node("CONFIG", "SET", "down-after", 600000)
         writer = self.writer(0)
         old = self.primary(0)
         old.kill()
         writer.wait_more()
         self.assertNotEqual(self.primary(0).port, old.port)
-        self.assertLess(writer.gap, MOVED_S)
         self.assertLessEqual(len(writer.errors), 1)
         for error in writer.errors:
             self.assertError(error, "INDOUBT")
+        self.no_operation()
+
+    @pytest.mark.timing
+    def test_writes_resume_quickly_after_a_crash(self):
+        writer = self.writer(0)
+        self.primary(0).kill()
+        writer.wait_more()
+        self.assertLess(writer.gap, MOVED_S)
         self.no_operation()
 
     def test_the_old_primary_comes_back_as_a_replica(self):
@@ -146,6 +160,7 @@ class Death(Base):
         values = [value for _, value in writer.good]
         self.assertEqual(values, sorted(set(values)), "a write was undone while nobody was looking")
 
+    @pytest.mark.timing
     def test_a_frozen_primary_is_fenced_before_it_is_replaced(self):
         """What it acknowledges when it wakes up must not reach a client: the writes are gone."""
         writer = self.writer(2)
@@ -182,6 +197,7 @@ class Death(Base):
         warnings = pairs(leader.keyway("STATUS"))["warnings"]
         self.assertTrue([text for text in warnings if text.startswith(b"%s had 50" % old.addr.encode())], warnings)
 
+    @pytest.mark.timing
     def test_what_is_only_busy_is_left_alone(self):
         """A script of several times down-after, and the forks of a save: the node says that it lives."""
         writer = self.writer(0)
@@ -213,6 +229,8 @@ class Death(Base):
 
 
 class Asked(Base):
+    META_DIRECTIVES = {"down-after": 60000}  # a busy host must not cause an unplanned failover
+
     def failover(self, *args):
         with self.meta.raw() as c:
             return c("KEYWAY", "FAILOVER", *args)
@@ -296,9 +314,6 @@ class Settings(Base):
 
 
 class CutOff(Base):
-    # Requests are held until the service is back, which a busy machine can delay.
-    PROXY_DIRECTIVES = {"request-timeout": 15000}
-
     @staticmethod
     def wait_until_held(c, key):
         """A GET of the client is left without an answer. The line in the log comes first: the workers hear of it after that."""
@@ -384,8 +399,8 @@ class Lease(Base):
     """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; tests/hosts/run has the exact one."""
 
     META_DIRECTIVES = {"election-timeout": 300}  # as delivered: the lease grows with it
-    PROXY_DIRECTIVES = CutOff.PROXY_DIRECTIVES
 
+    @pytest.mark.timing
     def test_a_proxy_stops_writing_soon_after_it_is_cut_off(self):
         """Nobody closes a connection. One primary stays on its side."""
         writer = self.writer(0, "leased")
@@ -405,6 +420,7 @@ class Lease(Base):
             self.meta.heal()
         writer.wait_more()
 
+    @pytest.mark.timing
     def test_a_machine_with_a_primary_a_proxy_and_the_leader_is_gone(self):
         silent = self.new_proxy()
         self.addCleanup(silent.stop)

@@ -12,7 +12,7 @@ class Base(harness.ProxyTest):
     REPLICAS = 1
     NODE_TIMEOUT = 15000
     NODE_CONFIG = {"cluster-replica-no-failover": "yes", "appendonly": "yes"}
-    DIRECTIVES = {"workers": 2, "request-timeout": int(5000 * min(2, harness.TIME_SCALE))}
+    DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 
     def setUp(self):
         self.cluster.heal()

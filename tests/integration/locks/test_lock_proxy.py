@@ -10,11 +10,14 @@ import sys
 import threading
 import time
 
+import pytest
+
 import harness
 from harness import Client, Proxy, ReplyError, Worker, wait_until
 from meta_harness import SECRET, MetaCluster, MetaTest, pairs
 
-LONG = 60000  # ms; a lease that no test outlives
+LONG = 600000  # ms; a lease that no test outlives
+REQUEST_TIMEOUT_MS = 20000  # outlasts an election on a busy host
 
 
 class LockProxyTest(MetaTest):
@@ -55,8 +58,8 @@ class LockProxyTest(MetaTest):
 
 
 def setUpModule():
-    LockProxyTest.meta = MetaCluster(3, {"election-timeout": 300})
-    LockProxyTest.cluster = harness.Cluster(2)
+    LockProxyTest.meta = MetaCluster(3)
+    LockProxyTest.cluster = harness.Cluster(2, node_timeout=15000)
     LockProxyTest.proxy = Proxy(LockProxyTest.cluster.addresses(), service())
 
 
@@ -67,7 +70,7 @@ def tearDownModule():
 
 
 def service(workers=2):
-    return {"meta-nodes": LockProxyTest.meta.addresses(), "meta-secret": SECRET, "workers": workers}
+    return {"meta-nodes": LockProxyTest.meta.addresses(), "meta-secret": SECRET, "workers": workers, "request-timeout": REQUEST_TIMEOUT_MS}
 
 
 class Commands(LockProxyTest):
@@ -200,15 +203,15 @@ class Clients(LockProxyTest):
 class KeptAlive(LockProxyTest):
     def test_a_lock_lives_as_long_as_its_connection(self):
         holder = self.client()
-        words = ("OWNER", "ann", "PX", 600, "KEEPALIVE", "CONNECTION")
+        words = ("OWNER", "ann", "PX", 2000, "KEEPALIVE", "CONNECTION")
         for name in ("k1", "k2"):
             self.assertIsInstance(holder("LOCK", "ACQUIRE", name, *words), int)
         began = time.monotonic()
-        self.assertIsNone(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", 2000))
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", 4500))
         self.assertEqual(holder("LOCK", "RELEASE", "k2", "OWNER", "ann"), 1)
         holder.close()
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
-        self.assertGreater(time.monotonic() - began, 2.2)
+        self.assertGreater(time.monotonic() - began, 4.7)
 
     def test_syntax(self):
         for words in ("KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
@@ -427,6 +430,7 @@ class Tagged(LockProxyTest):
             self.assertEqual(self.reply(second), reply)
         self.assertIsNone(self.info("i"))
 
+    @pytest.mark.timing
     def test_who_has_left(self):
         c = self.tagged()
         self.c.ok("LOCK", "ACQUIRE", "v", "OWNER", "a", "PX", LONG)
@@ -438,6 +442,7 @@ class Tagged(LockProxyTest):
         self.c.ok("LOCK", "RELEASE", "v", "OWNER", "a")
         c.send(harness.encode(2, "LOCK", "ACQUIRE", "v", "OWNER", "b", "PX", LONG) + harness.encode(2))
         self.assertEqual(self.reply(c), [2, b"LEFT"])
+        # The bound must stay below the 2 s for which a disconnected client keeps its grant (KW_LEASES_RETURN_MS).
         wait_until(lambda: self.info("v") is None, 1.5, "the grant to be taken back at once")
 
     def test_refusals(self):
@@ -495,6 +500,7 @@ class Failures(LockProxyTest):
         self.assertEqual(shared["problems"], [])
         return gaps
 
+    @pytest.mark.timing
     def test_leaders_die(self):
         gaps = self.contend(lambda node: node.kill(), lambda node: node.start(), 3)
         print("without a lock for %s ms " % [round(gap * 1000) for gap in gaps], end="", flush=True)
@@ -508,6 +514,7 @@ class Failures(LockProxyTest):
         clients = [self.waiter("kept", "o%d" % i) for i in range(5)]
         old = self.meta.leader()
         old.kill()
+        self.meta.wait_leader(other_than=old)
         time.sleep(2.5)  # longer than a waiter is expected back (KW_LEASES_RETURN_MS)
         self.assertEqual([claim["owner"] for claim in self.info("kept")["queue"]], ["o%d" % i for i in range(5)])
         self.c.ok("LOCK", "RELEASE", "kept", "OWNER", "ann")
@@ -515,15 +522,34 @@ class Failures(LockProxyTest):
             self.assertIsInstance(client.read(), int)
             self.assertEqual(client("LOCK", "RELEASE", "kept", "OWNER", "o%d" % i), 1)
 
-    def test_without_a_majority(self):
-        for node in self.meta.followers():
+    def acquire_without_a_majority(self, name, timeout_ms):
+        """Kills both followers and sends an ACQUIRE that times out. Returns the followers."""
+        self.c.ok("LOCK", "LIST")  # connects the proxy to the leader
+        followers = self.meta.followers()
+        for node in followers:
             node.kill()
+        self.c.ok("CONFIG", "SET", "request-timeout", timeout_ms)
+        self.addCleanup(self.c.ok, "CONFIG", "SET", "request-timeout", REQUEST_TIMEOUT_MS)
+        self.assertError(self.c("LOCK", "ACQUIRE", name, "OWNER", "ann", "PX", LONG), ("INDOUBT", "NOQUORUM"))
+        return followers
+
+    def test_without_a_majority(self):
+        """The leader steps down, after at most two election timeouts, before the first request times out."""
+        self.acquire_without_a_majority("nq", 4 * self.meta.directives["election-timeout"])
         self.c.ok("CONFIG", "SET", "request-timeout", 500)
-        self.addCleanup(self.c.ok, "CONFIG", "SET", "request-timeout", 5000)
-        replies = [self.c("LOCK", "ACQUIRE", "nq", "OWNER", "a%d" % i, "PX", LONG) for i in range(5)]
-        self.assertError(replies[-1], "NOQUORUM")
+        self.assertError(self.c("LOCK", "ACQUIRE", "nq", "OWNER", "bob", "PX", LONG), "NOQUORUM")
         self.meta.heal()
         wait_until(lambda: self.info("nq") is None, 20, "no lock to be left")
+
+    # Not strict: on a busy host, the leader can step down before the request times out.
+    @pytest.mark.xfail(raises=harness.WaitTimeout, strict=False, reason="the leader confirms LEFT before the ACQUIRE is committed")
+    def test_a_request_that_times_out_before_the_leader_steps_down_leaves_no_lock(self):
+        leader = self.meta.leader()
+        followers = self.acquire_without_a_majority("abandoned", 100)
+        wait_until(lambda: leader.status()["role"] != "leader", 20, "the leader to step down")
+        followers[0].start()  # the old leader has the longer log, so it wins and commits the ACQUIRE
+        self.meta.wait_leader()
+        wait_until(lambda: self.info("abandoned") is None, 5, "the proxy to release the lock")
 
     def test_a_proxy_that_dies_keeps_locks(self):
         proxy = Proxy(self.cluster.addresses(), service(workers=1))

@@ -7,7 +7,7 @@ import harness
 from harness import ConnectionClosed, ReplyError, Worker, wait_until
 from meta_harness import MetaCluster, MetaNode, MetaTest, pairs
 
-LONG = 60000  # ms; a lease that no test outlives
+LONG = 600000  # ms; a lease that no test outlives
 
 
 class LockTest(MetaTest):
@@ -81,10 +81,10 @@ class Locks(LockTest):
         self.assertEqual(self.c("LOCK", "RENEW", "short", "OWNER", "ann", "PX", LONG), 0)
 
     def test_renewals_keep_it(self):
-        self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", 1500)
-        until = time.monotonic() + 3
+        self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", 3000)
+        until = time.monotonic() + 4
         while time.monotonic() < until:
-            self.assertEqual(self.c("LOCK", "RENEW", "kept", "OWNER", "ann", "PX", 1500), 1)
+            self.assertEqual(self.c("LOCK", "RENEW", "kept", "OWNER", "ann", "PX", 3000), 1)
 
     def test_those_who_wait_come_in_order(self):
         last = self.c.ok("LOCK", "ACQUIRE", "q", "OWNER", "0", "PX", LONG)
@@ -120,8 +120,8 @@ class Locks(LockTest):
         words = ("b", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "request 1")
         gone = self.waiter(*words)
         client = self.waiter("b", "OWNER", "cat", "PX", LONG, "WAIT", LONG)
-        gone.close()
         back = self.raw()
+        gone.close()
         back.cmd("LOCK", "ACQUIRE", *words)
         time.sleep(2.5)  # longer than anybody is waited for (KW_LEASES_RETURN_MS): nothing must happen
         self.assertEqual([claim["owner"] for claim in self.info("b")["queue"]], ["bob", "cat"])
@@ -184,8 +184,13 @@ class Locks(LockTest):
         self.assertIsNone(self.info("s1"))
         self.assertEqual(self.c("SESSION", "KEEP", session), 0)
         self.assertRefused(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", session), "NOSESSION ")
-        short = self.c.ok("SESSION", "OPEN", "PX", 300)
-        self.c.ok("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", short)
+
+        def acquire_in_short_session():
+            """Raises NOSESSION if the session expires between the two commands."""
+            short = self.c.ok("SESSION", "OPEN", "PX", 300)
+            return self.c.ok("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", short)
+
+        wait_until(acquire_in_short_session, what="a lock in a short session")
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
 
     def test_what_is_shown(self):
@@ -273,16 +278,17 @@ class Failures(LockTest):
     def test_held_locks_outlive_their_leader(self):
         tokens = {}
         for i in range(200):
-            tokens[i] = self.c.ok("LOCK", "ACQUIRE", "held:%d" % i, "OWNER", i, "PX", 4000)
+            tokens[i] = self.c.ok("LOCK", "ACQUIRE", "held:%d" % i, "OWNER", i, "PX", LONG)
         old = self.meta.leader()
+        last = self.c.ok("LOCK", "ACQUIRE", "expiring", "OWNER", "ann", "PX", 2000)
         old.kill()
         leader = self.meta.wait_leader(other_than=old)
         c = self.raw(leader)
         for i in tokens:
             self.assertIsNone(c("LOCK", "ACQUIRE", "held:%d" % i, "OWNER", "thief", "PX", LONG))
             self.assertEqual(c("LOCK", "CHECK", "held:%d" % i, "OWNER", i), tokens[i])
-        token = c("LOCK", "ACQUIRE", "held:7", "OWNER", "next", "PX", LONG, "WAIT", 30000)  # and end as they should
-        self.assertGreater(token, max(tokens.values()))
+        token = c("LOCK", "ACQUIRE", "expiring", "OWNER", "next", "PX", LONG, "WAIT", 30000)  # inherited leases still expire
+        self.assertGreater(token, max(last, *tokens.values()))
         old.start()
         self.meta.wait_applied()
 

@@ -32,12 +32,12 @@ RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del'
 class RecipeTest(MetaTest):
     """One cluster of Redis nodes and two proxies for all tests of the file."""
 
-    DIRECTIVES = {"election-timeout": 300}
+    DIRECTIVES = {"election-timeout": 300, "down-after": 60000}
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.cluster = harness.Cluster(2)
+        cls.cluster = harness.Cluster(2, node_timeout=15000)
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
         cls.proxies = [Proxy(cls.cluster.addresses(), cls.settings(PREFIX)) for _ in range(2)]
@@ -46,7 +46,7 @@ class RecipeTest(MetaTest):
 
     @classmethod
     def settings(cls, prefix):
-        return {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": prefix}
+        return {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": prefix, "request-timeout": 20000}
 
     @classmethod
     def tearDownClass(cls):
@@ -78,8 +78,8 @@ class Commands(RecipeTest):
         self.assertEqual(other("SET", "lock:a", "bob", "NX", "PX", LONG), b"OK")
 
     def test_a_lease_ends(self):
-        self.c.ok("SET", "lock:b", "ann", "NX", "PX", 150)
         began = time.monotonic()
+        self.c.ok("SET", "lock:b", "ann", "NX", "PX", 150)
         wait_until(lambda: self.c("SET", "lock:b", "bob", "NX", "PX", LONG) == b"OK", 10, "the lease to end")
         self.assertGreater(time.monotonic() - began, 0.14)
 

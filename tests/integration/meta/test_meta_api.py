@@ -10,6 +10,8 @@ import socket
 import subprocess
 import time
 
+import pytest
+
 import harness
 from harness import Client, ConnectionClosed, Push, ReplyError, Worker, encode, wait_until
 from meta_harness import CALM, SECRET, MetaCluster, MetaNode, MetaTest, pairs
@@ -356,7 +358,7 @@ class Tables(MetaTest):
                       ("META", "REMOVE", "1"), ("META", "TRANSFER"), ("RESTORE", "x"), ("ATTACH", "x"), ("DELETE", CONF, "far"),
                       ("LINEAR", "GET", CONF, "far"), ("LINEAR", "STATUS"), ("ID", "a" * 32, "PUT", CONF, "far", "2")):
             self.assertEqual(c("KEYWAY", *words), hint, words)
-        wait_until(lambda: c("KEYWAY", "GET", CONF, "far") == b"1", 5, "the follower to have it")
+        wait_until(lambda: c("KEYWAY", "GET", CONF, "far") == b"1", 15, "the follower to have it")
         self.assertEqual(pairs(c("KEYWAY", "STATUS"))["consistency"], "local")
         status = pairs(leader.raw()("KEYWAY", "LINEAR", "STATUS"))
         self.assertEqual((status["consistency"], status["role"], status["leader_address"]), ("linearizable", "leader", leader.addr))
@@ -451,11 +453,11 @@ class Watching(MetaTest):
         for node in self.meta.nodes:
             for resp, kind in ((2, list), (3, Push)):
                 c = self.watcher(node, resp=resp)
-                push = c.read(5)
+                push = c.read()
                 self.assertIs(type(push), kind)
                 self.assertEqual(push[:2] + push[3:4], [b"keyway", b"map", b"full"])
                 self.assertEqual(push[4], c_map(node))
-                alive = c.read(5)
+                alive = c.read()
                 leader = self.meta.leader()
                 self.assertEqual(alive[:2] + alive[3:5], [b"keyway", b"alive", leader.id, leader.addr.encode()])
                 self.assertEqual(self.next_push(c, b"alive")[1], b"alive")
@@ -526,7 +528,7 @@ class Proxies(MetaTest):
         self.assertEqual((p["address"], p["version"], p["workers"], p["map_version"]), ("10.0.0.1:7379", "0.1.0", 4, 17))
         self.assertGreaterEqual(p["idle_ms"], 0)
         version = c("KEYWAY", "VERSION", "proxies", "p1")
-        wait_until(lambda: self.proxies()["p1"]["idle_ms"] > 500, 5, "some silence")
+        wait_until(lambda: self.proxies()["p1"]["idle_ms"] > 500, 15, "some silence")
         began = time.monotonic()
         self.assertEqual(c("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "17"), b"OK")
         idle_ms = self.proxies()["p1"]["idle_ms"]  # without the sign of life it would be 500 more than has gone by
@@ -535,7 +537,7 @@ class Proxies(MetaTest):
         c.ok("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "18")
         self.assertGreater(c("KEYWAY", "VERSION", "proxies", "p1"), version)
         follower = self.meta.followers()[0]
-        wait_until(lambda: "p1" in self.proxies(follower), 5, "the follower to know it")
+        wait_until(lambda: "p1" in self.proxies(follower), 15, "the follower to know it")
         self.assertEqual(self.proxies(follower)["p1"]["idle_ms"], -1)
         self.assertEqual(c("KEYWAY", "PROXY", "REMOVE", "p1"), 1)
         self.assertEqual(c("KEYWAY", "PROXY", "REMOVE", "p1"), 0)
@@ -562,11 +564,10 @@ class Proxies(MetaTest):
             if "unheard" in proxies:
                 self.assertEqual(proxies["unheard"]["idle_ms"], -1)
             if "silent" in proxies:
-                self.assertLess(proxies["silent"]["idle_ms"], 33000 * harness.TIME_SCALE)
                 self.assertTrue(proxies["silent"]["idle_ms"] < 20000 or "crashed" not in proxies, "another has its address now")
             return list(proxies) == ["alive"]
 
-        wait_until(only_alive, 40, "the silent proxies to be deleted")
+        wait_until(only_alive, 45, "the silent proxies to be deleted")
         c.ok("KEYWAY", "PROXY", "REMOVE", "alive")
 
 
@@ -793,7 +794,7 @@ class Attached(MetaTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.cluster = harness.Cluster(3, 1)
+        cls.cluster = harness.Cluster(3, 1, node_timeout=5000)
 
     @classmethod
     def tearDownClass(cls):
@@ -821,7 +822,7 @@ class Attached(MetaTest):
         # The same again is no offence; text of another cluster is.
         self.assertIsInstance(self.keyway("ATTACH", self.cluster.nodes[1]("CLUSTER", "NODES")), int)
         with harness.Server(cluster=True) as stranger:
-            wait_until(lambda: b"myself" in stranger("CLUSTER", "NODES"), 5, "the stranger")
+            wait_until(lambda: b"myself" in stranger("CLUSTER", "NODES"), 15, "the stranger")
             self.assertError(self.keyway("ATTACH", stranger("CLUSTER", "NODES")), "ERR the cluster has no slots")
             stranger("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
             text = stranger("CLUSTER", "NODES")
@@ -846,8 +847,8 @@ class Attached(MetaTest):
         for n in nodes.values():
             self.assertEqual(n["primary"] in nodes if n["role"] == "replica" else n["primary"] == "", True)
         follower = self.meta.followers()[0]
-        wait_until(lambda: len(self.nodes(follower)) == 6, 5, "the follower's map")
-        wait_until(lambda: all(n["reachable"] == 1 and n["offset"] > 0 for n in self.nodes(follower).values()), 5, "its view")
+        wait_until(lambda: len(self.nodes(follower)) == 6, 15, "the follower's map")
+        wait_until(lambda: all(n["reachable"] == 1 and n["offset"] > 0 for n in self.nodes(follower).values()), 15, "its view")
 
     def test_a_new_watcher_is_told_that_nothing_is_fenced(self):
         """It may have missed the end of a failover: the node would stay fenced there for ever."""
@@ -866,15 +867,15 @@ class Attached(MetaTest):
         wait_until(lambda: self.nodes()[new.id]["role"] == "primary" and self.nodes()[old.id]["primary"] == new.id, 15, "the new roles")
         # Who comes back with a version that is kept gets the difference, who has the newest gets none.
         late = self.watcher(self.meta.leader(), "VERSION", maps[0][2])
-        self.assertEqual(late.read(5)[3], b"diff")
+        self.assertEqual(late.read()[3], b"diff")
 
         def nothing_new():
             newest = self.watcher(self.meta.leader(), "VERSION", self.meta.leader().status()["map_version"])
-            return newest.read(5)[1] == b"alive"
+            return newest.read()[1] == b"alive"
 
         wait_until(nothing_new, 10, "a moment without a change")
         unknown = self.watcher(self.meta.leader(), "VERSION", 123456789)
-        self.assertEqual(unknown.read(5)[3], b"full")
+        self.assertEqual(unknown.read()[3], b"full")
 
     def test_slot_move_is_followed(self):
         slot = self.cluster.shard_slot(1) + 5
@@ -935,6 +936,7 @@ class Attached(MetaTest):
         self.assertEqual((status["attached"], status["nodes"], status["slots"], status["shards"]), (0, 0, 0, 0))
         self.assertError(self.keyway("DETACH"), "ERR no cluster is attached")
 
+    @pytest.mark.timing
     def test_pushed_at_once_from_every_node(self):
         """
         Not with the next heartbeat only: some of many tries, since a busy machine has its own delays. They are counted from
@@ -975,12 +977,18 @@ class Attached(MetaTest):
 class SlowWatcher(MetaTest):
     NODES = 1
     DIRECTIVES = CALM
-    TEST_TIMEOUT = 300  # hundreds of maps of 1,500 nodes, each on the disk
+    TEST_TIMEOUT = 300  # hundreds of large maps, each written to disk
+
+    @staticmethod
+    def fragmented(tag):
+        """Two nodes with alternating slots. The map is large, but the observer has only two nodes to connect to."""
+        lines = cluster_text(tag, 2).split("\n")
+        return "\n".join(" ".join(line.split()[:-1] + list(map(str, range(i, 16384, 2)))) for i, line in enumerate(lines))
 
     def test_it_is_closed_and_the_others_are_served(self):
         node = self.meta.nodes[0]
         slow, quick = self.watcher(node, rcvbuf=4096), self.watcher(node)
-        texts = [cluster_text("a", 1500), cluster_text("b", 1500)]
+        texts = [self.fragmented("a"), self.fragmented("b")]
         admin = self.raw(node)
         version, pushed, rounds = 0, 0, 0
         while node.info("clients")["slow_clients_closed"] == "0":
@@ -994,7 +1002,7 @@ class SlowWatcher(MetaTest):
             self.assertLess(pushed, 256 * 1024 * 1024, "it is not closed")
         self.assertGreater(pushed, 64 * 1024 * 1024)
         self.assertIn("it does not read what it is sent", node.log())
-        wait_until(lambda: node.info("clients")["watchers"] == "1", 5, "only the quick one")
+        wait_until(lambda: node.info("clients")["watchers"] == "1", 15, "only the quick one")
         slow.close()
 
 

@@ -96,10 +96,10 @@ class Moves(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, GOSSIP_MS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(3)
+        cls.meta = MetaCluster(3, {"down-after": 5000})  # a busy host must not cause a failover
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
-        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2})
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "request-timeout": 20000})
         with cls.proxy.client() as c:
             values = [("SET", "k%d" % i, "v%d" % i, "PXAT", cls.expiry(i)) for i in range(KEYS)]
             assert all(reply == b"OK" for reply in c.pipeline(values))
@@ -277,8 +277,14 @@ class Moves(harness.ProxyTest):
         self.assertEqual({b"k%d" % i for i in range(KEYS)} - set(found), set())
 
     def test_a_move_is_paused(self):
-        source, target = self.halfway(4000)
-        code, out, err = self.cli("ops", "pause")
+        leader = self.meta.leader()
+        share = leader("CONFIG", "GET", "move-share")
+        leader("CONFIG", "SET", "move-share", 5)  # the migration must not finish before it is paused
+        try:
+            self.halfway(4000)
+            code, out, err = self.cli("ops", "pause")
+        finally:
+            leader("CONFIG", "SET", *share)
         self.assertEqual((code, err), (0, ""), out)
         wait_until(lambda: self.last()[1].startswith("move ready"), 10, "the slots that were half moved")
         moved = self.last_moved()

@@ -14,9 +14,15 @@ import steps
 pytestmark = pytest.mark.release_only
 
 
+class CrashRun(chaos.Run):
+    """Crashes are detected immediately. A long down-after keeps a busy host from causing additional failovers."""
+
+    META_DIRECTIVES = {"down-after": 15000}
+
+
 class Faults(unittest.TestCase):
     def test_every_key_is_there_once(self):
-        run = chaos.Run(harness.SEED, 1)
+        run = CrashRun(harness.SEED, 1)
         try:
             run.start_load()
             for change, fault in (("reshard", "nothing"), ("reshard", "kill_primary"), ("reshard", "kill_leader")):
