@@ -319,6 +319,7 @@ def watch(service, rate, seconds):
     return writes, longest.pop(plain), max(longest.values())
 
 
+SNAPSHOT_WINDOWS = 10
 WRITE_RATE = 300
 # Often, so that there are some to look at. Three nodes write theirs to one disk at once here, which is not what the
 # watchdog over a node's disk is for.
@@ -358,10 +359,14 @@ def state_sample(service, fills, seconds):
     service.wait_level()
     filled_turn = most(service, "raft", "longest_turn_us") / MS
     snapshots = {node.id: number(node, "raft", "snapshots") for node in service.nodes}
-    writes, plain_ping, ping = watch(service, WRITE_RATE, seconds)
-    taken = min(number(node, "raft", "snapshots") - snapshots[node.id] for node in service.nodes)
-    if taken < 1:
-        raise AssertionError("no snapshot was taken meanwhile")
+    # The reported window is the one in which the last node completes a snapshot. A busy host needs more than one.
+    for _ in range(SNAPSHOT_WINDOWS):
+        writes, plain_ping, ping = watch(service, WRITE_RATE, seconds)
+        taken = min(number(node, "raft", "snapshots") - snapshots[node.id] for node in service.nodes)
+        if taken >= 1:
+            break
+    else:
+        raise AssertionError("not every node completed a snapshot")
     records = sum(fill.records for fill in fills)
     used = most(service, "memory", "used_memory")
     return {

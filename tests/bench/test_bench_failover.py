@@ -6,7 +6,6 @@ the new primary, and that a short run leaves figures, a table and nothing runnin
 import json
 import os
 import subprocess
-import sys
 import time
 import unittest
 

@@ -81,8 +81,6 @@ def measure(targets, words):
 
 
 class Generator(harness.ProxyTest):
-    NODE_TIMEOUT = 15000
-
     def setUp(self):
         self.cluster.flush()
         for node in self.cluster.nodes:

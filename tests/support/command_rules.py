@@ -216,7 +216,7 @@ RULES = {
     "pexpiretime": (near(MINUTE), CLOCK),
     "time": (length, CLOCK),
     "lastsave": (kind, CLOCK),
-    "object|idletime": (near(60), CLOCK),
+    "object|idletime": (kind, "small integers are shared objects, so their idle time depends on all other keys of the server"),
     "xadd": (kind, "the id * is the time"),
     "xinfo|consumers": (times_apart, CLOCK),
     "xinfo|stream": (times_apart, CLOCK),

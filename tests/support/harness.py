@@ -16,6 +16,7 @@ Environment variables:
 
 import binascii
 import fcntl
+import functools
 import os
 import random
 import re
@@ -46,6 +47,13 @@ def bin_path(name):
 def redis_server():
     """The name of the server program that plays the shards."""
     return os.environ.get("KEYWAY_REDIS_SERVER", "redis-server")
+
+
+@functools.cache
+def server_release():
+    """The product and release of redis_server(), such as "redis-7.0" or "valkey-9.1"."""
+    banner = subprocess.check_output([redis_server(), "--version"], text=True)
+    return "-".join(re.match(r"(\w+) server v=(\d+\.\d+)", banner.lower()).groups())
 
 
 def sanitizer_of(path):
@@ -947,6 +955,10 @@ class Proxy:
         with self.client() as c:
             return parse_info(c.ok("INFO", section))
 
+    def cpu_seconds(self):
+        """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
+        return time.clock_gettime(~self.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+
     def rss_kb(self):
         return rss_kb(self.pid)
 
@@ -1046,39 +1058,6 @@ class Worker(threading.Thread):
         return self.result
 
 
-class Stalls:
-    """
-    How long the machine itself held anybody up at worst (worst_s), told by a thread on each processor that sleeps a
-    moment and looks how late it wakes: a shared machine may take one processor away, on which the proxy just runs, and
-    leave us the other. A bound on time that says "nobody was in the way" allows for it: what stopped everybody is not
-    the proxy's doing. A few milliseconds where nothing else runs.
-    """
-
-    def __init__(self):
-        self._ending = threading.Event()
-        processors = sorted(os.sched_getaffinity(0))[:8]
-        self._late_s = dict.fromkeys(processors, 0.0)
-        self._threads = [threading.Thread(target=self._watch, args=(p,), daemon=True) for p in processors]
-        for thread in self._threads:
-            thread.start()
-
-    @property
-    def worst_s(self):
-        return max(self._late_s.values())
-
-    def stop(self):
-        self._ending.set()
-        for thread in self._threads:
-            thread.join()
-
-    def _watch(self, processor):
-        os.sched_setaffinity(0, {processor})  # of this thread only
-        while not self._ending.is_set():
-            began = time.monotonic()
-            time.sleep(0.001)
-            self._late_s[processor] = max(self._late_s[processor], time.monotonic() - began - 0.001)
-
-
 def percentile(samples, p):
     ordered = sorted(samples)
     return ordered[min(len(ordered) - 1, int(len(ordered) * p))]
@@ -1093,7 +1072,7 @@ class ProxyTest(unittest.TestCase):
     PROGRAM = None  # the server program; None selects redis_server()
     PRIMARIES = 3
     REPLICAS = 0
-    NODE_TIMEOUT = 1000  # cluster-node-timeout, in milliseconds
+    NODE_TIMEOUT = 15000  # cluster-node-timeout in milliseconds; lower it only to test Redis's own failure detection
     NODE_CONFIG = {}
     NODE_PASSWORD = None
     DIRECTIVES = {}
@@ -1131,12 +1110,6 @@ class ProxyTest(unittest.TestCase):
         c = self.proxy.client(**kw)
         self.addCleanup(c.close)
         return c
-
-    def stalls(self):
-        """What the machine itself is to blame for from here to the end of the test."""
-        stalls = Stalls()
-        self.addCleanup(stalls.stop)
-        return stalls
 
     def start_proxy(self, directives=None, nodes=None, **kw):
         """A proxy of this test's own; its orderly end is part of the test."""

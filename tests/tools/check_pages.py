@@ -51,7 +51,7 @@ def main():
         with open(page) as lines:
             for number, line in enumerate(lines, 1):
                 for name in NAME.findall(line) + IDENTIFIER.findall(line):
-                    if name not in there and not name.startswith("build"):
+                    if name not in there and not name.startswith(("build", "PREFIX/")):
                         print("%s:%d: there is no %s" % (page, number, name))
                         missing += 1
     if missing:

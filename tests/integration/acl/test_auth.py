@@ -3,9 +3,12 @@ Passwords: what clients are told (compared with a redis-server that has the same
 its own to the nodes (default user, named user, wrong password).
 """
 
+import pytest
+
 import harness
 
 
+@pytest.mark.core
 class Clients(harness.ProxyTest):
     PRIMARIES = 1
     DIRECTIVES = {"requirepass": "secret"}
@@ -31,6 +34,7 @@ class Clients(harness.ProxyTest):
         self.same(["GET", "k"], ["SET", "k", "v"], ["PING"], ["ECHO", "x"], ["MULTI"], ["CONFIG", "GET", "port"], ["SELECT", "0"])
         self.same(["INFO"], ["CLIENT", "ID"], ["COMMAND", "COUNT"], ["EVAL", "return 1", "0"], ["SUBSCRIBE", "c"])
 
+    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy rejects unknown commands like Redis 7.0")
     def test_errors_before_noauth(self):
         self.same(["NOSUCH"], ["GET"], ["MGET"], ["AUTH"], ["AUTH", "a", "b", "c"], ["HELLO", "x"])
 
@@ -61,6 +65,7 @@ class Clients(harness.ProxyTest):
             self.assertEqual(c("QUIT"), b"OK")
             self.assertEqual(c.read_until_close(), b"")
 
+    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the NOAUTH message for HELLO has Redis 7.0's wording")
     def test_hello(self):
         self.same(["HELLO"], ["HELLO", "2"], ["HELLO", "2", "AUTH", "default", "wrong"], ["HELLO", "2", "AUTH", "default"])
         with harness.Client(self.proxy.port) as c:
@@ -90,6 +95,7 @@ class Clients(harness.ProxyTest):
             self.same(["AUTH", "nobody", "x"], ["PING"], proxy=proxy, judge=judge)
 
 
+@pytest.mark.core
 class Nodes(harness.ProxyTest):
     """Nodes that want a password themselves."""
 

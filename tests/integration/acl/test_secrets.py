@@ -6,6 +6,8 @@ somebody types into a command) is a text of its own here, and looked for in ever
 import os
 import stat
 
+import pytest
+
 import harness
 from harness import ReplyError, encode, wait_until
 from meta_harness import MetaCluster
@@ -28,6 +30,7 @@ META_READS = (
 NODE_READS = ("SLOWLOG GET -1", "CLIENT LIST", "INFO everything", "ACL LIST", "ACL LOG")
 
 
+@pytest.mark.core
 class Secrets(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):

@@ -9,6 +9,8 @@ import subprocess
 
 import redis
 
+import pytest
+
 import harness
 from harness import HOST, Client, ConnectionClosed, encode, free_port, wait_until
 from tls_harness import Authority, openssl
@@ -35,7 +37,6 @@ class Tls(harness.ProxyTest):
     """Each test has a proxy of its own, with plain and TLS ports side by side."""
 
     PRIMARIES = 2
-    NODE_TIMEOUT = 15000
 
     def setUp(self):
         self.port, self.cluster_port, self.own = free_port(), free_port(), CA.issue("first")
@@ -70,6 +71,7 @@ class Tls(harness.ProxyTest):
         said = run("openssl", "s_client", "-connect", "%s:%d" % (HOST, self.port), *options, input="GET b\nQUIT\n")
         self.assertTrue(said.endswith("two\n+OK\n"), said)  # and no complaint of a missing close_notify
 
+    @pytest.mark.core
     def test_redis_py(self):
         options = dict(host=HOST, ssl=True, ssl_ca_certs=CA.cert, ssl_certfile=ANN.cert, ssl_keyfile=ANN.key)
         with redis.Redis(port=self.port, **options) as one, redis.RedisCluster(port=self.cluster_port, **options) as many:
@@ -90,6 +92,7 @@ class Tls(harness.ProxyTest):
 
     # ---- directives
 
+    @pytest.mark.core
     def test_auth_clients(self):
         contexts = [CA.trusting(shown) for shown in (ANN, None, STRANGER)]
         self.assertEqual(list(map(self.served, contexts)), [True, False, False])
@@ -99,6 +102,7 @@ class Tls(harness.ProxyTest):
         self.configure("tls-auth-clients", "no")
         self.assertEqual(list(map(self.served, contexts)), [True, True, True])
 
+    @pytest.mark.core
     def test_certificate_names_the_user(self):
         self.plain.ok("ACL", "SETUSER", "ann", "on", "~ann:*", "+@all")
         self.assertEqual(self.tls()("ACL", "WHOAMI"), b"default")
@@ -162,6 +166,8 @@ class Tls(harness.ProxyTest):
 
     # ---- reloading and resumption
 
+    @pytest.mark.tsan
+    @pytest.mark.core
     def test_reload_keeps_clients(self):
         before = self.tls()
         shutil.copy(SERVER.cert, self.own.cert)
@@ -181,6 +187,7 @@ class Tls(harness.ProxyTest):
         self.assertEqual(info["tls_reloads_failed"], "1")
         self.assertAlmostEqual(int(info["tls_server_cert_expires_in_seconds"]), 2 * 86400, delta=3600)
 
+    @pytest.mark.tsan
     def test_resumption_at_any_worker(self):
         contexts = [ANN.context(), old_version(ANN.context()), old_version(ANN.context())]
         contexts[2].options |= ssl.OP_NO_TICKET

@@ -5,6 +5,8 @@ import signal
 import ssl
 import subprocess
 
+import pytest
+
 import harness
 import meta_harness
 from harness import Client, Server, wait_until
@@ -39,6 +41,7 @@ class TlsEverywhere(harness.ProxyTest):
     def at_meta(cls, *args, **kw):
         return cls.cli(*args, "--meta", ",".join(cls.meta.addresses()), *ADMIN.flags(), **kw)
 
+    @pytest.mark.core
     def test_all_kinds_of_links(self):
         c, listener, blocked, value = self.client(), self.client(), self.client(), os.urandom(12 << 20)
         self.assertTrue(c.pipeline([("SET", "large", value), ("GETDEL", "large")]) == [b"OK", value])

@@ -9,6 +9,8 @@ import re
 import subprocess
 import time
 
+import pytest
+
 import harness
 import web
 from harness import ReplyError, wait_until
@@ -67,6 +69,7 @@ class UsersTest(harness.ProxyTest):
         self.assertEqual(c("EVAL", "return redis.call('set',KEYS[1],1)", len(declared), *declared), b"OK")
 
 
+@pytest.mark.core
 class Rights(UsersTest):
     DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"]}
 
@@ -180,6 +183,7 @@ class Rights(UsersTest):
         self.assertEqual(self.admin("EXISTS", "late"), 0)
 
 
+@pytest.mark.core
 class Limits(UsersTest):
     def test_connections(self):
         first, second = self.user("+@all max-connections=1"), self.connect()
@@ -270,6 +274,8 @@ class Files(UsersTest):
             self.assertNotIn("plain-word", proxy.log())
 
 
+@pytest.mark.tsan
+@pytest.mark.core
 class Shared(UsersTest):
     """Each test has a metadata service of its own, and two proxies."""
 

@@ -5,11 +5,12 @@ of a plain redis-server wherever they must be the same.
 
 import time
 
+import pytest
+
 import harness
 
 
 class Admin(harness.JudgedTest):
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
@@ -84,6 +85,7 @@ class Small(Admin):
         self.same(["SCAN", "x"], ["SCAN"], ["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "NOSUCH"], ["SCAN", "0", "COUNT"])
 
 
+@pytest.mark.core
 class Info(Admin):
     def test_what_clients_read(self):
         info = self.info()
@@ -92,11 +94,13 @@ class Info(Admin):
         want["process_id"] = str(self.proxy.pid)
         self.assertEqual({k: info.get(k) for k in want}, want)
         for field in (
-            "redis_mode uptime_in_seconds connected_clients maxclients blocked_clients used_memory maxmemory_policy "
+            "uptime_in_seconds connected_clients maxclients blocked_clients used_memory maxmemory_policy "
             "total_connections_received total_commands_processed instantaneous_ops_per_sec total_net_input_bytes "
             "total_net_output_bytes rejected_connections connected_slaves used_cpu_sys used_cpu_user"
         ).split():
             self.assertIn(field, info)
+        mode = "redis_mode" if "redis_mode" in self.judge.info("server") else "server_mode"  # Valkey's name
+        self.assertEqual(info[mode], "standalone")
 
     def test_sections(self):
         def sections(*args):
@@ -150,6 +154,7 @@ class Info(Admin):
         self.assertGreater(int(now["total_net_output_bytes"]), int(before["total_net_output_bytes"]))
 
 
+@pytest.mark.core
 class Slowlog(Admin):
     def test_everything_logged(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 0, "slowlog-max-len": 5})
@@ -226,6 +231,7 @@ class Slowlog(Admin):
         self.same(["SLOWLOG", "GET", "x"], ["SLOWLOG", "GET", "-2"], ["SLOWLOG", "LEN", "x"])
 
 
+@pytest.mark.core
 class Clients(Admin):
     def fields(self, line):
         return dict(f.split("=", 1) for f in line.strip().split(" "))

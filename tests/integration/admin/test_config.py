@@ -5,6 +5,8 @@ line and CONFIG SET override each other in this order; CONFIG REWRITE keeps what
 
 import os
 
+import pytest
+
 import harness
 
 NODE = "127.0.0.1:1"
@@ -116,6 +118,7 @@ class Settings(harness.ProxyTest):
             "slowlog-max-len 50\n" % (port, nodes)
         )
 
+    @pytest.mark.core
     def test_file_then_command_line_then_set(self):
         path = self.write_file(self.file_text(harness.free_port()))
         proxy = self.start_from(path, "--maxclients", "70", "--timeout", "300")
@@ -125,6 +128,7 @@ class Settings(harness.ProxyTest):
             c.ok("CONFIG", "SET", "maxclients", "60", "slowlog-max-len", "20")
             self.assertEqual(self.get(c, "maxclients"), {b"maxclients": b"60"})
 
+    @pytest.mark.core
     def test_rewrite(self):
         port = harness.free_port()
         path = self.write_file(self.file_text(port))
@@ -160,6 +164,8 @@ class Settings(harness.ProxyTest):
             self.assertIn(name.encode(), everything)
         self.assertEqual(self.get(c, "proto-max-bulk-len"), {b"proto-max-bulk-len": b"536870912"})
 
+    @pytest.mark.core
+    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy does not support 'loglevel nothing'")
     def test_set_errors(self):
         c = self.client()
         with harness.Server() as judge:
@@ -227,6 +233,7 @@ class Settings(harness.ProxyTest):
         self.assertEqual(c("CONFIG", "RESETSTAT"), b"OK")
         self.assertNotIn("cmdstat_set", harness.parse_info(c.ok("INFO", "commandstats")))
 
+    @pytest.mark.core
     def test_reference_pages_are_current(self):
         for program, name in (("keyway-proxy", "configuration.md"), ("keyway-meta", "metadata.md")):
             made = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
@@ -237,6 +244,7 @@ class Settings(harness.ProxyTest):
 class NodeSettings(harness.JudgedTest):
     """Names that are no settings of Keyway's are the nodes', replicas included; a name has one owner."""
 
+    NODE_TIMEOUT = 1000
     PRIMARIES = 2
     REPLICAS = 1
 

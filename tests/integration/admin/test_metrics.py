@@ -7,6 +7,8 @@ import socket
 import subprocess
 import time
 
+import pytest
+
 import harness
 from harness import free_port, wait_until
 from meta_harness import pairs
@@ -53,6 +55,7 @@ class Http(Base):
             c.sock.shutdown(socket.SHUT_WR)
             return c.read_until_close()
 
+    @pytest.mark.core
     def test_requests_that_are_refused(self):
         for status, request in (
             (b"400", harness.encode("PING")),
@@ -64,6 +67,7 @@ class Http(Base):
         ):
             self.assertEqual(self.raw(request).split()[1], status, request[:40])
 
+    @pytest.mark.core
     def test_head_and_a_request_in_pieces(self):
         answer = self.raw(*(bytes([b]) for b in b"HEAD /metrics?x=1 HTTP/1.0\n\n"))
         self.assertRegex(answer, rb"(?s)^HTTP/1.1 200 .*Content-Length: \d{4}.*\r\n\r\n$")
@@ -94,6 +98,7 @@ class Access(Base):
         self.assertIn("wrong user or password", proxy.log())
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
 
+    @pytest.mark.core
     def test_users_see_what_their_rights_allow(self):
         proxy, port = self.own_proxy()
         with proxy.client() as c:
@@ -103,6 +108,7 @@ class Access(Base):
         self.assertEqual({login: [get(port, path, login).status for path in ("/metrics", "/status.json")] for login in seen}, seen)
         self.assertEqual([get(port, "/", login, Host="some.name").status for login in ("ops:o", "anyone:x")], [200, 403])
 
+    @pytest.mark.core
     def test_no_secret_is_shown(self):
         proxy, port = self.own_proxy({"slowlog-log-slower-than": 0})
         with proxy.client() as c:
@@ -172,6 +178,7 @@ class Health(Base):
             self.assertEqual(proxy.wait(), 0)
 
 
+@pytest.mark.tsan
 class Figures(Base):
     def test_commands_are_counted_by_family_node_shard_and_worker(self):
         c, other = self.fresh_client(), self.client()
@@ -239,6 +246,7 @@ class HotKeys(Base):
         self.assertAlmostEqual(key["uses"], 10000, delta=4500)  # six standard deviations
         self.assertEqual([row["slot"] for row in self.hot("HOTSLOTS")[:2]], [harness.slot_of("tag"), key["slot"]])
 
+    @pytest.mark.core
     def test_every_way_to_use_a_key_counts(self):
         c = self.fresh_client()
         c.pipeline([("MGET", "first", "second"), ("EVAL", "return 1", 1, "scripted"), ("ECHO", "no key")] * 1500)

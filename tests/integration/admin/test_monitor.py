@@ -3,6 +3,8 @@
 import re
 import time
 
+import pytest
+
 import harness
 from harness import ConnectionClosed, encode, wait_until
 
@@ -10,7 +12,6 @@ LINE = re.compile(rb"(\d+)\.(\d{6}) \[0 ([0-9.]+:\d+|lua)\] (.*)", re.S)
 
 
 class MonitorTest(harness.JudgedTest):
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
@@ -67,6 +68,7 @@ class MonitorTest(harness.JudgedTest):
             pm.close()
 
 
+@pytest.mark.core
 class Lines(MonitorTest):
     def test_quoting(self):
         self.same(["SET", "a", bytes(range(256))], ["set", "", 'x"y\\'], [b"eChO", b"\xc3\xa9 \r\n\t\a\b\0"], b'set  "q w" 1\r\n')
@@ -93,6 +95,7 @@ class Lines(MonitorTest):
             ["EVALSHA", "f" * 40, "1", "k"], ["FCALL", "nosuch", "1", "k"],
         )  # fmt: skip
 
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy treats a nested MULTI like Redis 7.0")
     def test_transactions(self):
         self.same(["MULTI"], ["SET", "a", "1"], ["INCR", "a"], ["LPUSH", "a", "x y"], ["PING"], ["EXEC"], ["GET", "a"])
         self.same(["MULTI"], ["SET", "a", "1"], ["NOSUCH"], ["EXEC"], ["MULTI"], ["GET", "a"], ["DISCARD"], ["EXEC"], ["DISCARD"])
@@ -115,6 +118,7 @@ class Lines(MonitorTest):
         self.assertTrue(line.endswith(b'"BLPOP" "nolist" "0"'), line)
 
 
+@pytest.mark.tsan
 class Sessions(MonitorTest):
     def dialogue(self, where, resp, commands, until=b"the end\r\n"):
         """Everything that comes back for a write of these commands, times and ports taken out."""

@@ -1,6 +1,5 @@
 """CLIENT PAUSE and UNPAUSE: who waits, until when, in which order, and that waiting costs nothing."""
 
-import os
 import select
 import time
 
@@ -13,7 +12,6 @@ LONG = "600000"
 
 
 class PauseTest(harness.JudgedTest):
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
@@ -57,11 +55,12 @@ class Errors(PauseTest):
                     self.assertEqual((j("SET", "a", "1"), p("SET", "a", "1")), (b"OK", b"OK"))
 
 
+@pytest.mark.core
 class Write(PauseTest):
     READS = [
         ["GET", "a"], ["PING"], ["MGET", "a", "b"], ["EXISTS", "a"], ["EVAL_RO", "return 1", "0"], ["TIME"],
         ["EVAL", "#!lua flags=no-writes\nreturn 1", "0"], ["EVAL", "#!lua flags=allow-oom,no-writes\nreturn 1", "0"],
-        ["NOSUCH"], ["SET", "a"], ["XREAD", "STREAMS", "a", "0"], ["CLIENT", "ID"], ["FCALL_RO", "nosuch", "0"],
+        ["NOSUCH", "x"], ["SET", "a"], ["XREAD", "STREAMS", "a", "0"], ["CLIENT", "ID"], ["FCALL_RO", "nosuch", "0"],
         ["SCRIPT", "LOAD", "return 3"], ["CONFIG", "GET", "nosuch"], ["DISCARD"], ["WATCH", "a"],
     ]  # fmt: skip
     WRITES = [
@@ -106,7 +105,7 @@ class Write(PauseTest):
             boss, c = self.open(where), self.open(where)
             c.ok("SET", "a", "0")
             boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
-            c.send(b"".join(encode(*x) for x in (["GET", "a"], ["SET", "a", "1"], ["GET", "a"], ["INCR", "a"], ["NOSUCH"], ["GET", "a"])))
+            c.send(b"".join(encode(*x) for x in (["GET", "a"], ["SET", "a", "1"], ["GET", "a"], ["INCR", "a"], ["NOSUCH", "x"], ["GET", "a"])))
             self.assertEqual(c.read(), b"0")
             wait_until(lambda: self.blocked(where))
             self.silent(c)
@@ -251,20 +250,15 @@ class All(PauseTest):
 class Many(PauseTest):
     COUNT = 1000
 
-    def cpu_s(self):
-        with open("/proc/%d/stat" % self.proxy.pid) as f:
-            fields = f.read().rsplit(") ", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
     def test_waiting_costs_nothing(self):
         clients = [self.open(self.proxy) for _ in range(self.COUNT)]
         boss, other = self.open(self.proxy), self.open(self.proxy)
 
         def cost():
-            before = self.cpu_s()
+            before = self.proxy.cpu_seconds()
             for _ in range(4000):
                 other.ok("GET", "a")
-            return self.cpu_s() - before
+            return self.proxy.cpu_seconds() - before
 
         plain = cost()
         boss.ok("CLIENT", "PAUSE", LONG, "WRITE")

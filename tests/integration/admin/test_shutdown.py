@@ -3,14 +3,16 @@ SIGTERM while a node is silent and clients wait there: what has been started is 
 delivered or put back, nobody aborts, and what could not be settled in time is said in the log.
 """
 
+import pytest
+
 import harness
 from harness import parse_info, wait_until
 
 LONG_NAME = "n" * 100  # a request that is seen in the kernel's queue
 
 
+@pytest.mark.core
 class Shutdown(harness.ProxyTest):
-    NODE_TIMEOUT = 15000
     PRIMARIES = 2
 
     def setUp(self):

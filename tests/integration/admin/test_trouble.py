@@ -10,7 +10,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 import unittest
 
@@ -34,13 +33,6 @@ class FewFiles(harness.Proxy):
         return super().start(wait)
 
 
-def cpu_s(pid):
-    """Processor time that a process has taken."""
-    with open("/proc/%d/stat" % pid) as f:
-        fields = f.read().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 class Log:
     """What a process writes to its log from here on."""
 
@@ -61,8 +53,6 @@ class Log:
 
 
 class Descriptors(harness.ProxyTest):
-    NODE_TIMEOUT = 15000
-
     def fill(self, port, most):
         """Connects until one is refused; answers those that stay."""
         clients = []
@@ -146,9 +136,9 @@ class Descriptors(harness.ProxyTest):
             self.addCleanup(waiting.close)
             waiting.cmd("PING")
             log.wait("clients: wait, because none can be accepted: Too many open files", "ulimit -n")
-            spent, began = cpu_s(proxy.pid), time.monotonic()
+            spent, began = proxy.cpu_seconds(), time.monotonic()
             wait_until(lambda: time.monotonic() - began > 1, 10, "a second to pass")
-            self.assertLess(cpu_s(proxy.pid) - spent, 0.3 * harness.TIME_SCALE)
+            self.assertLess(proxy.cpu_seconds() - spent, 0.3 * harness.TIME_SCALE)
             self.assertLess(log.text().count("cannot be accepted") + log.text().count("none can be accepted"), 3)
             self.assertEqual(c("PING"), b"PONG")
             resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, before)
@@ -158,6 +148,7 @@ class Descriptors(harness.ProxyTest):
 class Nodes(harness.ProxyTest):
     """Troubles of nodes. Each test mends what it broke."""
 
+    NODE_TIMEOUT = 1000
     NODE_CONFIG = {"enable-protected-configs": "yes"}
 
     def test_memory_full(self):

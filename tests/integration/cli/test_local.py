@@ -17,6 +17,8 @@ import subprocess
 import time
 import unittest
 
+import pytest
+
 import harness
 import processes
 import web
@@ -133,6 +135,7 @@ class LocalTest(unittest.TestCase):
 
 
 class Lifecycle(LocalTest):
+    @pytest.mark.core
     def test_up_down_up_keeps_data_and_ports(self):
         folder = self.folder()
         self.good(folder.up(), "127.0.0.1:%d" % folder.port)

@@ -16,7 +16,8 @@ import struct
 import subprocess
 import termios
 import threading
-import unittest
+
+import pytest
 
 import harness
 import meta_harness
@@ -36,6 +37,7 @@ class Status(CliTest):
         self.good(self.attach())
         self.healthy()
 
+    @pytest.mark.core
     def test_tables(self):
         result = self.healthy()
         leader = self.meta.leader()
@@ -48,6 +50,7 @@ class Status(CliTest):
         self.assertRegex(result.stdout, r"(?m)^1 +primary .* 8192 +0-8191$")
         self.assertEqual([line for line in result.stdout.split("\n") if len(line) > 80 and "!" not in line], [])
 
+    @pytest.mark.core
     def test_json(self):
         status = json.loads(self.healthy("--json").stdout)
         self.assertEqual((status["state"], status["reasons"]), ("healthy", []))
@@ -262,6 +265,7 @@ class Tools(AttachedTest):
             for name, value in settings.items():
                 node.client().ok("CONFIG", "SET", name.replace("_", "-"), value)
 
+    @pytest.mark.core
     def test_doctor_of_a_healthy_cluster(self):
         self.configure(appendonly="yes", maxmemory="1gb")
         try:
@@ -329,6 +333,7 @@ class Tools(AttachedTest):
             c.ok("SETRANGE", self.cluster.key(1, "large"), 5000000, "x")
             c.ok("SET", self.cluster.key(1, "used"), 1, "PX", 3600000)
 
+    @pytest.mark.core
     def test_slots_and_bigkeys(self):
         self.fill()
         try:
@@ -406,6 +411,7 @@ class Tools(AttachedTest):
                 c("GET", "some key")
 
 
+    @pytest.mark.core
     def test_import_of_a_live_redis(self):
         """Killed on the way, flushed in between, written to all the time: in the end both sides are the same."""
         source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
@@ -626,6 +632,7 @@ class Members(CliTest):
             self.meta.heal()
 
 
+@pytest.mark.core
 class Backup(CliTest):
     meta_nodes = 1
 
@@ -705,6 +712,7 @@ class Backup(CliTest):
         self.gives(self.cli("meta", "backup", os.path.join(folder, "no", "where")), FAILED, "cannot write")
 
 
+@pytest.mark.core
 class Snapshot(CliTest):
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 

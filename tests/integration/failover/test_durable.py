@@ -8,6 +8,8 @@ import random
 import select
 import time
 
+import pytest
+
 import harness
 
 # A request-timeout that outlasts the test: any reply proves that the proxy did not wait for the timeout.
@@ -39,6 +41,7 @@ class Base(harness.ProxyTest):
 
 
 class Acknowledged(Base):
+    @pytest.mark.core
     def test_the_replica_has_what_was_acknowledged(self):
         """At once, not soon: the replica is asked behind each reply."""
         key, other = self.key("list"), self.key("hash")
@@ -83,6 +86,7 @@ class Acknowledged(Base):
                 self.assertEqual(replica("EXISTS", key), 0)
                 self.assertEqual(pushing.read(), 1)
 
+    @pytest.mark.core
     def test_errors_need_no_replica(self):
         c = self.client()
         texts = [self.key("text", shard) for shard in (0, 1)]

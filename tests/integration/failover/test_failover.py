@@ -5,12 +5,15 @@ that was on a link that died is -INDOUBT and is never repeated, what was not yet
 The node is frozen before it is killed where a test must know that requests were written to it and not executed.
 """
 
+import pytest
+
 import harness
 
 
 class Base(harness.ProxyTest):
     """Requests may wait for a second vote: a replica asks again after four node timeouts at the soonest."""
 
+    NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 2, "request-timeout": int(25000 * min(2, harness.TIME_SCALE))}
 
@@ -51,6 +54,7 @@ class InFlight(Base):
         primary.kill()
         self.assertEqual(c.read_n(len(keys)), [b"v" + k.encode() for k in keys])
 
+    @pytest.mark.core
     def test_writes_in_flight_are_in_doubt_and_never_repeated(self):
         c = self.client()
         key = self.cluster.key(1, "counter")

@@ -125,6 +125,8 @@ class Base(harness.ProxyTest):
 class Death(Base):
     META_DIRECTIVES = {"keep-lost": "yes"}
 
+    @pytest.mark.tsan
+    @pytest.mark.core
     def test_a_killed_primary_is_replaced(self):
         """With down-after at 10 minutes, only crash detection can start the failover."""
         for node in self.meta.nodes:
@@ -148,6 +150,7 @@ class Death(Base):
         self.assertLess(writer.gap, MOVED_S)
         self.no_operation()
 
+    @pytest.mark.core
     def test_the_old_primary_comes_back_as_a_replica(self):
         writer = self.writer(1)
         old = self.primary(1)
@@ -272,6 +275,7 @@ class Asked(Base):
             while not stop.is_set():
                 self.assertNoErrors(c.pipeline(batch))
 
+    @pytest.mark.core
     def test_to_a_named_replica(self):
         old = self.primary(1)
         replica = self.cluster.replicas_of(old)[0]

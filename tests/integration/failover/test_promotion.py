@@ -3,14 +3,12 @@ What clients see when a shard gets a new primary at once: the primary is killed 
 metadata service does. Gossip decides nothing here.
 """
 
-import time
 
 import harness
 
 
 class Base(harness.ProxyTest):
     REPLICAS = 1
-    NODE_TIMEOUT = 15000
     NODE_CONFIG = {"cluster-replica-no-failover": "yes", "appendonly": "yes"}
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 

@@ -6,6 +6,8 @@ the keys of another one, nor the names that they have at the nodes. Replies to r
 import hashlib
 import subprocess
 
+import pytest
+
 import harness
 
 SLOT = 6232  # of database 3
@@ -23,6 +25,7 @@ def scan(c, *options):
             return sorted(names)
 
 
+@pytest.mark.core
 class Databases(harness.ProxyTest):
     DIRECTIVES = {"workers": 2}
 

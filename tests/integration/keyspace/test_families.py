@@ -11,6 +11,8 @@ import signal
 import subprocess
 import threading
 
+import pytest
+
 import harness
 from meta_harness import SECRET, MetaCluster, pairs
 
@@ -18,6 +20,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 FAMILIES = ["l", "limiter:{*}:*", "--family", "rq", "{rq}:*", "--family", "board", "board:{*}:*", "tag", "required"]
 
 
+@pytest.mark.core
 class Families(harness.ProxyTest):
     DIRECTIVES = {"workers": 2, "family": FAMILIES}
 
@@ -252,6 +255,8 @@ class Live(harness.ProxyTest):
     def stored(self):
         return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*"))
 
+    @pytest.mark.tsan
+    @pytest.mark.core
     def test_set_and_del(self):
         c, other = self.c, self.other
         c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
@@ -382,6 +387,7 @@ class Live(harness.ProxyTest):
         self.assertNotIn("!", self.cli("check", node, "--family", "x x:{*}:*"))
         self.cli("check", node, code=1)
 
+    @pytest.mark.tsan
     def test_two_at_once(self):
         """Each change is made whole, or refused."""
         made = []

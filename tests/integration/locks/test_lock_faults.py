@@ -1,8 +1,6 @@
 """Locks while the metadata nodes die, freeze, are cut off, and lose their disks: a bounded run of `./dev chaos locks`, and its judge."""
 
-import os
 import random
-import sys
 import unittest
 
 import pytest

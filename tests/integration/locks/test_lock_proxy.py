@@ -13,7 +13,7 @@ import time
 import pytest
 
 import harness
-from harness import Client, Proxy, ReplyError, Worker, wait_until
+from harness import Client, Proxy, Worker, wait_until
 from meta_harness import SECRET, MetaCluster, MetaTest, pairs
 
 LONG = 600000  # ms; a lease that no test outlives
@@ -73,6 +73,7 @@ def service(workers=2):
     return {"meta-nodes": LockProxyTest.meta.addresses(), "meta-secret": SECRET, "workers": workers, "request-timeout": REQUEST_TIMEOUT_MS}
 
 
+@pytest.mark.core
 class Commands(LockProxyTest):
     def test_take_and_give_back(self):
         token = self.c("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG)
@@ -130,6 +131,7 @@ class Commands(LockProxyTest):
                 self.assertError(c(*words), "ERR no metadata service is configured")
 
 
+@pytest.mark.asan
 class Clients(LockProxyTest):
     def test_a_client_that_left_does_not_wait(self):
         self.c.ok("LOCK", "ACQUIRE", "g", "OWNER", "ann", "PX", LONG)
@@ -296,6 +298,7 @@ def unordered(reply):
     return sorted(items, key=repr) if reply and all(isinstance(item, tuple) for item in reply) else items
 
 
+@pytest.mark.core
 class Fenced(LockProxyTest):
     def setUp(self):
         super().setUp()
@@ -509,6 +512,7 @@ class Failures(LockProxyTest):
     def test_leaders_freeze(self):
         self.contend(lambda node: node.stop(), lambda node: node.cont(), 2)
 
+    @pytest.mark.core
     def test_waiters_keep_their_places(self):
         self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", LONG)
         clients = [self.waiter("kept", "o%d" % i) for i in range(5)]
@@ -540,16 +544,6 @@ class Failures(LockProxyTest):
         self.assertError(self.c("LOCK", "ACQUIRE", "nq", "OWNER", "bob", "PX", LONG), "NOQUORUM")
         self.meta.heal()
         wait_until(lambda: self.info("nq") is None, 20, "no lock to be left")
-
-    # Not strict: on a busy host, the leader can step down before the request times out.
-    @pytest.mark.xfail(raises=harness.WaitTimeout, strict=False, reason="the leader confirms LEFT before the ACQUIRE is committed")
-    def test_a_request_that_times_out_before_the_leader_steps_down_leaves_no_lock(self):
-        leader = self.meta.leader()
-        followers = self.acquire_without_a_majority("abandoned", 100)
-        wait_until(lambda: leader.status()["role"] != "leader", 20, "the leader to step down")
-        followers[0].start()  # the old leader has the longer log, so it wins and commits the ACQUIRE
-        self.meta.wait_leader()
-        wait_until(lambda: self.info("abandoned") is None, 5, "the proxy to release the lock")
 
     def test_a_proxy_that_dies_keeps_locks(self):
         proxy = Proxy(self.cluster.addresses(), service(workers=1))

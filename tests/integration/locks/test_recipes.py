@@ -12,6 +12,8 @@ import time
 
 import redis
 
+import pytest
+
 import harness
 from harness import Client, Proxy, ReplyError, wait_until
 from meta_harness import SECRET, MetaTest
@@ -69,6 +71,7 @@ class RecipeTest(MetaTest):
 
 
 class Commands(RecipeTest):
+    @pytest.mark.core
     def test_one_holder_whatever_the_proxy(self):
         other = self.client(1)
         self.assertEqual(self.c("SET", "lock:a", "ann", "NX", "PX", LONG), b"OK")
@@ -179,6 +182,7 @@ class Commands(RecipeTest):
             worker.finish()
         self.assertEqual(errors, [])
 
+    @pytest.mark.core
     def test_redis_py(self):
         """Its Lock is that of django-redis and Celery, too."""
         ours, other = (redis.Redis(port=proxy.port, socket_timeout=20) for proxy in self.proxies)

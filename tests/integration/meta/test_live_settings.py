@@ -5,11 +5,14 @@ that comes later, and who has it can be seen.
 
 import os
 
+import pytest
+
 import harness
 from harness import wait_until
 from meta_harness import MetaCluster, pairs
 
 
+@pytest.mark.core
 class LiveSettings(harness.ProxyTest):
     PRIMARIES = 1
 

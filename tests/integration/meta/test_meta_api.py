@@ -13,12 +13,13 @@ import time
 import pytest
 
 import harness
-from harness import Client, ConnectionClosed, Push, ReplyError, Worker, encode, wait_until
+from harness import Client, Push, ReplyError, Worker, encode, wait_until
 from meta_harness import CALM, SECRET, MetaCluster, MetaNode, MetaTest, pairs
 
 CONF = "config"
 
 
+@pytest.mark.asan
 class Strangers(MetaTest):
     NODES = 1
 
@@ -88,6 +89,7 @@ class Strangers(MetaTest):
             c.ok("CONFIG", "SET", "maxclients", 10000)
 
 
+@pytest.mark.asan
 class Connections(MetaTest):
     DIRECTIVES = CALM
 
@@ -280,6 +282,7 @@ class Connections(MetaTest):
         self.assertIn("STATUS", out)
 
 
+@pytest.mark.core
 class Tables(MetaTest):
     def test_put_get_delete(self):
         c = self.raw()
@@ -372,6 +375,7 @@ class Tables(MetaTest):
         c.ok("KEYWAY", "DELETE", "operations", "op1")
 
 
+@pytest.mark.core
 class Failures(MetaTest):
     def setUp(self):
         self.addCleanup(self.meta.heal)
@@ -428,6 +432,7 @@ class Failures(MetaTest):
         self.assertIsNot(self.meta.wait_leader(to), to)
 
 
+@pytest.mark.core
 class Members(MetaTest):
     def test_add_and_remove(self):
         new = self.meta.add_node()

@@ -6,7 +6,6 @@ with every acknowledged write judged, and the cases whose outcome is known befor
 import os
 import random
 import re
-import sys
 import threading
 
 import pytest

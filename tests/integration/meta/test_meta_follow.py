@@ -6,9 +6,11 @@ told of nothing but `meta-nodes`, unless the test is about `cluster-nodes` besid
 import re
 import threading
 
+import pytest
+
 import harness
 import meta_harness
-from harness import HOST, Client, Proxy, ReplyError, SlotMove, free_port, wait_until
+from harness import HOST, Proxy, ReplyError, SlotMove, free_port, wait_until
 from meta_harness import MetaCluster, pairs
 
 # Hang guard for topology changes, which the Redis nodes first have to agree on.
@@ -89,6 +91,7 @@ def to_bytes(text):
     return text.encode()
 
 
+@pytest.mark.core
 class OneNode(FollowTest):
     METAS = 1
     SECRET = ""
@@ -165,6 +168,7 @@ class NoService(harness.ProxyTest):
             self.assertIn(word, proxy.log())
 
 
+@pytest.mark.tsan
 class ThreeNodes(FollowTest):
     REPLICAS = 1
     # A failover that was not voted for at first makes a primary keep its clients waiting for five seconds.

@@ -6,12 +6,11 @@ KEYWAY_OLD_META=/path/of/keyway-meta a real one.
 
 import os
 import random
-import sys
 import threading
 
 import harness
 from harness import ReplyError, Worker, wait_until
-from meta_harness import CALM, MetaCluster, pairs
+from meta_harness import CALM, MetaCluster
 
 import meta as chaos
 

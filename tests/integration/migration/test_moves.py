@@ -12,6 +12,8 @@ import subprocess
 import threading
 import time
 
+import pytest
+
 import harness
 from harness import ReplyError, Server, bin_path, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
@@ -192,6 +194,7 @@ class Moves(harness.ProxyTest):
                 scans += 1
         return scans
 
+    @pytest.mark.core
     def test_reshard(self):
         writers = Writers(self.proxy)
         self.addCleanup(writers.stop)
@@ -338,6 +341,7 @@ class Moves(harness.ProxyTest):
         self.cli("rebalance", "--large")
         self.check_whole()
 
+    @pytest.mark.core
     def test_named_slots_move(self):
         source, target = self.primaries()[:2]
         first, last = self.slots_of(source)[0], self.slots_of(source)[5]
@@ -513,6 +517,7 @@ class Moves(harness.ProxyTest):
         steps = [(("EVAL", anew, 1, "{many}1500"), 1), (("EVAL_RO", others, 1, "{many}7"), 2)]
         self.move_under(harness.slot_of("many"), 0, "{many}", steps)
 
+    @pytest.mark.core
     def test_expiries_are_exact(self):
         """MIGRATE alone would add the time of the way."""
         c, names = self.client(), ["{exact}%d" % i for i in range(400)]

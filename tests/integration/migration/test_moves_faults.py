@@ -1,7 +1,6 @@
 """Slots move while primaries and the leader of the metadata service die: bounded runs of `./dev chaos moves` and `steps`."""
 
 import os
-import sys
 import unittest
 
 import pytest

@@ -8,6 +8,8 @@ import os
 import select
 import socket
 
+import pytest
+
 import harness
 
 MB = 1 << 20
@@ -45,9 +47,9 @@ def read_digest(client, size):
     return digest.hexdigest()
 
 
+@pytest.mark.core
 class BigValues(harness.ProxyTest):
     PRIMARIES = 2
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 1, "request-timeout": 30000}
     TEST_TIMEOUT = 300
 

@@ -7,13 +7,10 @@ import signal
 import socket
 import time
 
+import pytest
+
 import harness
 from harness import encode, parse_info, wait_until
-
-
-def cpu_seconds(proxy):
-    """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
-    return time.clock_gettime(~proxy.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
 
 
 class Base(harness.ProxyTest):
@@ -26,6 +23,7 @@ class Base(harness.ProxyTest):
         wait_until(lambda: int(parse_info(node("INFO", "clients"))["blocked_clients"]) == count, what="%d at the node" % count)
 
 
+@pytest.mark.core
 class Judged(harness.JudgedTest, Base):
     DIRECTIVES = {"workers": 2}
 
@@ -96,7 +94,6 @@ class Judged(harness.JudgedTest, Base):
 
 
 class Leaving(Base):
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 2}
 
     def test_who_leaves_swallows_nothing(self):
@@ -217,10 +214,10 @@ class Leaving(Base):
         p = self.client()
 
         def cpu_per_request():
-            began = cpu_seconds(self.proxy)
+            began = self.proxy.cpu_seconds()
             for i in range(500):
                 p.ok("SET", "{fast}%d" % i, "v")
-            return (cpu_seconds(self.proxy) - began) / 500
+            return (self.proxy.cpu_seconds() - began) / 500
 
         def best():
             """One-time work, such as opening connections, inflates some rounds. A cost per blocked client inflates all."""
@@ -241,7 +238,9 @@ class Leaving(Base):
         self.blocked(0)
 
 
+@pytest.mark.asan
 class Followed(Base):
+    NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 2, "request-timeout": 30000}  # so long they wait for a new primary
 

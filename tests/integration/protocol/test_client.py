@@ -3,6 +3,8 @@ CLIENT and what belongs to the connection (QUIT, RESET): bytes and errors as a p
 and RESP3; CLIENT LIST, KILL and UNBLOCK over all workers.
 """
 
+import pytest
+
 import harness
 from harness import encode, wait_until
 
@@ -152,6 +154,7 @@ class Words(ClientTest):
         self.same(["RESET", "x"])
 
 
+@pytest.mark.tsan
 class Listed(ClientTest):
     def told(self, where, resp, setup, last=None):
         """What CLIENT LIST tells of a client after these commands, as another client sees it."""
@@ -234,6 +237,8 @@ class Listed(ClientTest):
         self.assertNotIn(ids[1], shown("TYPE", "NORMAL"))
 
 
+@pytest.mark.tsan
+@pytest.mark.asan
 class Kill(ClientTest):
     def gone(self, c):
         wait_until(c.closed, what="the killed connection to close")
@@ -307,6 +312,7 @@ class Kill(ClientTest):
         self.gone(victim)
 
 
+@pytest.mark.asan
 class Unblock(ClientTest):
     COMMANDS = [
         ["BLPOP", "{u}l", "0"],
@@ -379,6 +385,7 @@ class Unblock(ClientTest):
 
 
 class UnblockWithoutNode(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     DIRECTIVES = {"workers": 2, "request-timeout": 60000}
 
     def test_waiting_for_a_node(self):

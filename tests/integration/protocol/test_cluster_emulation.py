@@ -12,8 +12,10 @@ import signal
 import subprocess
 import time
 
+import pytest
+
 import harness
-from harness import Client, ProxyTest, Proxy, ReplyError, Server, free_port, parse_info, slot_of, wait_until
+from harness import Client, ProxyTest, Proxy, ReplyError, free_port, parse_info, slot_of, wait_until
 
 import redis
 from redis.cluster import RedisCluster
@@ -507,6 +509,7 @@ class Clients(Emulation):
         with self.assertRaises(ResponseError):
             rc.cluster_meet("127.0.0.1", 1)
 
+    @pytest.mark.core
     def test_redis_py(self):
         with RedisCluster(host=harness.HOST, port=self.proxies[1].cluster_port) as rc:
             self.assertEqual({node.name for node in rc.get_primaries()}, set(self.names))

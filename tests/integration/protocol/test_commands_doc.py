@@ -5,7 +5,6 @@ Valkey. What is said to be different for all is looked at one by one.
 """
 
 import os
-import re
 import shutil
 
 import harness

@@ -6,7 +6,6 @@ requests answered, new connections refused, exit code 0), and a start before any
 import os
 import signal
 import socket
-import subprocess
 import time
 
 import pytest
@@ -214,10 +213,10 @@ def proxy_info(client):
     return harness.parse_info(client.ok("INFO", "everything"))
 
 
+@pytest.mark.tsan
+@pytest.mark.asan
 class Ending(harness.ProxyTest):
     """Each test ends a proxy of its own."""
-
-    NODE_TIMEOUT = 15000
 
     def tearDown(self):
         self.cluster.nodes[0].thaw()
@@ -305,6 +304,8 @@ class Ending(harness.ProxyTest):
 
 class EarlyStart(harness.ProxyTest):
     """The proxy starts while every node is down."""
+
+    NODE_TIMEOUT = 1000
 
     def test_requests_wait_for_the_nodes(self):
         with self.client() as c:

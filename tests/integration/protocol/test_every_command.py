@@ -8,10 +8,8 @@ First two plain servers are compared with each other, which proves the rules. KE
 give up (default 12).
 """
 
-import collections
 import os
 import random
-import socket
 import unittest
 
 import command_generator
@@ -20,7 +18,7 @@ import command_specs
 import harness
 from command_comparison import Run, sample_payloads, specs_of
 from command_generator import ALWAYS_ERROR, OWN_TEST, REFUSED, Generator
-from harness import ConnectionClosed, ReplyError, encode
+from harness import ReplyError, encode
 
 STEPS = int(os.environ.get("KEYWAY_EVERY_COMMANDS", "160000"))
 QUICK = {"hz": "500"}  # time-outs of blocked clients are looked at by a timer

@@ -4,6 +4,8 @@ counters, a leaderboard, a sliding-window limiter by EVALSHA, job lists, streams
 habits (connection pool, health checks, scan_iter, client names).
 """
 
+import pytest
+
 import harness
 
 try:
@@ -24,6 +26,7 @@ THREADS = 8
 
 
 @harness.unittest.skipUnless(redis, "python3-redis is not installed")
+@pytest.mark.core
 class Patterns(harness.ProxyTest):
     DIRECTIVES = {"workers": 2}
 

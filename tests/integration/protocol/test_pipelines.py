@@ -13,7 +13,6 @@ VALUE = b"v" * 1000
 
 
 class Base(harness.ProxyTest):
-    NODE_TIMEOUT = 15000
     DIRECTIVES = {"workers": 1, "request-timeout": 600000}  # a stuck request hangs instead of being freed by a timeout
 
     def small(self, proxy=None):

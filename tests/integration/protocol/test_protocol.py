@@ -4,11 +4,13 @@ every malformed header, binary keys and values, requests in single bytes, deep p
 byte for byte and up to the end of the connection, is what the proxy must answer.
 """
 
+import pytest
+
 import harness
 
 # An unknown command: its answer is the same before and after AUTH.
-MARK = b"*1\r\n$7\r\n--end--\r\n"
-MARKED = b"-ERR unknown command '--end--', with args beginning with: \r\n"
+MARK = b"*2\r\n$7\r\n--end--\r\n$1\r\nx\r\n"
+MARKED = b"-ERR unknown command '--end--', with args beginning with: 'x' \r\n"
 
 
 class Judged(harness.ProxyTest):
@@ -72,6 +74,7 @@ class Judged(harness.ProxyTest):
                 self.assertTrue(self.same(data)[1], "Redis did not close")
 
 
+@pytest.mark.core
 class Protocol(Judged):
     def test_inline(self):
         self.same_all(
@@ -112,6 +115,7 @@ class Protocol(Judged):
             ]
         )
 
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses malformed requests like Redis 7.0")
     def test_unbalanced_quotes(self):
         self.closes([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n", b"\"\r\n"])
 
@@ -155,10 +159,12 @@ class Protocol(Judged):
             ]
         )
 
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses malformed requests like Redis 7.0")
     def test_wrong_line_ends(self):
         """Redis skips two bytes after a bulk whatever they are, and after a header's CR."""
         self.same_all([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
 
+    @pytest.mark.known_difference("redis-8.8", reason="the proxy parses malformed requests like Redis 7.0")
     def test_oversized_lines(self):
         for data in (b"A" * 66000, b"*1\r\n$" + b"1" * 66000, b"*" + b"1" * 66000, b"PING\r\n" + b"B" * 66000):
             with self.subTest(data=data[:20]):
@@ -252,6 +258,7 @@ class Protocol(Judged):
             c.sock.shutdown(harness.socket.SHUT_WR)
             self.assertEqual(c.read_until_close(), b"+OK\r\n" * 100 + b"+PONG\r\n")
 
+    @pytest.mark.known_difference("redis-8.8", reason="the proxy rejects unknown commands like Redis 7.0")
     def test_long_unknown_commands(self):
         self.same_all(
             [

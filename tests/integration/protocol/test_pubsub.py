@@ -7,6 +7,8 @@ moves.
 import random
 import time
 
+import pytest
+
 import harness
 from harness import Push, encode, wait_until
 
@@ -29,6 +31,7 @@ class Base(harness.ProxyTest):
         return c
 
 
+@pytest.mark.core
 class Judged(harness.JudgedTest, Base):
     DIRECTIVES = {"workers": 2}
 
@@ -92,7 +95,7 @@ class Judged(harness.JudgedTest, Base):
     def test_what_a_resp2_subscriber_may_say(self):
         self.both([
             ("s", "SUBSCRIBE", "c"), ("s", "PING"), ("s", "PING", "hello"), ("s", "GET", "k"), ("s", "SET", "k"),
-            ("s", "CLIENT", "ID"), ("s", "HELLO", "3"), ("s", "PUBLISH", "c", "x"), ("s", "NOSUCH"), ("s", "MULTI"),
+            ("s", "CLIENT", "ID"), ("s", "HELLO", "3"), ("s", "PUBLISH", "c", "x"), ("s", "NOSUCH", "x"), ("s", "MULTI"),
             ("s", "SSUBSCRIBE", "q"), ("s", "UNSUBSCRIBE"), ("s", "GET", "k"), ("s", "SUNSUBSCRIBE"), ("s", "GET", "k"),
             ("s", "SUBSCRIBE", "c"), ("s", "RESET"), ("s", "GET", "k"), ("s", "PUBLISH", "c", "nobody"),
             ("s", "SUBSCRIBE"), ("s", "SUBSCRIBE", "c"), ("s", "QUIT"),
@@ -135,6 +138,7 @@ class Judged(harness.JudgedTest, Base):
             self.assertEqual(c.read(20), [b"message", name, b"m"])
 
 
+@pytest.mark.tsan
 class Fanout(Base):
     DIRECTIVES = {"workers": 2, "client-output-buffer-limit": ["pubsub", "4mb", "1mb", "60"]}
 
@@ -285,6 +289,7 @@ class Fanout(Base):
         wait_until(lambda: not any(n("PUBSUB", "CHANNELS", "churn*") for n in self.cluster.nodes), what="nothing left")
 
 
+@pytest.mark.core
 class Notifications(Base):
     NODE_CONFIG = {"notify-keyspace-events": "KEA"}
 
@@ -321,6 +326,7 @@ class Notifications(Base):
 
 
 class Trouble(Base):
+    NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 2}
 

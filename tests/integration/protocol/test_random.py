@@ -1,9 +1,13 @@
 """Random pipelines return the same bytes through the proxy as from a plain server. See random_commands.py."""
 
+import pytest
+
 import harness
 from random_commands import CLIENTS, COMMANDS, DifferentialTest
 
 
+@pytest.mark.tsan
+@pytest.mark.asan
 class Random(DifferentialTest):
     def test_replies_are_those_of_redis(self):
         workers = [harness.Worker(self.one_client, i, COMMANDS // CLIENTS) for i in range(CLIENTS)]

@@ -16,7 +16,6 @@ LIMIT_MB = 150
 
 class SlowReader(harness.ProxyTest):
     PRIMARIES = 2
-    NODE_TIMEOUT = 15000
     # No timeout frees a request that is stuck behind a slow reader, so getting a reply shows that it was not stuck.
     DIRECTIVES = {"workers": 1, "request-timeout": 600000}
 

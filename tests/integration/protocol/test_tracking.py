@@ -6,8 +6,10 @@ and not been told to forget is what the server has.
 
 import random
 
+import pytest
+
 import harness
-from harness import Push, encode, wait_until
+from harness import Push, wait_until
 
 
 def invalidated(frame):
@@ -16,6 +18,8 @@ def invalidated(frame):
     return frame[1]
 
 
+@pytest.mark.tsan
+@pytest.mark.core
 class Modes(harness.JudgedTest):
     DIRECTIVES = {"workers": 2}
 
@@ -196,6 +200,7 @@ class Cache:
 
 
 class Cluster(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 2}
 

@@ -7,6 +7,8 @@ does not depend on time or place; where it does, the shape is the server's and t
 import hashlib
 import re
 
+import pytest
+
 import harness
 from harness import ReplyError, wait_until
 
@@ -327,6 +329,7 @@ class Server(Wide):
                 self.assertEqual([type(x) for x in entry[:6]], [int, int, int, list, bytes, bytes])
 
 
+@pytest.mark.core
 class Keyspace(Wide):
     def scan_all(self, client, *args):
         found, cursor, rounds = [], b"0", 0
@@ -358,7 +361,11 @@ class Keyspace(Wide):
             self.assertEqual(set(self.scan_all(self.c[resp], "MATCH", "wide2*")[0]), {k for k in keys if k.startswith(b"wide2")})
             found, _ = self.scan_all(self.c[resp], "TYPE", "list", "COUNT", 1000)
             self.assertEqual(sorted(found), sorted(name.encode() for name in lists))
-            self.assertEqual(self.scan_all(self.c[resp], "TYPE", "nosuch")[0], [])
+            unknown_type = self.judge.client()("SCAN", 0, "TYPE", "nosuch")
+            if isinstance(unknown_type, harness.ReplyError):  # Valkey 9
+                self.assertEqual(self.c[resp]("SCAN", 0, "TYPE", "nosuch"), unknown_type)
+            else:
+                self.assertEqual(self.scan_all(self.c[resp], "TYPE", "nosuch")[0], [])
             self.assertEqual(set(self.scan_all(self.c[resp], "TYPE", "string", "MATCH", "wide29?", "COUNT", 50)[0]),
                              {b"wide29%d" % i for i in range(10)})
 
@@ -404,6 +411,7 @@ class Keyspace(Wide):
             found += some
         self.assertEqual(set(keys) - set(gone) - set(found), set())
 
+    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy parses SCAN cursors like Redis 7.0")
     def test_scan_errors(self):
         self.same(["SCAN", "x"], ["SCAN", " 5"], ["SCAN", "5x"], ["SCAN", "99999999999999999999999"], ["SCAN"])
         self.same(["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "COUNT", "x"], ["SCAN", "0", "COUNT"], ["SCAN", "0", "NOSUCH", "1"])
@@ -490,12 +498,18 @@ class Keyspace(Wide):
         """Keys named by patterns may live anywhere: a node in cluster mode says so in words of its own."""
         self.c[2].ok("RPUSH", "{s}l", "3", "1")
         for resp in (2, 3):
+            self.assertError(self.c[resp]("SORT", "{s}l", "BY", "weight_*"), "ERR BY option of SORT denied in Cluster mode")
+            self.assertError(self.c[resp]("SORT", "{s}l", "GET", "name_*"), "ERR GET option of SORT denied in Cluster mode")
+            if harness.server_release() != "redis-7.0":
+                continue  # newer servers allow patterns that stay within the key's slot
             self.assertError(self.c[resp]("SORT", "{s}l", "BY", "{s}weight_*"), "ERR BY option of SORT denied in Cluster mode")
             self.assertError(self.c[resp]("SORT", "{s}l", "GET", "{s}name_*"), "ERR GET option of SORT denied in Cluster mode")
             self.assertError(self.c[resp]("SORT", "{s}l", "GET", "#"), "ERR GET option of SORT denied in Cluster mode")
 
 
 class FailedShard(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
+
     def test_it_shows(self):
         """A shard that cannot be reached makes the whole an error: no answer is made of what the others say."""
         with self.proxy.client() as c:

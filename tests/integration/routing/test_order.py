@@ -7,6 +7,8 @@ Each test also proves that it was a test: the nodes must have answered redirects
 
 import collections
 
+import pytest
+
 import harness
 
 TAG = "moving"
@@ -114,6 +116,7 @@ class Order(harness.ProxyTest):
             rounds = [p.stop() for p in pipelines]
         return rounds
 
+    @pytest.mark.core
     def test_incr_is_strictly_increasing(self):
         key = b"{%s}counter" % TAG.encode()
 
@@ -223,6 +226,7 @@ class Order(harness.ProxyTest):
         self.assertGreater(self.seen("ASK"), 0, "the test saw no ASK")
 
 
+@pytest.mark.tsan
 class OrderOverManyLinks(harness.ProxyTest):
     """Several shared links to each node must not let one client's commands on a key pass each other."""
 

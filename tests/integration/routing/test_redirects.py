@@ -7,11 +7,15 @@ Each test checks at the nodes that the redirect in question was in fact given.
 
 import time
 
+import pytest
+
 import harness
 
 HIDDEN = ("MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "READONLY", "MASTERDOWN")
 
 
+@pytest.mark.tsan
+@pytest.mark.core
 class Redirects(harness.ProxyTest):
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 
@@ -179,6 +183,7 @@ class Loading(harness.ProxyTest):
 class Replicas(harness.ProxyTest):
     """READONLY and MASTERDOWN, with reads at the replicas."""
 
+    NODE_TIMEOUT = 1000
     PRIMARIES = 3
     REPLICAS = 1
     NODE_CONFIG = {"replica-serve-stale-data": "no"}

@@ -7,6 +7,8 @@ import socket
 import threading
 import time
 
+import pytest
+
 import harness
 
 READS = 60
@@ -45,7 +47,6 @@ class Nearest(harness.ProxyTest):
 
     PRIMARIES = 1
     REPLICAS = 1
-    NODE_TIMEOUT = 15000  # nobody takes over while the replica is away
     DIRECTIVES = {"read-from": "nearest", "workers": 1}
 
     @classmethod
@@ -87,6 +88,7 @@ class Nearest(harness.ProxyTest):
 
 
 class Cursors(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     PRIMARIES = 1
     REPLICAS = 2
 
@@ -108,7 +110,9 @@ class Cursors(harness.ProxyTest):
         self.assertEqual(sorted([primary.calls("sscan")] + [r.calls("sscan") for r in replicas])[:2], [0, 0])
 
 
+@pytest.mark.core
 class ReplicaReads(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     PRIMARIES = 2
     REPLICAS = 1
 

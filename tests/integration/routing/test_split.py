@@ -3,19 +3,15 @@ Commands that the proxy splits over slots: merged in order, and an error as a wh
 and never a short count for what was not read. One shard is killed (no replica) for that.
 """
 
-import time
+
+import pytest
 
 import harness
 
 
-def cpu_seconds(proxy):
-    """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
-    return time.clock_gettime(~proxy.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
-
-
+@pytest.mark.tsan
+@pytest.mark.core
 class Split(harness.ProxyTest):
-    NODE_TIMEOUT = 15000
-
     def setUp(self):
         self.cluster.flush()
         self.keys = [self.cluster.key(i % 3, "k%d" % i, n=i) for i in range(30)]
@@ -64,9 +60,9 @@ class Split(harness.ProxyTest):
         c = self.client()
         keys = ["many:%d" % i for i in range(10000)]
         self.assertEqual(c("MSET", *[x for k in keys for x in (k, k)]), b"OK")
-        before = cpu_seconds(self.proxy)
+        before = self.proxy.cpu_seconds()
         self.assertEqual(c("MGET", *keys), [k.encode() for k in keys])
-        self.assertLess(cpu_seconds(self.proxy) - before, 1.0 * harness.TIME_SCALE)
+        self.assertLess(self.proxy.cpu_seconds() - before, 1.0 * harness.TIME_SCALE)
         self.assertEqual(c("EXISTS", *keys), 10000)
         self.assertEqual(c("DEL", *keys), 10000)
 
@@ -94,7 +90,9 @@ class Split(harness.ProxyTest):
             worker.finish()
 
 
+@pytest.mark.asan
 class FailedPart(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     DIRECTIVES = {"request-timeout": 20000}
 
     @classmethod

@@ -11,6 +11,8 @@ import re
 import subprocess
 import time
 
+import pytest
+
 import harness
 from harness import ReplyError, Worker, wait_until
 
@@ -101,6 +103,7 @@ class Library(harness.ProxyTest):
                 self.assertIn("FCALL %s %d" % (name, key_count), reply.text, call)
         self.assertEqual(self.c.ok("KEYS", "{t}*"), [])
 
+    @pytest.mark.core
     def test_page(self):
         """docs/library.md has each call as the library describes it, and no other."""
         with open(os.path.join(harness.REPO, "docs", "library.md")) as page:
@@ -172,6 +175,7 @@ class Library(harness.ProxyTest):
 
     # ---- limiters
 
+    @pytest.mark.core
     def test_limit_is_exact(self):
         """However many ask at once, and whatever each of them wants."""
         for name, more in (("fixed", [600000]), ("window", [600000]), ("bucket", [1, 600000])):
@@ -258,6 +262,7 @@ class Library(harness.ProxyTest):
         self.assertEqual({int(entry[b"tries"]) for entry in dead}, {tries})
         self.assertEqual([self.c.ok("ZCARD", queue.split()[1]) for queue in queues], [0, 0, 0])
 
+    @pytest.mark.core
     def test_job(self):
         queue = self.queue("one")
         jobs, due, dead = queue.split()
@@ -291,6 +296,7 @@ class Library(harness.ProxyTest):
 
     # ---- stock
 
+    @pytest.mark.core
     def test_stock_is_never_oversold(self):
         keys = ["{%s}stock {%s}holds" % (tag, tag) for tag in self.tags()]
         for key in keys:
@@ -336,6 +342,7 @@ class Library(harness.ProxyTest):
 
     # ---- guards
 
+    @pytest.mark.core
     def test_once(self):
         keys = ["{%s}payment" % tag for tag in self.tags()]
 
@@ -355,6 +362,7 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_once_begin", key, "a", 60000), [b"done", b"paid"])
         self.assertEqual(self.call("kw_once_cancel", key, "b"), 0)
 
+    @pytest.mark.core
     def test_compare(self):
         self.c.ok("SET", "lease", "mine")
         self.assertEqual(self.call("kw_extend_if", "lease", "yours", 60000), 0)

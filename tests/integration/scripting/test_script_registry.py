@@ -6,6 +6,8 @@ functions are at every shard. Two proxies that know each other by the metadata s
 import hashlib
 import time
 
+import pytest
+
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
@@ -62,6 +64,7 @@ class Registry(harness.ProxyTest):
         rows = [pairs(row) for row in client.ok("KEYWAY", "SCRIPTS", -1)]
         return next((row for row in rows if digest_or_name in (row["sha1"], row["name"])), None)
 
+    @pytest.mark.core
     def test_loaded_here_and_called_there(self):
         here, there = self.client(), self.there()
         digest = here.ok("SCRIPT", "LOAD", "return 'loaded'").decode()
@@ -73,6 +76,7 @@ class Registry(harness.ProxyTest):
         self.assertEqual(self.everywhere(there, digest), [b"loaded"] * 2)
         self.assertEqual(self.everywhere(here, digest), [b"loaded"] * 2)
 
+    @pytest.mark.core
     def test_evaluated_here_and_called_there(self):
         """Also at once, in another shard, and in a transaction."""
         here, there = self.client(), self.there()
@@ -127,6 +131,7 @@ class Registry(harness.ProxyTest):
         self.assertEqual(there.ok("EVAL", text, 1, key), b"flushed 9")
         self.assertEqual(here("EVALSHA", digest, 1, key), b"flushed 9")
 
+    @pytest.mark.core
     def test_numbered_databases_know_them_too(self):
         """There the nodes have another text than the client has sent."""
         here, there = self.client(), self.there()
@@ -192,6 +197,7 @@ class Registry(harness.ProxyTest):
         self.assertEqual(here("EVAL", written, 1, key), b"written")
         wait_until(lambda: "because it has written" in self.proxy.log(), 5, "the log to say so")
 
+    @pytest.mark.core
     def test_functions_are_at_every_shard(self):
         here, there = self.client(), self.there()
         keys = [self.cluster.key(shard, "f") for shard in range(self.PRIMARIES)]

@@ -9,6 +9,8 @@ import string
 import threading
 import time
 
+import pytest
+
 import harness
 import meta_harness
 import random_commands
@@ -121,10 +123,14 @@ class Across(random_commands.DifferentialTest):
         for name in ("debug", "step", "COMMANDS"):
             self.assertError(run("return " + name), "ERR user_script:1: Script attempted to access nonexistent global variable")
 
+    @pytest.mark.core
+    @pytest.mark.known_difference("valkey-9.1", reason="cross-slot writes require Redis")
     def test_order_in_a_pipeline(self):
         replies = self.c.pipeline([("SET", self.a, 1), ("EVAL", LINE, 2, self.a, self.b), ("GET", self.a), ("RENAME", self.a, self.b), ("GET", self.b)])
         self.assertEqual(replies, [b"OK", [2, 4], b"2", b"OK", b"2"])
 
+    @pytest.mark.core
+    @pytest.mark.known_difference("valkey-9.1", reason="cross-slot writes require Redis")
     def test_keys_that_are_not_declared(self):
         third = self.cluster.key(2, "c")
         text = "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1]) return redis.call('INCR', KEYS[2])"
@@ -141,6 +147,8 @@ class Across(random_commands.DifferentialTest):
         self.assertEqual(self.c("EVAL", text, 3, near, self.cluster.key(0, "x", 2), self.b, beside), 6)
         self.assertEqual(self.c("MGET", near, beside), [b"1", b"9"])
 
+    @pytest.mark.core
+    @pytest.mark.known_difference("valkey-9.1", reason="cross-slot writes require Redis")
     def test_watch(self):
         """Over several slots values are compared; keys that their node has watched until EXEC are handed over without a gap."""
         a, b, other = self.a, self.b, self.client()
@@ -163,6 +171,7 @@ class Across(random_commands.DifferentialTest):
                 c.pipeline([("MULTI",), ("DISCARD",)] if way == "DISCARD" else [("UNWATCH",)])
                 self.assertIsInstance(c.pipeline([("MULTI",), ("INCR", a), ("EXEC",)])[-1], list)
 
+    @pytest.mark.core
     def test_reading_disturbs_nobody(self):
         """It locks nothing, so that what others watch stays as it was."""
         a, b = self.a, self.b
@@ -177,6 +186,8 @@ class Across(random_commands.DifferentialTest):
                 self.assertEqual([self.c.pipeline(read)[-1] for read in reads], want)
                 self.assertEqual(other.pipeline([("MULTI",), ("GET", home), ("EXEC",)])[-1], [b"5"])
 
+    @pytest.mark.core
+    @pytest.mark.known_difference("valkey-9.1", reason="cross-slot writes require Redis")
     def test_blocking(self):
         """Wherever the keys are, replies are those of Redis; the first key goes first."""
         a, b, z = self.a + "list", self.b + "list", self.b + "set"
@@ -305,6 +316,7 @@ class Across(random_commands.DifferentialTest):
                 done += self.round(generator, proxy, judge, history)
         return done
 
+    @pytest.mark.asan
     def test_replies_are_those_of_redis(self):
         self.c.ok("FLUSHALL")
         workers = [harness.Worker(self.one_client, i, COMMANDS // random_commands.CLIENTS) for i in range(random_commands.CLIENTS)]

@@ -5,9 +5,12 @@ and a hash tag that would bring them together; scripts of one slot run wherever 
 
 import hashlib
 
+import pytest
+
 import harness
 
 
+@pytest.mark.core
 class CrossSlot(harness.ProxyTest):
     def setUp(self):
         self.cluster.flush()
@@ -84,6 +87,7 @@ class CrossSlot(harness.ProxyTest):
         self.assertEqual(c("RENAME", "{t}c", "{t}d"), b"OK")
 
 
+@pytest.mark.core
 class Scripts(harness.ProxyTest):
     SCRIPT = "return {KEYS[1], ARGV[1], redis.call('INCR', KEYS[1])}"
 

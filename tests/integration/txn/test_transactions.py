@@ -1,9 +1,12 @@
 """MULTI/EXEC on one slot: the same replies as a single Redis, one unit under concurrency, whole through a slot move."""
 
+import pytest
+
 import harness
 from harness import encode
 
 
+@pytest.mark.core
 class Transactions(harness.JudgedTest):
     def same(self, *commands):
         """One pipeline to both; the raw bytes of the replies must be equal."""
@@ -29,6 +32,7 @@ class Transactions(harness.JudgedTest):
         self.same(["MULTI"], ["SET", "{a}1", "q"], ["RESET"], ["EXEC"])
         self.same(["MULTI"], ["MGET", "{a}1", "{a}2"], ["DEL", "{a}1", "{a}2"], ["EXEC"])
 
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy rejects READONLY in MULTI before EXEC")
     def test_cluster_commands_are_refused_at_exec(self):
         """As by a Redis without cluster mode, which looks at them when they run."""
         cluster = [["CLUSTER", "INFO"], ["CLUSTER", "COUNTKEYSINSLOT", "1"], ["CLUSTER", "ADDSLOTS", "1"], ["READONLY"], ["ASKING"]]

@@ -3,10 +3,13 @@ WATCH through the proxy: what a single Redis does, plus what a cluster adds: the
 keys of two slots. Links are private only while something is watched, and come back to a warm pool.
 """
 
+import pytest
+
 import harness
 from harness import parse_info, wait_until
 
 
+@pytest.mark.core
 class Watch(harness.JudgedTest):
     DIRECTIVES = {"workers": 1}
 
@@ -42,7 +45,7 @@ class Watch(harness.JudgedTest):
                 [("a", "WATCH", "{w}k"), ("a", "WATCH", "{w}l"), ("b", "DEL", "{w}l"), ("a", "MULTI"), ("a", "PING"),
                  ("a", "EXEC")],
                 [("a", "MULTI"), ("a", "WATCH", "{w}k"), ("a", "SET", "{w}k", "9"), ("a", "EXEC")],
-                [("a", "WATCH", "{w}k"), ("a", "MULTI"), ("a", "NOSUCH"), ("a", "EXEC"), ("b", "SET", "{w}k", "5"),
+                [("a", "WATCH", "{w}k"), ("a", "MULTI"), ("a", "NOSUCH", "x"), ("a", "EXEC"), ("b", "SET", "{w}k", "5"),
                  ("a", "MULTI"), ("a", "GET", "{w}k"), ("a", "EXEC")],
                 [("a", "WATCH", "{w}k"), ("b", "SET", "{w}k", "6"), ("a", "RESET"), ("a", "MULTI"), ("a", "GET", "{w}k"),
                  ("a", "EXEC")],
@@ -119,7 +122,9 @@ class Watch(harness.JudgedTest):
         wait_until(lambda: not watching(), what="the node to watch nothing")
 
 
+@pytest.mark.asan
 class WatchAndTrouble(harness.ProxyTest):
+    NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 1}
 
