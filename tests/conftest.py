@@ -51,6 +51,10 @@ def pytest_collection_modifyitems(config, items):
 def pytest_runtest_makereport():
     """Fails the setup, call or teardown during which a process crashed, and attaches the server logs to any failure."""
     report = (yield).get_result()
+    if hasattr(report, "wasxfail") and report.when != "call":
+        # An expected failure covers only the test itself, not the servers' startup and shutdown.
+        del report.wasxfail
+        report.outcome = "failed"
     if report.failed:
         report.sections += [("Log of " + title, text) for title, text in processes.server_logs()]
     failures = processes.take_failures()

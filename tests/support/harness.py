@@ -33,6 +33,7 @@ from processes import HOST, at_end, end_process, free_port, hold_port, spawn, te
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
+NEWER_SERVERS = ("redis-8.0", "redis-8.8", "valkey-9.1")  # Debian 13 ships Redis 8.0
 
 
 # ---------------------------------------------------------------------------------------------- processes and time
@@ -958,6 +959,16 @@ class Proxy:
     def cpu_seconds(self):
         """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
         return time.clock_gettime(~self.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+
+    def cpu_per_call(self, call, count=200):
+        """The proxy's CPU seconds per call(), in the best of five rounds. One-time work inflates only some rounds."""
+        rounds = []
+        for _ in range(5):
+            began = self.cpu_seconds()
+            for _ in range(count):
+                call()
+            rounds.append((self.cpu_seconds() - began) / count)
+        return min(rounds)
 
     def rss_kb(self):
         return rss_kb(self.pid)

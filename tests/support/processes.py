@@ -7,9 +7,9 @@ processes that were started here are ever signaled.
 
 The supervisor records these failures, whether or not a test notices them:
 
-- A Keyway program crashes, however it was started.
+- A Keyway program crashes. If a shell starts it, use `exec`, or the shell receives the exit status instead.
 - A proxy or metadata node started with spawn() exits although the test did not terminate it, wait for it, or call
-  expect_exit().
+  expect_exit(). Or the test terminated it, and it exits with an error.
 - A sanitizer writes a report.
 
 tests/conftest.py fails the current test with them. A standalone program prints them and exits with status 1.
@@ -85,6 +85,7 @@ class Process(subprocess.Popen):
         self.program = next((os.path.basename(w) for w in words if "/" in w and os.path.basename(w) in PROGRAMS), None)
         self.exit_expected = not (server and self.program in SERVERS)
         self.log_paths = _log_paths(words, options)
+        self.terminated = False  # asked to shut down with SIGTERM or SIGINT
         self._final_log = None
         with _lock:
             super().__init__(args, *positional, **options)
@@ -99,6 +100,7 @@ class Process(subprocess.Popen):
     def send_signal(self, sig):
         if sig in _STOP_SIGNALS and self.poll() is None:
             self.expect_exit()
+            self.terminated |= sig != signal.SIGKILL
         super().send_signal(sig)
 
     def poll(self):
@@ -153,9 +155,10 @@ def _check_exit(process):
     name = "%s (pid %d)" % (process.program, process.pid)
     lines = process.log().splitlines()
     report = next((i for i, line in enumerate(lines) if any(marker in line for marker in _SANITIZER_MARKERS)), None)
+    failed_shutdown = process.program in SERVERS and process.terminated and process.returncode > 0
     if report is not None:
         _failures.append("Sanitizer report in the log of %s:\n%s" % (name, "\n".join(lines[max(0, report - 10) : report + _LOG_LINES])))
-    elif -process.returncode in _CRASH_SIGNALS or not process.exit_expected:
+    elif -process.returncode in _CRASH_SIGNALS or not process.exit_expected or failed_shutdown:
         command = " ".join(map(str, process.args))
         _failures.append("Unplanned exit: %s %s.\nCommand: %s\nLog:\n%s" % (name, _describe_exit(process.returncode), command, _tail(process.log())))
 

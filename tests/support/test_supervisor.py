@@ -83,6 +83,45 @@ def test_exit_that_the_test_did_not_ask_for_fails(run, name, message):
     assert_fails(run("def test_exit(proxy):\n    crash(proxy.proc, signal.%s)" % name), "Unplanned exit: keyway-proxy", message)
 
 
+def test_error_exit_after_sigterm_fails(run, tmp_path):
+    stub = tmp_path / "keyway-meta"
+    stub.write_text("#!/bin/sh\ntrap 'exit 3' TERM\ntouch ready\nwhile :; do sleep 0.05; done\n")
+    stub.chmod(0o755)
+    result = run(
+        """
+        def test_shutdown():
+            process = harness.spawn(["./keyway-meta"], None, None)
+            harness.wait_until(lambda: os.path.exists("ready"))
+            harness.end_process(process, signal.SIGTERM)
+        """
+    )
+    assert_fails(result, "Unplanned exit: keyway-meta", "exited with status 3")
+
+
+def test_expected_failure_does_not_cover_setup_and_teardown(run):
+    result = run(
+        """
+        @pytest.fixture
+        def bad_setup():
+            assert False
+
+        @pytest.fixture
+        def bad_teardown():
+            yield
+            assert False
+
+        @pytest.mark.xfail
+        def test_setup(bad_setup):
+            assert False
+
+        @pytest.mark.xfail
+        def test_teardown(bad_teardown):
+            assert False
+        """
+    )
+    assert_fails(result, "1 xfailed, 2 errors")
+
+
 def test_planned_exits_pass(run):
     result = run(
         """

@@ -34,9 +34,12 @@ class Clients(harness.ProxyTest):
         self.same(["GET", "k"], ["SET", "k", "v"], ["PING"], ["ECHO", "x"], ["MULTI"], ["CONFIG", "GET", "port"], ["SELECT", "0"])
         self.same(["INFO"], ["CLIENT", "ID"], ["COMMAND", "COUNT"], ["EVAL", "return 1", "0"], ["SUBSCRIBE", "c"])
 
-    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy rejects unknown commands like Redis 7.0")
+    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy rejects invalid commands like Redis 7.0")
+    def test_invalid_commands_before_noauth(self):
+        self.same(["NOSUCH"], ["GET"], ["MGET"])
+
     def test_errors_before_noauth(self):
-        self.same(["NOSUCH"], ["GET"], ["MGET"], ["AUTH"], ["AUTH", "a", "b", "c"], ["HELLO", "x"])
+        self.same(["AUTH"], ["AUTH", "a", "b", "c"], ["HELLO", "x"])
 
     def test_wrong_passwords(self):
         self.same(["AUTH", "wrong"], ["AUTH", "default", "wrong"], ["AUTH", "nobody", "secret"], ["AUTH", ""], ["GET", "k"])
@@ -65,9 +68,12 @@ class Clients(harness.ProxyTest):
             self.assertEqual(c("QUIT"), b"OK")
             self.assertEqual(c.read_until_close(), b"")
 
-    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the NOAUTH message for HELLO has Redis 7.0's wording")
+    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the NOAUTH message has Redis 7.0's wording")
+    def test_hello_without_credentials(self):
+        self.same(["HELLO"], ["HELLO", "2"])
+
     def test_hello(self):
-        self.same(["HELLO"], ["HELLO", "2"], ["HELLO", "2", "AUTH", "default", "wrong"], ["HELLO", "2", "AUTH", "default"])
+        self.same(["HELLO", "2", "AUTH", "default", "wrong"], ["HELLO", "2", "AUTH", "default"])
         with harness.Client(self.proxy.port) as c:
             reply = c.ok("HELLO", "2", "AUTH", "default", "secret")
             self.assertIn(b"server", reply)

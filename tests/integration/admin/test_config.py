@@ -165,7 +165,12 @@ class Settings(harness.ProxyTest):
         self.assertEqual(self.get(c, "proto-max-bulk-len"), {b"proto-max-bulk-len": b"536870912"})
 
     @pytest.mark.core
-    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy does not support 'loglevel nothing'")
+    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the proxy does not support 'loglevel nothing'")
+    def test_invalid_loglevel_lists_the_choices(self):
+        with harness.Server() as judge, judge.client() as j:
+            self.assertEqual(self.client()("CONFIG", "SET", "loglevel", "chatty"), j("CONFIG", "SET", "loglevel", "chatty"))
+
+    @pytest.mark.core
     def test_set_errors(self):
         c = self.client()
         with harness.Server() as judge:
@@ -174,7 +179,6 @@ class Settings(harness.ProxyTest):
                     ["maxclients"],
                     ["no-such", "1"],
                     ["timeout", "10", "timeout", "20"],
-                    ["loglevel", "chatty"],
                     ["slowlog-max-len", "5", "no-such", "1"],
                 ):
                     with self.subTest(args=args):

@@ -96,10 +96,13 @@ class Lines(MonitorTest):
         )  # fmt: skip
 
     @pytest.mark.known_difference("valkey-9.1", reason="the proxy treats a nested MULTI like Redis 7.0")
+    def test_nested_multi(self):
+        self.same(["MULTI"], ["MULTI"], ["EXEC"])
+
     def test_transactions(self):
         self.same(["MULTI"], ["SET", "a", "1"], ["INCR", "a"], ["LPUSH", "a", "x y"], ["PING"], ["EXEC"], ["GET", "a"])
         self.same(["MULTI"], ["SET", "a", "1"], ["NOSUCH"], ["EXEC"], ["MULTI"], ["GET", "a"], ["DISCARD"], ["EXEC"], ["DISCARD"])
-        self.same(["MULTI"], ["MULTI"], ["EXEC"], ["MULTI"], ["SET", "a", "2"], ["RESET"])
+        self.same(["MULTI"], ["SET", "a", "2"], ["RESET"])
         self.same(["MULTI"], b"set a 2\r\n", ["SET", "a", "v" * 30000], ["EXEC"])
 
     def test_large_values(self):

@@ -400,7 +400,7 @@ class CutOff(Base):
 
 
 class Lease(Base):
-    """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; tests/hosts/run has the exact one."""
+    """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; test_playbooks.py has the exact one."""
 
     META_DIRECTIVES = {"election-timeout": 300}  # as delivered: the lease grows with it
 

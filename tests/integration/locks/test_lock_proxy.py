@@ -545,6 +545,16 @@ class Failures(LockProxyTest):
         self.meta.heal()
         wait_until(lambda: self.info("nq") is None, 20, "no lock to be left")
 
+    @pytest.mark.timing  # the request must time out before the leader steps down
+    @pytest.mark.xfail(raises=harness.WaitTimeout, reason="known bug: the leader confirms LEFT before the ACQUIRE is committed")
+    def test_a_request_that_times_out_before_the_leader_steps_down_leaves_no_lock(self):
+        leader = self.meta.leader()
+        followers = self.acquire_without_a_majority("abandoned", 100)
+        wait_until(lambda: leader.status()["role"] != "leader", 20, "the leader to step down")
+        followers[0].start()  # the old leader has the longer log, so it wins and commits the ACQUIRE
+        self.meta.wait_leader()
+        wait_until(lambda: self.info("abandoned") is None, 5, "the proxy to release the lock")
+
     def test_a_proxy_that_dies_keeps_locks(self):
         proxy = Proxy(self.cluster.addresses(), service(workers=1))
         with Client(proxy.port) as c:

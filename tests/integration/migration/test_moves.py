@@ -536,9 +536,10 @@ class Moves(harness.ProxyTest):
     def is_atomic(self):
         return int(self.cluster.nodes[0].info("server").get("valkey_version", "0").split(".")[0]) >= 9
 
+    @pytest.mark.core
     def test_the_nodes_own_migration(self):
         if not self.is_atomic():
-            self.skipTest("this is for Valkey 9: ./dev compat-servers")
+            self.skipTest("needs Valkey 9")
         c, slot = self.client(), harness.slot_of("huge")
         c.ok("SET", "huge", os.urandom(5 << 20))
         before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)

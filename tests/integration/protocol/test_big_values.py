@@ -1,10 +1,9 @@
 """
-Values of 64 MB (and of 512 MB with KEYWAY_BIG=1) through the proxy, which must pass them on without holding them:
+Values of 64 MB (and of 512 MB in `./dev test all`) through the proxy, which must pass them on without holding them:
 its memory grows by a few megabytes only. Clients that leave in the middle of a value harm nobody.
 """
 
 import hashlib
-import os
 import select
 import socket
 
@@ -82,7 +81,7 @@ class BigValues(harness.ProxyTest):
     def test_64_mb(self):
         self.round_trip(64 * MB)
 
-    @harness.unittest.skipUnless(os.environ.get("KEYWAY_BIG") == "1", "set KEYWAY_BIG=1")
+    @pytest.mark.slow
     def test_512_mb(self):
         self.round_trip(512 * MB)
 

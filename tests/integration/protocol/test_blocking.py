@@ -3,6 +3,7 @@ Blocking commands through the proxy: as one Redis answers them; thousands of blo
 leave swallow nothing; a primary that dies, fails over or loses the slot while clients wait is followed silently.
 """
 
+import itertools
 import signal
 import socket
 import time
@@ -213,15 +214,10 @@ class Leaving(Base):
         count = 300 if harness.SANITIZER else 2000
         p = self.client()
 
-        def cpu_per_request():
-            began = self.proxy.cpu_seconds()
-            for i in range(500):
-                p.ok("SET", "{fast}%d" % i, "v")
-            return (self.proxy.cpu_seconds() - began) / 500
+        keys = itertools.cycle("{fast}%d" % i for i in range(500))
 
         def best():
-            """One-time work, such as opening connections, inflates some rounds. A cost per blocked client inflates all."""
-            return min(cpu_per_request() for _ in range(5))
+            return self.proxy.cpu_per_call(lambda: p.ok("SET", next(keys), "v"), 500)
 
         before = best()
         clients = [self.proxy.client() for _ in range(count)]

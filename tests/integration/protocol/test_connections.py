@@ -213,8 +213,6 @@ def proxy_info(client):
     return harness.parse_info(client.ok("INFO", "everything"))
 
 
-@pytest.mark.tsan
-@pytest.mark.asan
 class Ending(harness.ProxyTest):
     """Each test ends a proxy of its own."""
 
@@ -253,12 +251,18 @@ class Ending(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"")
         self.assertEqual(proxy.wait(10), 0)
 
+    @pytest.mark.tsan
+    @pytest.mark.asan
     def test_sigterm_drains(self):
         self.drain(signal.SIGTERM)
 
+    @pytest.mark.tsan
+    @pytest.mark.asan
     def test_sigint_drains(self):
         self.drain(signal.SIGINT)
 
+    @pytest.mark.tsan
+    @pytest.mark.asan
     def test_idle_clients_do_not_hold_it(self):
         proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 3600})  # stop() fails long before this
         clients = [proxy.client() for _ in range(20)]
@@ -269,6 +273,7 @@ class Ending(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"")
             c.close()
 
+    @pytest.mark.timing
     def test_shutdown_timeout(self):
         """A node that never answers holds the end up to shutdown-timeout only."""
         proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 1, "request-timeout": 600000})
@@ -286,6 +291,8 @@ class Ending(harness.ProxyTest):
             took = time.monotonic() - began
         self.assertGreater(took, 0.9)
 
+    @pytest.mark.tsan
+    @pytest.mark.asan
     def test_terminate_right_after_the_start(self):
         """The end may come while the first topology arrives."""
         for _ in range(20):
@@ -295,6 +302,8 @@ class Ending(harness.ProxyTest):
                 c.ok("CLIENT", "LIST")
                 proxy.stop()
 
+    @pytest.mark.tsan
+    @pytest.mark.asan
     def test_terminate_before_anything_was_reached(self):
         proxy = harness.Proxy(["%s:%d" % (harness.HOST, harness.free_port())], {})
         with proxy.client() as c:

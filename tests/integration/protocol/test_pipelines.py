@@ -118,12 +118,16 @@ class WriteThenRead(Base):
         """The same worker, the same node, the same link."""
         slow = [self.small() for _ in range(5)]
         data = encode("GET", self.keys[0]) * 20000
+        other = self.client()
+
+        def get():
+            self.assertEqual(other("GET", self.keys[0]), VALUE)
+
+        baseline = self.proxy.cpu_per_call(get)
         for c in slow:
             c.send(data)
-        # These requests complete while the other clients have not read a single reply.
-        with self.client() as c:
-            for _ in range(1000):
-                self.assertEqual(c("GET", self.keys[0]), VALUE)
+        # These requests complete, at about their usual cost, before the slow clients have read a single reply.
+        self.assertLess(self.proxy.cpu_per_call(get), 10 * baseline)
         for c in slow:
             self.assertEqual(c.read_n(20000), [VALUE] * 20000)
 

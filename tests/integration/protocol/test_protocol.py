@@ -115,9 +115,12 @@ class Protocol(Judged):
             ]
         )
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses malformed requests like Redis 7.0")
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses inline commands like Redis 7.0")
+    def test_text_directly_after_a_closing_quote(self):
+        self.closes([b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n"])
+
     def test_unbalanced_quotes(self):
-        self.closes([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n", b"\"\r\n"])
+        self.closes([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"\"\r\n"])
 
     def test_bad_multibulk_headers(self):
         self.closes(
@@ -164,13 +167,18 @@ class Protocol(Judged):
         """Redis skips two bytes after a bulk whatever they are, and after a header's CR."""
         self.same_all([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
 
-    @pytest.mark.known_difference("redis-8.8", reason="the proxy parses malformed requests like Redis 7.0")
+    @pytest.mark.known_difference("redis-8.8", reason="the proxy limits bulk headers like Redis 7.0")
+    def test_oversized_bulk_header(self):
+        self.closes_without_more_input(b"*1\r\n$" + b"1" * 66000)
+
     def test_oversized_lines(self):
-        for data in (b"A" * 66000, b"*1\r\n$" + b"1" * 66000, b"*" + b"1" * 66000, b"PING\r\n" + b"B" * 66000):
-            with self.subTest(data=data[:20]):
-                want = self.converse(self.judge.port, data, mark=b"")
-                self.assertTrue(want[1], "Redis did not close")
-                self.assertEqual(self.converse(self.proxy.port, data, mark=b""), want)
+        for data in (b"A" * 66000, b"*" + b"1" * 66000, b"PING\r\n" + b"B" * 66000):
+            self.closes_without_more_input(data)
+
+    def closes_without_more_input(self, data):
+        want = self.converse(self.judge.port, data, mark=b"")
+        self.assertTrue(want[1], "Redis did not close after %r" % data[:20])
+        self.assertEqual(self.converse(self.proxy.port, data, mark=b""), want, data[:20])
 
     def test_http_is_refused(self):
         for data in (
@@ -258,15 +266,16 @@ class Protocol(Judged):
             c.sock.shutdown(harness.socket.SHUT_WR)
             self.assertEqual(c.read_until_close(), b"+OK\r\n" * 100 + b"+PONG\r\n")
 
-    @pytest.mark.known_difference("redis-8.8", reason="the proxy rejects unknown commands like Redis 7.0")
+    @pytest.mark.known_difference("redis-8.8", reason="the error has Redis 7.0's wording")
+    def test_unknown_commands_without_arguments(self):
+        self.same_all([harness.encode("x" * 5000), harness.encode("no\x00such")])
+
     def test_long_unknown_commands(self):
         self.same_all(
             [
-                harness.encode("x" * 5000),
                 harness.encode("nosuch", "a" * 5000, "b"),
                 harness.encode("nosuch", *["arg%d" % i for i in range(100)]),
                 harness.encode("no\r\nsuch", "a\r\nb"),
-                harness.encode("no\x00such"),
                 harness.encode("", "x"),
             ]
         )

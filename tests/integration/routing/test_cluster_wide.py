@@ -411,13 +411,16 @@ class Keyspace(Wide):
             found += some
         self.assertEqual(set(keys) - set(gone) - set(found), set())
 
-    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy parses SCAN cursors like Redis 7.0")
-    def test_scan_errors(self):
-        self.same(["SCAN", "x"], ["SCAN", " 5"], ["SCAN", "5x"], ["SCAN", "99999999999999999999999"], ["SCAN"])
-        self.same(["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "COUNT", "x"], ["SCAN", "0", "COUNT"], ["SCAN", "0", "NOSUCH", "1"])
-        self.same(["SCAN", "0", "MATCH"], ["SCAN", "0", "TYPE"], ["SCAN", "-1"], ["SCAN", "+5"], ["SCAN", "18446744073709551615"])
-        self.same(["SCAN", "1000", "COUNT", "0"], ["SCAN", "1023", "NOSUCH", "x"], ["SCAN", "1000"])
+    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the proxy parses SCAN cursors like Redis 7.0")
+    def test_unusual_scan_cursors(self):
+        self.same(["SCAN", " 5"], ["SCAN", "-1"])
         self.assertEqual(self.c[2].ok("SCAN", "")[1], [])
+
+    def test_scan_errors(self):
+        self.same(["SCAN", "x"], ["SCAN", "5x"], ["SCAN", "99999999999999999999999"], ["SCAN"])
+        self.same(["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "COUNT", "x"], ["SCAN", "0", "COUNT"], ["SCAN", "0", "NOSUCH", "1"])
+        self.same(["SCAN", "0", "MATCH"], ["SCAN", "0", "TYPE"], ["SCAN", "+5"], ["SCAN", "18446744073709551615"])
+        self.same(["SCAN", "1000", "COUNT", "0"], ["SCAN", "1023", "NOSUCH", "x"], ["SCAN", "1000"])
 
     def test_randomkey_is_fair(self):
         self.same(["RANDOMKEY"], ["RANDOMKEY", "x"])

@@ -82,31 +82,36 @@ class SilentShard(Base):
         wait_until(lambda: sorted(self.node("LRANGE", self.key("l"), 0, -1)) == [b"a", b"b"], 10, "the elements to be there")
         self.node("DEL", self.key("l"))
 
+    @pytest.mark.timing
     def test_who_waits_at_a_node_that_falls_silent(self):
         """Without a timeout of its own it goes on waiting, as at one Redis; with one it is answered."""
         # The node must freeze before the second command times out there.
         forever, timed = self.ask(("BLPOP", self.key("f"), "0"), ("BLPOP", self.key("t"), "4"))
         wait_until(lambda: self.node.info("clients")["blocked_clients"] == "2", 10, "both to block")
         self.node.freeze()
-        self.assertAllFail([timed], "INDOUBT")
+        self.assertInTime([timed], 4, "INDOUBT")
         self.node.thaw()
         self.node("RPUSH", self.key("f"), "x")
         self.assertEqual(forever.read(10), [self.key("f").encode(), b"x"])
 
+    @pytest.mark.timing
     def test_nothing_is_watched_after_an_exec_in_doubt(self):
         c, other = self.client(), self.cluster.key(1, "other")
         c.ok("WATCH", self.key("w"))
         c.pipeline([("MULTI",), ("INCR", self.key("w"))])
         self.node.freeze()
         c.cmd("EXEC")
-        self.assertAllFail([c], "INDOUBT")
+        self.assertInTime([c], 0, "INDOUBT")
         self.assertEqual(c("WATCH", other), b"OK")
 
+    @pytest.mark.timing
     def test_unsubscribe_at_a_silent_node(self):
         c = self.client()
         c.ok("SUBSCRIBE", "news")
         self.node.freeze()
+        began = time.monotonic()
         self.assertEqual(c("UNSUBSCRIBE", "news"), [b"unsubscribe", b"news", 0])
+        self.assertLess(time.monotonic() - began, 1.9 * TIMEOUT_S)
         self.assertEqual(c("PING"), b"PONG")
 
     def test_info_is_not_held_up_by_what_is_before_it(self):

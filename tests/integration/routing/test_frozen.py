@@ -47,13 +47,17 @@ class Frozen(harness.ProxyTest):
         for client in clients:
             self.addCleanup(client.close)
         request = harness.encode("GET", self.frozen_key)
+
+        def read_live_shards():
+            for key in self.live_keys:
+                self.assertEqual(c("GET", key), key.encode())
+
+        baseline = proxy.cpu_per_call(read_live_shards)
         self.node.freeze()
         for client in stuck:
             client.send(request * 20)
         harness.wait_until(lambda: self.node.unread_bytes() >= len(request) * len(stuck), 15, "requests to reach the frozen node")
-        for i in range(1000):
-            key = self.live_keys[i % 2]
-            self.assertEqual(c("GET", key), key.encode())
+        self.assertLess(proxy.cpu_per_call(read_live_shards), 10 * baseline)
         self.node.thaw()
         for client in stuck:
             self.assertEqual(client.read_n(20), [self.frozen_key.encode()] * 20)

@@ -32,10 +32,13 @@ class Transactions(harness.JudgedTest):
         self.same(["MULTI"], ["SET", "{a}1", "q"], ["RESET"], ["EXEC"])
         self.same(["MULTI"], ["MGET", "{a}1", "{a}2"], ["DEL", "{a}1", "{a}2"], ["EXEC"])
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy rejects READONLY in MULTI before EXEC")
+    @pytest.mark.known_difference("valkey-9.1", reason="the proxy rejects READONLY before EXEC")
+    def test_readonly_inside_multi(self):
+        self.same(["MULTI"], ["READONLY"], ["EXEC"], ["PING"])
+
     def test_cluster_commands_are_refused_at_exec(self):
         """As by a Redis without cluster mode, which looks at them when they run."""
-        cluster = [["CLUSTER", "INFO"], ["CLUSTER", "COUNTKEYSINSLOT", "1"], ["CLUSTER", "ADDSLOTS", "1"], ["READONLY"], ["ASKING"]]
+        cluster = [["CLUSTER", "INFO"], ["CLUSTER", "COUNTKEYSINSLOT", "1"], ["CLUSTER", "ADDSLOTS", "1"], ["ASKING"]]
         self.same(["MULTI"], *cluster, ["EXEC"], ["PING"])
         self.same(["MULTI"], ["SET", "{a}1", "x"], ["CLUSTER", "NODES"], ["GET", "{a}1"], ["EXEC"], ["GET", "{a}1"])
         self.same(["MULTI"], ["CLUSTER", "INFO"], ["DISCARD"], ["GET", "{a}1"])
