@@ -67,7 +67,8 @@ class Write(PauseTest):
         ["SET", "a", "1"], ["MSET", "a", "1", "b", "2"], ["DEL", "a"], ["EVAL", "return 1", "0"], ["EVAL", "#!lua\nreturn 1", "0"],
         ["EVAL", "#!lua flags=allow-oom\nreturn 1", "0"], ["EVAL", "-- flags=no-writes\nreturn 1", "0"],
         ["EVALSHA", "f" * 40, "0"], ["PUBLISH", "a", "b"], ["SPUBLISH", "a", "b"], ["PFCOUNT", "a"], ["FLUSHALL"], ["GETEX", "a"],
-        ["BLPOP", "a", "0.01"], ["FCALL", "nosuch", "0"], ["SORT", "a"], ["FUNCTION", "FLUSH"], ["SET", "big", "v" * 3000000],
+        ["RPUSH", "l", "x"], ["BLPOP", "l", "0"], ["FCALL", "nosuch", "0"],
+        ["SORT", "a"], ["FUNCTION", "FLUSH"], ["SET", "big", "v" * 3000000],
     ]  # fmt: skip
 
     def answer(self, where, command, waits):
@@ -92,6 +93,9 @@ class Write(PauseTest):
                 waits = command in self.WRITES
                 want = self.answer(self.judge, command, waits)
                 self.assertEqual(self.answer(self.proxy, command, waits), want)
+
+    def test_blocking_command_times_out_after_the_pause(self):
+        self.assertEqual(self.answer(self.proxy, ["BLPOP", "empty", "0.01"], True), b"*-1\r\n")
 
     def test_script_by_name(self):
         c = self.open(self.proxy)

@@ -89,6 +89,8 @@ class Emulation(ProxyTest):
 
 
 class Replies(Emulation):
+    NODE_TIMEOUT = 1000
+
     def test_shapes_are_those_of_a_node(self):
         node = self.cluster.nodes[0]
         key = self.cluster.key(0)

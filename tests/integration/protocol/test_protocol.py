@@ -110,8 +110,7 @@ class Protocol(Judged):
                 b"*-10\r\nPING\r\n",
                 b"*0\r\n*1\r\n$4\r\nPING\r\n*-1\r\nPING\r\n",
                 b"   \r\nPING\r\n",
-                b"\"\"\r\n",
-                b"*1\r\n$0\r\n\r\n",
+                b"\"\" x\r\n",
             ]
         )
 
@@ -268,7 +267,7 @@ class Protocol(Judged):
 
     @pytest.mark.known_difference("redis-8.8", reason="the error has Redis 7.0's wording")
     def test_unknown_commands_without_arguments(self):
-        self.same_all([harness.encode("x" * 5000), harness.encode("no\x00such")])
+        self.same_all([harness.encode("x" * 5000), harness.encode("no\x00such"), b"\"\"\r\n", b"*1\r\n$0\r\n\r\n"])
 
     def test_long_unknown_commands(self):
         self.same_all(
