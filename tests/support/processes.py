@@ -271,8 +271,10 @@ def spawn(argv, stdout, stderr, cwd=None, env=None, stdin=subprocess.DEVNULL):
 def end_process(process, sig=signal.SIGKILL, timeout=20):
     """Signals a process if it is still running (or stopped), reaps it, and returns its exit status."""
     if process.poll() is None:
+        # SIGCONT must come first. During the exit, it would cancel the SIGSTOP that LeakSanitizer waits for.
+        if sig != signal.SIGKILL:
+            process.send_signal(signal.SIGCONT)
         process.send_signal(sig)
-        process.send_signal(signal.SIGCONT)
         process.wait(timeout)
     return process.returncode
 

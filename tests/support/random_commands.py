@@ -230,7 +230,7 @@ class Generator:
 class DifferentialTest(harness.JudgedTest):
     """Sends the same pipelines to the proxy and to a plain server, and compares the replies."""
 
-    DIRECTIVES = {"workers": 2}
+    DIRECTIVES = {"workers": 2, "request-timeout": 600000}
     TEST_TIMEOUT = 3600
 
     def send_in_chunks(self, client, data, r):

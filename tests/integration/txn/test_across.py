@@ -319,6 +319,10 @@ class Across(random_commands.DifferentialTest):
     @pytest.mark.asan
     def test_replies_are_those_of_redis(self):
         self.c.ok("FLUSHALL")
+        # A request's timeout also runs while it waits behind hundreds of cross-slot commands in its pipeline.
+        timeout = self.c.ok("CONFIG", "GET", "request-timeout")
+        self.c.ok("CONFIG", "SET", "request-timeout", 600000)
+        self.addCleanup(self.c.ok, "CONFIG", "SET", *timeout)
         workers = [harness.Worker(self.one_client, i, COMMANDS // random_commands.CLIENTS) for i in range(random_commands.CLIENTS)]
         for w in workers:
             w.finish(3000)
