@@ -251,12 +251,30 @@ static void do_truncate(uint64_t index) {
     next_index = index;
 }
 
+static unsigned count_open_segments(const char *folder) {
+    unsigned count = 0;
+    struct stat facts;
+    DIR *list = opendir(folder);
+    for (const struct dirent *entry; (entry = readdir(list));) {
+        if (strncmp(entry->d_name, "open-", 5) != 0) continue;
+        count += stat(at(folder, entry->d_name), &facts) == 0 && facts.st_size == SEGMENT;
+    }
+    closedir(list);
+    return count;
+}
+
+/* libraft preallocates two spare segments in the background. Without this wait, the child can exit before they exist.
+ */
+static void wait_for_open_segments(const char *folder, uint64_t count) {
+    while (count_open_segments(folder) < count) uv_run(&loop, UV_RUN_ONCE);
+}
+
 /*
  * Steps: "b" begins the log; "t2" term, "e2" the same for entries only, "v1" vote; "a3x64" appends 3 entries of 64
  * bytes in one batch; "s9" takes a snapshot, "i9" installs one; "r9" removes the log's end from 9 on. Entries are of
- * the latest term.
+ * the latest term. "p3" waits until there are three open segments.
  */
-static void run_steps(const char *steps) {
+static void run_steps(const char *folder, const char *steps) {
     uint64_t term = result->term;
     for (const char *step = steps; *step; step += strcspn(step, " "), step += strspn(step, " ")) {
         uint64_t number = strtoull(step + 1, NULL, 10);
@@ -274,6 +292,7 @@ static void run_steps(const char *steps) {
         case 's': do_snapshot(term, number, 100000); break;
         case 'i': do_snapshot(term, number, 0); break;
         case 'r': do_truncate(number); break;
+        case 'p': wait_for_open_segments(folder, number); break;
         default: _exit(10);
         }
     }
@@ -321,7 +340,7 @@ static void child(const char *folder, const char *steps) {
     note_entries(entries, count);
     next_index = start + count;
     if (steps && io.start(&io, 1000, on_tick, on_receive) != 0) _exit(2);
-    if (steps) run_steps(steps);
+    if (steps) run_steps(folder, steps);
     _exit(0);
 }
 
@@ -363,10 +382,10 @@ static int setup_all(void **state KW_UNUSED) {
     result = mmap(NULL, sizeof(*result), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     assert_true(result != MAP_FAILED);
     kw_log_set_level(KW_LOG_WARNING);
-#define SEGMENTS "b", "t2 v7 a3x64 a1x1000", "t3 v7 a1x4096 a3x200", "a2x8", "a1x64 a2x2000 a1x9000"
+#define SEGMENTS "b", "t2 v7 a3x64 a1x1000", "t3 v7 a1x4096 a3x200", "a2x8", "a1x64 a2x2000 a1x9000 p3"
     make(segments, "segments", (const char *const[]){SEGMENTS, NULL});
-    make(snapshots, "snapshots", (const char *const[]){SEGMENTS, "s8 a2x104 s17 a2x3000", NULL});
-    make(installed, "installed", (const char *const[]){"b", "t2 v7 a8x64", "t3 i40 a3x104", NULL});
+    make(snapshots, "snapshots", (const char *const[]){SEGMENTS, "s8 a2x104 s17 a2x3000 p3", NULL});
+    make(installed, "installed", (const char *const[]){"b", "t2 v7 a8x64", "t3 i40 a3x104 p3", NULL});
     return 0;
 }
 
@@ -879,7 +898,7 @@ static void test_truncation_cut_off(void **state KW_UNUSED) {
 /* A snapshot from the leader was written, and what it replaces is still there. */
 static void test_installation_cut_off(void **state KW_UNUSED) {
     folder_copy(segments, dir);
-    assert_true(raft_does(dir, "t4 i30"));
+    assert_true(raft_does(dir, "t4 i30 p2"));
     assert_false(file_exists(CLOSED_2));
     static const char *const closed[] = {CLOSED_1, CLOSED_2, CLOSED_6, CLOSED_10};
     for (unsigned i = 0; i < KW_ARRAY_LEN(closed); i++) {
