@@ -17,7 +17,7 @@ from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, judge, load_b
 
 pytestmark = pytest.mark.release_only
 
-# A worker's timer has it wait anew ten times a second; it takes no other system call, however many silent clients there are.
+# A worker's timer wakes its event loop ten times per second. Idle clients must cause no other system calls.
 TIMER_WAITS_A_SECOND = 10
 # Clients that say nothing: what they have said before.
 SILENT = (
