@@ -7,7 +7,7 @@ processes that were started here are ever signaled.
 
 The supervisor records these failures, whether or not a test notices them:
 
-- A Keyway program crashes. If a shell starts it, use `exec`, or the shell receives the exit status instead.
+- A Keyway program crashes. Its path must be an element of the argument list, not part of a shell command string.
 - A proxy or metadata node started with spawn() exits although the test did not terminate it, wait for it, or call
   expect_exit(). Or the test terminated it, and it exits with an error.
 - A sanitizer writes a report.
