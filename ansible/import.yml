@@ -1,5 +1,5 @@
 # Brings the keys of a single Redis here while its clients go on: ansible-playbook import.yml -e source=10.0.0.5:6379
-# With -e switch=yes the old Redis refuses writes at the end: point its clients to Keyway then. See docs/import.md.
+# With -e switch=yes the old Redis refuses writes at the end: point its clients to Keyway then. See docs/migrate/from-redis.md.
 # Further: source_password, source_user, source_tls, db (0), into (the same). Interrupted, the same command goes on.
 - name: Import
   hosts: keyway_proxies[0]

@@ -304,7 +304,7 @@ static void usage_print(FILE *out) {
         (void)fprintf(out, "  %-7s %-5s  %s\n", actions[i].name, actions[i].words, actions[i].help);
     }
     (void)fputs("\nWho loses a lock to `release` is not told, and may go on writing: see \"Rules to rely on\" in "
-                "docs/locks.md.\n\n",
+                "docs/develop/locks.md.\n\n",
                 out);
 }
 

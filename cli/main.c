@@ -101,7 +101,7 @@ int main(int argc, char **argv) {
     if (command == NULL) return KW_EXIT_USAGE;
     bool local = command->run == kw_cli_command_local;
     if (local && argc < given) {
-        kw_report_error("a local cluster is on loopback and speaks no TLS; see docs/tls.md");
+        kw_report_error("a local cluster is on loopback and speaks no TLS; see docs/security/tls.md");
         return KW_EXIT_USAGE;
     }
     if (!local && !kw_cli_tls_start()) return KW_EXIT_USAGE;

@@ -1,5 +1,5 @@
 # Finds the libraries, and reports all missing ones in a single error. Keep the versions in sync with
-# tests/tools/packages.sh and docs/building.md.
+# tests/tools/packages.sh and docs/getting-started/install.md.
 find_package(Threads REQUIRED)
 find_package(PkgConfig QUIET)
 
@@ -50,11 +50,11 @@ endif()
 
 if(missing)
   message(FATAL_ERROR "The following dependencies are missing or too old:\n${missing}"
-    "Install them, including their development files, then run CMake again. See docs/building.md.")
+    "Install them, including their development files, then run CMake again. See docs/getting-started/install.md.")
 endif()
 if(meta STREQUAL "AUTO" AND NOT TARGET PkgConfig::RAFT)
   message(NOTICE "keyway-meta will not be built, because libraft 0.22 or later was not found.\n"
-    "keyway-proxy and keyway-cli do not need it. See docs/building.md.")
+    "keyway-proxy and keyway-cli do not need it. See docs/getting-started/install.md.")
 endif()
 
 # The sonames of hiredis and libraft differ between Debian releases, so the packages link them statically.

@@ -1,6 +1,6 @@
 /*
- * The bundled library of Redis functions (lua/library/): leaderboards, limiters, jobs, stock, guards. docs/library.md
- * has them. The text is what FUNCTION LOAD takes.
+ * The bundled library of Redis functions (lua/library/): leaderboards, limiters, jobs, stock, guards.
+ * docs/develop/functions.md has them. The text is what FUNCTION LOAD takes.
  */
 #ifndef KW_LUA_LIBRARY_H
 #define KW_LUA_LIBRARY_H

@@ -102,7 +102,7 @@ static void on_listed(void *ctx, const redisReply *reply) {
     if (code && strcmp(code, check->code.data) != 0) {
         kw_log(KW_LOG_WARNING,
                "names: this proxy ends, because its families and databases are not those that the shards were used "
-               "with. Here: %.300s there: %.300s correct them, or see docs/families.md for how to change them",
+               "with. Here: %.300s there: %.300s correct them, or see docs/develop/families.md for how to change them",
                settings_in(check->code.data), settings_in(code));
         _exit(1);
     }

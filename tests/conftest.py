@@ -1,7 +1,7 @@
 """
 Connects the test harness to pytest: process supervision, per-class cleanup, timeouts and shared clusters.
 
-The markers are listed in pytest.ini, and tests/run selects the tiers. See docs/testing.md.
+The markers are listed in pytest.ini, and tests/run selects the tiers. See docs/internals/testing.md.
 """
 
 import signal

@@ -132,8 +132,8 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     if (!accepted) return;
     char name[INET6_ADDRSTRLEN + 16];
     kw_address_print((struct sockaddr *)&tls->peer, name, sizeof(name));
-    kw_log_limited(&limit, KW_LOG_WARNING, "connection from %s closed in its handshake: %s. See docs/tls.md", name,
-                   tls->why.data);
+    kw_log_limited(&limit, KW_LOG_WARNING, "connection from %s closed in its handshake: %s. See docs/security/tls.md",
+                   name, tls->why.data);
 }
 
 const char *kw_stream_strerror(const struct kw_stream *stream, int err) {

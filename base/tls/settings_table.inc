@@ -8,7 +8,7 @@
 #define TLS_BOOL(name, field, value, help) {name, KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, tls.field), value, 0, 0, NULL, NULL, NULL, help, NULL, kw_tls_apply}
 #define TLS_INT(name, field, value, min, unit, help) {name, KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, tls.field), value, min, INT_MAX, NULL, NULL, unit, help, NULL, kw_tls_apply}
 
-{"tls-port", KW_CONFIG_INT, 0, KW_CONFIG_NUMBER_AT(S, tls.port), "0", 0, 65535, NULL, NULL, NULL, "TCP port for clients that speak TLS, on the addresses of bind; 0 is none; see docs/tls.md", NULL, NULL},
+{"tls-port", KW_CONFIG_INT, 0, KW_CONFIG_NUMBER_AT(S, tls.port), "0", 0, 65535, NULL, NULL, NULL, "TCP port for clients that speak TLS, on the addresses of bind; 0 is none; see docs/security/tls.md", NULL, NULL},
 {"tls-cluster", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, tls.cluster), "no", 0, 0, NULL, NULL, NULL, "Whether connections to the Redis nodes use TLS; the same at the nodes, the proxies and the metadata nodes", NULL, NULL},
 {"tls-replication", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, tls.replication), "no", 0, 0, NULL, NULL, NULL, "Whether connections to metadata nodes use TLS: those of a proxy, and Raft", NULL, NULL},
 TLS_FILE("tls-cert-file", server.cert_file, "Certificate of this process, followed by its intermediate ones, PEM; all files of TLS are read again at SIGHUP, and when one of them is set"),

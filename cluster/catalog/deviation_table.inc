@@ -1,5 +1,5 @@
 /*
- * What docs/commands.md says in words; the rest of that page comes from the
+ * What docs/reference/redis-commands.md says in words; the rest of that page comes from the
  * command table and the planner (command_reference.c). Rows are macros: whoever
  * includes this defines those that it wants.
  *
@@ -31,10 +31,10 @@ INTRO("Commands marked *Valkey 8* exist when the servers behind are Valkey 8 or 
 INTRO("This page is made by `keyway-proxy --commands`; tests keep it so.")
 
 GENERAL("Commands over several slots",
-        "MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by slot. This is not one step: another client may see some parts done and others not. If a part fails the reply is its error, never a nil or a short count. Any other command with keys in several slots is refused with `-CROSSSLOT`, which names two of the keys and a hash tag that would help; with `cross-slot yes` [it is done all the same](cross-slot.md), in one step.")
+        "MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by slot. This is not one step: another client may see some parts done and others not. If a part fails the reply is its error, never a nil or a short count. Any other command with keys in several slots is refused with `-CROSSSLOT`, which names two of the keys and a hash tag that would help; with `cross-slot yes` [it is done all the same](../develop/cross-slot.md), in one step.")
 GENERAL("Commands for every shard",
         "DBSIZE, KEYS, FLUSHALL, SCRIPT LOAD and the like run at each shard in its own moment. If one shard fails the reply is its error, while the others have done their part; a write is then `-INDOUBT` where the error would say that it did not run.")
-GENERAL("Databases", "Database 0 is spread over all shards. Each of 1 to 15 lies whole in one slot, where every command may combine its keys as in a single Redis: [databases](databases.md). SWAPDB is refused, and so is SELECT of another database inside MULTI.")
+GENERAL("Databases", "Database 0 is spread over all shards. Each of 1 to 15 lies whole in one slot, where every command may combine its keys as in a single Redis: [databases](../develop/databases.md). SWAPDB is refused, and so is SELECT of another database inside MULTI.")
 GENERAL("Order",
         "What a client sends for one slot runs in that order, through redirects, slot moves and failovers; replies leave in the order of the commands. Across slots the shards run at the same time, so nothing is promised of the order there, but that PUBLISH and SPUBLISH wait for the client's writes before them: who hears the message may look at once. With `read-from` other than `primary` a read may be older than the client's own last write.")
 GENERAL("Long scripts",
@@ -48,9 +48,9 @@ GENERAL("Commands that block",
 GENERAL("Large values",
         "An argument of 1 MiB and more flows through without being kept. If its node is lost in the middle, the reply is `-TRYAGAIN`: the command did not run.")
 GENERAL("Transactions",
-        "MULTI to EXEC runs at one shard, so all keys, those that are watched too, must share a slot. Inside MULTI, what the proxy answers and what goes to every shard is refused, for it could not be part of the one step: SUBSCRIBE and its like, AUTH, HELLO, CLIENT, CONFIG, COMMAND, INFO, SCAN, DBSIZE, FLUSHALL, SCRIPT LOAD and others. EXEC then answers `-EXECABORT`. PING, ECHO, TIME, SELECT and UNWATCH are answered by the node. With `cross-slot yes` [keys may be anywhere, and most of these are served](cross-slot.md).")
+        "MULTI to EXEC runs at one shard, so all keys, those that are watched too, must share a slot. Inside MULTI, what the proxy answers and what goes to every shard is refused, for it could not be part of the one step: SUBSCRIBE and its like, AUTH, HELLO, CLIENT, CONFIG, COMMAND, INFO, SCAN, DBSIZE, FLUSHALL, SCRIPT LOAD and others. EXEC then answers `-EXECABORT`. PING, ECHO, TIME, SELECT and UNWATCH are answered by the node. With `cross-slot yes` [keys may be anywhere, and most of these are served](../develop/cross-slot.md).")
 GENERAL("Scripts and functions",
-        "Without [`cross-slot yes`](cross-slot.md) all keys must be declared and share a slot; one without keys runs at any shard. What it calls sees the keys of that shard only (DBSIZE, SCAN, RANDOMKEY), a key that another shard serves is an error of the script, and so is SELECT of another database. What administers a node (CLUSTER RESET, SLOWLOG, SWAPDB, MIGRATE and the like) no script may call: `-NOPERM`; [security](security.md) says how.")
+        "Without [`cross-slot yes`](../develop/cross-slot.md) all keys must be declared and share a slot; one without keys runs at any shard. What it calls sees the keys of that shard only (DBSIZE, SCAN, RANDOMKEY), a key that another shard serves is an error of the script, and so is SELECT of another database. What administers a node (CLUSTER RESET, SLOWLOG, SWAPDB, MIGRATE and the like) no script may call: `-NOPERM`; [security](../security/model.md) says how.")
 GENERAL("Pub/sub",
         "Channels and patterns live at one shard, the home: the one that owns the lowest slot. There messages have one order, as in one Redis. The count that PUBLISH answers is right for the clients of this proxy process; at other proxy processes each worker with a subscriber counts as one. What a *script* publishes is counted as its shard sees it: each worker with a subscriber once, and none when the script runs at another shard than the home. The messages themselves arrive in all cases. PUBLISH inside a MULTI with keys is sent from the shard of these keys.")
 GENERAL("Keyspace notifications", "They come from every shard. Between those of different shards there is no order.")
@@ -58,7 +58,7 @@ GENERAL("One proxy process",
         "CLIENT LIST, KILL, PAUSE and UNBLOCK, CLIENT TRACKING with REDIRECT, MONITOR, SLOWLOG and PUBSUB NUMPAT know the clients of this process, with all its workers, and not those of other proxies. Client ids are unique in one process. The counters of INFO that are no sums over the shards are of this process: clients, commands, errors, network.")
 GENERAL("Invalidations",
         "A client that tracks is also told to forget everything when something may have been missed: a link was lost, or a slot has a new owner. One that reads while FLUSHALL or FLUSHDB runs may be told so by each shard, not once in all.")
-GENERAL("Users", "They are Keyway's own, not the nodes'. [Users](users.md) has what differs from Redis 7.0.")
+GENERAL("Users", "They are Keyway's own, not the nodes'. [Users](../security/users.md) has what differs from Redis 7.0.")
 GENERAL("CLUSTER, ASKING, READONLY, READWRITE",
         "At the ordinary port they are refused as by a single Redis without cluster support. At the port for cluster clients (`cluster-port`) the proxies are shown as the nodes of a cluster, any of which serves any slot.")
 GENERAL("RESP2 and RESP3", "No differences: HELLO switches as in Redis, and the nodes themselves make the replies of either protocol.")
@@ -130,7 +130,7 @@ DEVIATION("del", "Over several slots not one step; after an error some keys are 
 DEVIATION("exists", "Over several slots the keys are not looked at in one moment.")
 DEVIATION("keys", "The shards are not asked in one moment.")
 DEVIATION("scan", "A cursor carries the number of the shard and names the process that gave it, so it is not one of Redis's, and is good at every proxy, but at Keyway only. When the shard has a new primary, or its primary was restarted, the shard is begun anew: keys may come twice, none is missed. One call goes on to further shards, 16 at most, while it has less than COUNT asks for. When slots have moved to other shards during the scan, all shards are visited again.")
-DEVIATION("fenced", "FENCED name token COMMAND ...: runs a command of one slot, unless a higher token of that lock was seen there (-STALETOKEN). It runs in a script: whole numbers beyond 2^53 are rounded, and where there is nothing RESP2 has one kind of nil. [Locks](locks.md) says what it is for. The tokens are keys of their own, which SCAN, KEYS and RANDOMKEY do not show; DBSIZE counts them.")
+DEVIATION("fenced", "FENCED name token COMMAND ...: runs a command of one slot, unless a higher token of that lock was seen there (-STALETOKEN). It runs in a script: whole numbers beyond 2^53 are rounded, and where there is nothing RESP2 has one kind of nil. [Locks](../develop/locks.md) says what it is for. The tokens are keys of their own, which SCAN, KEYS and RANDOMKEY do not show; DBSIZE counts them.")
 DEVIATION("hscan", "A cursor names the process that gave it. When another one answers, since the shard has a new primary or its primary was restarted, the proxy begins anew: elements may come twice, none is missed. In MULTI and in scripts the cursor is the node's own, as in Redis: after a failover it misses elements. With `read-from` other than `primary`, all calls for a key read at one replica.")
 DEVIATION("sscan", "As HSCAN.")
 DEVIATION("zscan", "As HSCAN.")
@@ -178,8 +178,8 @@ DEVIATION("watch", "All that is watched must share a slot (`-CROSSSLOT`), for it
 /* ---- Scripts. */
 DEVIATION("eval", "See above: declared keys of one slot.")
 DEVIATION("eval_ro", "See above: declared keys of one slot.")
-DEVIATION("evalsha", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
-DEVIATION("evalsha_ro", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
+DEVIATION("evalsha", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](../develop/scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
+DEVIATION("evalsha_ro", "See above: declared keys of one slot. A script that any proxy has seen (EVAL, SCRIPT LOAD) is given to a shard that lacks it ([scripts](../develop/scripts.md)); `-NOSCRIPT` comes only for others, and for a call with an argument of 64 KiB or more at a shard that has not been given it by another call.")
 DEVIATION("fcall", "See above: declared keys of one slot.")
 DEVIATION("fcall_ro", "See above: declared keys of one slot.")
 DEVIATION("function|kill", "Functions that run at several shards are all ended.")
@@ -202,7 +202,7 @@ DEVIATION("hello", "`id` is unique in one process; `role` is always `master`; `m
 DEVIATION("select", "Inside MULTI only the database that is selected already. At the `cluster-port` only 0, as in every cluster.")
 
 /* ---- Server. */
-DEVIATION("acl|setuser", "With a metadata service it holds for all proxies, and lasts. It also takes limits: see [Users](users.md).")
+DEVIATION("acl|setuser", "With a metadata service it holds for all proxies, and lasts. It also takes limits: see [Users](../security/users.md).")
 DEVIATION("acl|log", "Each proxy has its own. A refusal that a script catches and does not return is not in it.")
 DEVIATION("client|help", "That of a node: it tells of CLIENT CAPA and NO-TOUCH too where the servers have them.")
 DEVIATION("config|get", "`cluster-enabled` is `yes` only where the client is shown a cluster (`cluster-port`), whatever the nodes say. A name that both have is Keyway's. A secret is shown as `(redacted)`, or empty where there is none.")
@@ -211,7 +211,7 @@ DEVIATION("config|rewrite", "Keyway's own file only; what was set at the nodes i
 DEVIATION("config|set", "Nothing is changed while a node is down, for it would come back with the old value. If a node refuses or is lost in the middle, the error says how many nodes have the new value. Limits such as `maxmemory` hold for each node.")
 DEVIATION("flushall", "Not in one moment.")
 DEVIATION("flushdb", "Not in one moment.")
-DEVIATION("keyway", "Not a command of Redis's, which COMMAND tells of by name only. SLOWLOG GET, LEN and RESET are the slow log with the time at the node and in the proxy apart, CLIENTS is what waits for each client, FAMILY SET and DEL change [families](families.md) at all proxies, LIST and STATS show them. STATUS, SHARDS, SLOTS, NODES, PROXIES, OPS and CONFIG GET, also behind LINEAR, CONFIG SET and CONFIG DEL ask the metadata service (setting `meta-nodes`); anything else there is for `keyway-cli`. KEYWAY HELP has them all.")
+DEVIATION("keyway", "Not a command of Redis's, which COMMAND tells of by name only. SLOWLOG GET, LEN and RESET are the slow log with the time at the node and in the proxy apart, CLIENTS is what waits for each client, FAMILY SET and DEL change [families](../develop/families.md) at all proxies, LIST and STATS show them. STATUS, SHARDS, SLOTS, NODES, PROXIES, OPS and CONFIG GET, also behind LINEAR, CONFIG SET and CONFIG DEL ask the metadata service (setting `meta-nodes`); anything else there is for `keyway-cli`. KEYWAY HELP has them all.")
 DEVIATION("info", "Sections and fields are those of the servers' version: sums where a sum has a meaning, the proxy's own where a field speaks of clients, network or the process; of percentiles the largest; no `slave0` and the like. Sections of its own, shown by name and with `everything`: `INFO keyway`, `INFO metadata`. A shard that does not answer within a second is left out (`shards_answering`).")
 DEVIATION("lastsave", "The oldest of the shards' last saves: everything is as safe as that.")
 DEVIATION("latency|latest", "Of an event on several shards the newest sample and the largest maximum.")

@@ -125,7 +125,7 @@ static const char *protection(const struct visit *visit) {
     struct sockaddr_storage peer = kw_http_peer(visit->exchange);
     bool local = kw_address_is_loopback((const struct sockaddr *)&peer);
     if (!local && visit->site->local_only) {
-        return "Without a password only this machine is served. See metrics-port in docs/monitoring.md.";
+        return "Without a password only this machine is served. See metrics-port in docs/operate/monitoring.md.";
     }
     if (local && visit->route->content == KW_SITE_PAGE && kw_http_host_is_named(visit->request)) {
         return "Without a password the page is not served under this name. Use localhost or an address.";

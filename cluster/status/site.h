@@ -1,6 +1,7 @@
 /*
  * What `metrics-port` serves, at a proxy and at a metadata node alike: the status page and its data, /metrics, /healthz
- * and /readyz. It decides who may see what; the program supplies the content. docs/monitoring.md. Thread of the loop.
+ * and /readyz. It decides who may see what; the program supplies the content. docs/operate/monitoring.md. Thread of the
+ * loop.
  */
 #ifndef KW_CLUSTER_STATUS_SITE_H
 #define KW_CLUSTER_STATUS_SITE_H

@@ -1,6 +1,6 @@
 #!lua name=keyway
 -- Keyway's library of functions: the files of lua/library/ in one text, by their names, so that this one is the first.
--- docs/library.md is for those who call it.
+-- docs/develop/functions.md is for those who call it.
 --
 -- Rules for each function: it touches only the keys that it is given, so that it runs wherever their slot is; time comes
 -- from the server; what is kept for a while has an expiry. A node replicates the writes, not the call, so a replica does

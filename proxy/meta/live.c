@@ -82,7 +82,7 @@ static void judge_prefix(struct kw_live *live, const char *value) {
         kw_log(
             KW_LOG_WARNING,
             "locks: this proxy ends, because its lock-prefix is '%s' and that of the whole is '%s'. Write the latter "
-            "into its configuration, or see docs/locks.md for how to change it",
+            "into its configuration, or see docs/develop/locks.md for how to change it",
             own, value);
         _exit(1);
     }
@@ -104,7 +104,7 @@ static void judge(struct kw_live *live, const redisReply *items, const char *nam
     if (own && !is_same(own, value)) {
         kw_log(KW_LOG_WARNING,
                "databases: this proxy ends, because its configuration says `%s %s`, and that of the whole is %s. "
-               "Correct it, or see docs/databases.md for how to change it everywhere",
+               "Correct it, or see docs/develop/databases.md for how to change it everywhere",
                name, own[0] ? own : "\"\"", value[0] ? value : "\"\"");
         _exit(1);
     }

@@ -137,7 +137,7 @@ static void say_denied(const struct kw_link *link) {
     if (atomic_exchange(&said, limits->credentials + 1) == limits->credentials + 1) return;
     kw_log(KW_LOG_WARNING,
            "node %s does not let Keyway make the user '%s' (%s): scripts of clients run with all rights of "
-           "cluster-username there. Make the user at every node (docs/security.md has the rules), or set "
+           "cluster-username there. Make the user at every node (docs/security/model.md has the rules), or set "
            "cluster-client-username \"\" if that is meant",
            link->node->addr, limits->client_username, link->login->cause);
 }

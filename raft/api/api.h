@@ -1,6 +1,7 @@
 /*
- * The API of a metadata node, in RESP2 and RESP3 (docs/metadata.md). Clients read and write the replicated state and
- * watch the cluster map; ordinary Redis clients find the commands that they send to any server. On the loop's thread.
+ * The API of a metadata node, in RESP2 and RESP3 (docs/deploy/metadata-service.md). Clients read and write the
+ * replicated state and watch the cluster map; ordinary Redis clients find the commands that they send to any server. On
+ * the loop's thread.
  */
 #ifndef KW_RAFT_API_API_H
 #define KW_RAFT_API_API_H

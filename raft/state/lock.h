@@ -1,5 +1,5 @@
 /*
- * Locks in the replicated state (docs/locks.md tells people what they get).
+ * Locks in the replicated state (docs/develop/locks.md tells people what they get).
  *
  * A *claim* is what one owner has at one lock: it holds the lock, or waits for it. The claims of a lock are two lists,
  * its holders and its queue; a lock without claims does not exist. An owner has one claim at a lock: asking again for

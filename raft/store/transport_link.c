@@ -215,7 +215,7 @@ static void draw_nonce(unsigned char nonce[KW_HANDSHAKE_NONCE]) {
 }
 
 static void on_tls_failed(const char *host, const char *why) {
-    kw_trouble("metadata transport", 1, "no secure connection to %s: %s. See docs/tls.md", host, why);
+    kw_trouble("metadata transport", 1, "no secure connection to %s: %s. See docs/security/tls.md", host, why);
 }
 
 /* libraft reads and writes the socket itself, so TLS is a relay behind it. 0 or a libuv error. */

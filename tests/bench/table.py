@@ -1,6 +1,6 @@
 """
 A stored run as Markdown. Everything comes from the JSON (and the bounds from goals.py), so that a table printed again is
-the same, and the ones of docs/performance.md are never typed.
+the same, and the ones of docs/reference/benchmarks.md are never typed.
 """
 
 import goals

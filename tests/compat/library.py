@@ -1,4 +1,4 @@
-"""The examples of docs/library.md, run as they stand there; those in a language that this machine lacks are skipped."""
+"""The examples of docs/develop/functions.md, run as they stand there; those in a language that this machine lacks are skipped."""
 
 import os
 import re
@@ -15,7 +15,7 @@ CLI = os.path.join(os.environ.get("KEYWAY_BIN_DIR") or os.path.join(ROOT, "build
 
 
 def blocks(language):
-    with open(os.path.join(ROOT, "docs", "library.md")) as page:
+    with open(os.path.join(ROOT, "docs", "develop/functions.md")) as page:
         return re.findall(r"^```%s\n(.*?)^```$" % language, page.read(), re.M | re.S)
 
 

@@ -94,7 +94,7 @@ packages_report_missing() {
     missing=$(for package in "$@"; do packages_probe "$package"; done | sed 's/^/  /')
     [ -z "$missing" ] || packages_die "the following dependencies are missing:
 $missing
-Install them with your package manager, then run this command again. See docs/building.md."
+Install them with your package manager, then run this command again. See docs/getting-started/install.md."
 }
 
 # ---- Debian and its derivatives
@@ -216,7 +216,7 @@ packages_check_available() {
         fi
     done
     [ ${#unavailable[@]} -eq 0 ] || packages_die "this system's apt sources do not provide: ${unavailable[*]}
-No packages were installed. Install the dependencies manually and set KEYWAY_NO_APT=1. See docs/building.md."
+No packages were installed. Install the dependencies manually and set KEYWAY_NO_APT=1. See docs/getting-started/install.md."
 }
 
 # Installs a temporary policy-rc.d that keeps the servers from starting. Other services follow the previous policy.

@@ -2,7 +2,7 @@
 """
 screenshots.py FOLDER [SECONDS]: starts a cluster, gives it traffic, locks and a slot move for so long (default 300), and
 takes pictures of the status page: desktop and phone, light and dark, healthy and with a dead shard. readme.png is
-docs/status-page.png.
+docs/images/status-page.png.
 """
 
 import math

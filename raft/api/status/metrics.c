@@ -1,4 +1,4 @@
-/* The metrics of a metadata node. docs/monitoring.md lists them. */
+/* The metrics of a metadata node. docs/operate/monitoring.md lists them. */
 #include <string.h>
 
 #include "base/resp_cursor.h"

@@ -1,6 +1,7 @@
 /*
- * Drop-in mode for lock libraries (docs/locks.md): the commands and scripts by which they take, keep and give back
- * locks are carried out in the replicated state, on names that match `lock-prefix`. Replies are those of Redis 7.0.
+ * Drop-in mode for lock libraries (docs/develop/locks.md): the commands and scripts by which they take, keep and give
+ * back locks are carried out in the replicated state, on names that match `lock-prefix`. Replies are those of
+ * Redis 7.0.
  *
  * There is one clock. Each record brings the leader's time; the state's clock follows it, never goes back, and stands
  * while nobody leads. So no lease ends early. It began as the wall clock of the first record, so that TIME looks like

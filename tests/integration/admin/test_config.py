@@ -239,7 +239,7 @@ class Settings(harness.ProxyTest):
 
     @pytest.mark.core
     def test_reference_pages_are_current(self):
-        for program, name in (("keyway-proxy", "configuration.md"), ("keyway-meta", "metadata.md")):
+        for program, name in (("keyway-proxy", "reference/proxy-configuration.md"), ("keyway-meta", "reference/meta-configuration.md")):
             made = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
             with open(os.path.join(harness.REPO, "docs", name)) as page:
                 self.assertTrue(page.read().endswith(made.stdout), "docs/%s is not what %s --reference prints" % (name, program))

@@ -165,7 +165,7 @@ class Installation(harness.ProxyTest):
             return set(re.findall(r"\b((?:keyway|process)_\w+?)(?:_bucket|_count)?\b", read(path)))
 
         self.assertEqual((named(ALERTS) | named(DASHBOARD)) - families, set())
-        self.assertEqual(named(os.path.join(REPO, "docs/monitoring.md")), families)
+        self.assertEqual(named(os.path.join(REPO, "docs/operate/monitoring.md")), families)
 
     def test_alerts_fire_when_they_should(self):
         self.run_tool("promtool", "check", "rules", ALERTS)

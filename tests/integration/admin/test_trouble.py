@@ -1,6 +1,6 @@
 """
 What people find when something is wrong at night: each trouble is made with real processes, and the line that tells of it
-is read. docs/troubleshooting.md has a row for each such line.
+is read. docs/reference/proxy-logs.md has a row for each such line.
 """
 
 import os
@@ -13,6 +13,7 @@ import subprocess
 import time
 import unittest
 
+import docs
 import harness
 import meta_harness
 from harness import HOST, Client, ConnectionClosed, ReplyError, wait_until
@@ -402,11 +403,11 @@ class Metadata(harness.ProxyTest):
 class Page(unittest.TestCase):
     maxDiff = None
 
-    """docs/troubleshooting.md and the sources say the same."""
+    """docs/reference/proxy-logs.md and the sources say the same."""
 
     def rows(self):
-        with open(os.path.join(harness.REPO, "docs", "troubleshooting.md"), encoding="utf-8") as f:
-            return re.findall(r"^\| `(.+?)` \|", f.read(), re.M)
+        text = docs.read("reference/proxy-logs.md") + docs.read("reference/meta-logs.md")
+        return re.findall(r"^\| `(.+?)` \|", text, re.M)
 
     @staticmethod
     def key(text):
@@ -426,7 +427,7 @@ class Page(unittest.TestCase):
         rows = [key for row in self.rows() for key in self.keys(row)]
         lines = [("%s: %s" % line, [self.key(line[1])]) for line in log_lines.trouble_lines()]
         self.assertGreater(len(lines), 60)
-        self.assertAllFound(lines, rows, "no row in docs/troubleshooting.md begins as these lines do")
+        self.assertAllFound(lines, rows, "no row in docs/reference/proxy-logs.md begins as these lines do")
 
     def test_every_row_has_a_line(self):
         texts = [key for key in map(self.key, log_lines.all_texts()) if len(key) > 3]

@@ -1,5 +1,5 @@
 """
-docs/commands.md: it is what `keyway-proxy --commands` prints, and what it says is so. Every row is tried at a running
+docs/reference/redis-commands.md: it is what `keyway-proxy --commands` prints, and what it says is so. Every row is tried at a running
 proxy: a refused command is refused with the reason that stands there, any other is served, in front of Redis and of
 Valkey. What is said to be different for all is looked at one by one.
 """
@@ -11,14 +11,14 @@ import harness
 from command_reference import ROW, printed
 
 VALKEY = shutil.which("valkey-server")
-PAGE = os.path.join(harness.REPO, "docs", "commands.md")
+PAGE = os.path.join(harness.REPO, "docs", "reference/redis-commands.md")
 NOT_SUPPORTED = "is not supported through Keyway"
 
 
 class Page(harness.unittest.TestCase):
     def test_is_current(self):
         with open(PAGE) as page:
-            self.assertEqual(page.read(), printed(), "docs/commands.md is not what --commands prints")
+            self.assertEqual(page.read(), printed(), "docs/reference/redis-commands.md is not what --commands prints")
 
 
 class Rows:

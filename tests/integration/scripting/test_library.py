@@ -105,8 +105,8 @@ class Library(harness.ProxyTest):
 
     @pytest.mark.core
     def test_page(self):
-        """docs/library.md has each call as the library describes it, and no other."""
-        with open(os.path.join(harness.REPO, "docs", "library.md")) as page:
+        """docs/develop/functions.md has each call as the library describes it, and no other."""
+        with open(os.path.join(harness.REPO, "docs", "develop/functions.md")) as page:
             told = set(re.findall(r"^\| `(FCALL kw_.*?)`", page.read(), re.M))
         self.assertEqual(told | {"FCALL kw_help 0"}, {usage.decode() for usage in self.call("kw_help", "")})
 

@@ -6,7 +6,7 @@ keyway_proxy_bind: "*"
 # Further directives of keyway-proxy: name and value. See `man keyway-proxy`.
 keyway_proxy_settings: {}
 
-# Loads the library of functions (leaderboards, limiters, queues, ...) at every shard: see docs/library.md.
+# Loads the library of functions (leaderboards, limiters, queues, ...) at every shard: see docs/develop/functions.md.
 keyway_library: true
 
 # Whether keyway_requirepass may be empty.
