@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Debian's Redis and jemalloc cannot defragment memory
+# Debian's Redis cannot use active defragmentation.
 #
-# Redis 7.0.15 and jemalloc 5.3.0 as Debian 12 packages them. INFO says mem_allocator:jemalloc, for which redis.conf offers
-# `activedefrag yes`. Seen: CONFIG SET fails and asks for "a modified Jemalloc like the one shipped by default"; Debian
-# links its own, unmodified. With the line in the configuration file the server does not start.
-# It matters to whoever sizes machines for a long-lived cache: fragmentation goes away by restarts only. Valkey 8.0.1
-# from backports is the same.
+# Versions: Redis 7.0.15 and jemalloc 5.3.0 from Debian 12. Valkey 8.0.1 from backports behaves the same way.
+# Expected: INFO reports mem_allocator:jemalloc, so `activedefrag yes` should work.
+# Observed: CONFIG SET fails with an error that asks for a modified jemalloc. Debian links its own unmodified build.
+#           With the directive in the configuration file, the server does not start.
+# Impact:   Only a restart reduces fragmentation, which affects memory sizing for long-running caches.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# redis-benchmark -t get measures how fast nothing is read
+# redis-benchmark -t get measures reads of a missing key.
 #
-# redis-benchmark 7.0.15. One expects `-t get -d 10000` to read values of 10,000 bytes. It reads a key that nobody has written: each
-# answer is "no such key", 5 bytes. Seen: 1,000 requests, 0 hits, 1,000 misses, and no word of it in the report. With -t set,get the
-# values are there, for SET comes first.
-# It matters to whoever compares servers, proxies or networks by GET: -d changes nothing, and a slow network looks fast.
+# Versions: redis-benchmark 7.0.15.
+# Expected: `-t get -d 10000` reads 10,000-byte values.
+# Observed: It reads a key that was never written. 1,000 requests produce 0 hits and 1,000 misses, and the report does
+#           not mention it. With `-t set,get`, the value exists.
+# Impact:   In GET comparisons, -d has no effect and a slow network looks fast.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# A script that changes one field of a JSON document damages the others
+# A script that updates one JSON field corrupts other fields.
 #
-# Redis 7.0.15, its cjson library. One expects decode and encode to give back what is not touched. Seen: of
-#   {"id":12345678901234567,"tags":[],"n":1}    with n set to 2 remains
-#   id 1.2345678901235e+16, and tags {}          (numbers keep 14 digits, an empty list becomes an object).
-# It matters to whoever updates documents in Lua to save a round trip: ids of 64 bits are wrong for ever, and strict
-# readers refuse the object. Keep such ids as strings; there is no way to tell the two empty tables apart.
+# Versions: Redis 7.0.15 and its bundled cjson.
+# Expected: Decoding and encoding a document preserves the fields that the script does not change.
+# Observed: After setting n in {"id":12345678901234567,"tags":[],"n":1}, id is 1.2345678901235e+16 and tags is {}.
+#           Numbers keep 14 digits, and an empty array becomes an object.
+# Impact:   64-bit IDs are permanently changed, and strict readers reject the object. Store such IDs as strings.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# ioredis and node-redis compute another slot than the server for a key with {} before another pair of braces
+# ioredis and node-redis compute the wrong slot for a key with empty braces before a hash tag.
 #
-# cluster-key-slot 1.1.2, which both use, and Redis 7.0.15. In `report:{}:{7}` the first braces are empty, and then the server
-# hashes the whole key. The library reads on to the next closing brace and hashes what lies between, `:{7`. Seen: 11744 and 4211.
-# Such keys come from templates with an empty value. In a cluster each command for them takes a redirect, and the client
-# sends two of them together (they look like neighbours) that the server refuses with CROSSSLOT.
+# Versions: cluster-key-slot 1.1.2, which both clients use, and Redis 7.0.15.
+# Expected: The client and the server compute the same slot for `report:{}:{7}`.
+# Observed: The server hashes the entire key, because the first braces are empty. The library hashes `:{7`. The slots
+#           are 11744 and 4211.
+# Impact:   Templates with an empty value produce such keys. Each command is redirected, and the client can combine keys
+#           that the server rejects with CROSSSLOT.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# A test program of cmocka can fail and exit with 0
+# A cmocka test program can fail and still exit with status 0.
 #
-# cmocka 1.1.5. The usual last line is `return cmocka_run_group_tests(...)`, and one expects 0 if all went well and something else if
-# not. It returns how many tests failed, of which the system keeps 8 bits. Seen: 255 failed tests exit with 255, 256 with 0. A group
-# teardown that fails is reported as "FAILED GROUP TEARDOWN", counts as no test, and exits with 0 as well.
-# It matters to CI, which looks at nothing else: a table of generated cases that all break together, or a teardown that checks
-# for leaks, is green. Return `failed != 0`, and check in a test and not in the teardown.
+# Versions: cmocka 1.1.5.
+# Expected: A program that ends with `return cmocka_run_group_tests(...)` exits with a nonzero status on any failure.
+# Observed: The function returns the number of failed tests, and the exit status keeps only 8 bits. 255 failures give
+#           255, and 256 give 0. A failed group teardown is reported but also gives 0.
+# Impact:   CI passes when 256 generated cases fail together, or when a leak check in the teardown fails. Return `failed
+#           != 0`, and put checks in tests.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# assert_in_range of cmocka cannot have a range that begins below zero
+# cmocka's assert_in_range does not support a negative lower bound.
 #
-# cmocka 1.1.5. One expects assert_in_range(3, -5, 5) to pass. Seen: "3 is not within the range 18446744073709551611-5", since all three
-# become unsigned; assert_not_in_range(3, -5, 5) passes. assert_int_equal with negative numbers is fine.
-# It matters to tests of clocks, offsets and balances: the assertion says no whatever the value, and its opposite can never fail.
+# Versions: cmocka 1.1.5.
+# Expected: assert_in_range(3, -5, 5) passes.
+# Observed: It fails with "3 is not within the range 18446744073709551611-5", because the arguments become unsigned.
+#           assert_not_in_range(3, -5, 5) passes.
+# Impact:   With a range that spans zero, the first assertion always fails and the second never does.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

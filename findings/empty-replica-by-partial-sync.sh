@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# a primary that is emptied and made a replica in one script gets no copy, and reports that it is in sync
+# A primary that is flushed and demoted in one script stays empty but reports that it is in sync.
 #
-# Redis 7.4.7, cluster mode. The effects of a script are replicated when it has ended. A node that has become a replica by then
-# adds nothing to its own stream, so FLUSHALL leaves its offset as it was. Its successor has that very offset, and accepts a partial
-# resynchronisation. Seen: master_link_status:up, 1 key at the primary, 0 at the replica.
+# Versions: Redis 7.4.7 in cluster mode.
+# Expected: The new replica copies its primary's data.
+# Observed: A script's effects are replicated when it ends. By then the node is a replica, so FLUSHALL does not advance
+#           its offset, and the new primary accepts a partial resynchronization. The replica reports
+#           master_link_status:up with 0 keys, while the primary has 1.
+# Impact:   Promoting that replica loses the shard's data.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait 2>/dev/null; rm -rf "$dir"' EXIT

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# After a restart of etcd every lease has its full time again
+# Restarting etcd resets every lease to its full TTL.
 #
-# etcd 3.4.23. One expects a lease of 600 s with 592 left to have less after a restart of the server. Seen: 600.
-# It matters to locks and to service discovery: after each restart all that belongs to dead holders stays for one more whole
-# lease, and a server that restarts more often than that frees nothing at all.
+# Versions: etcd 3.4.23.
+# Expected: A 600-second lease with 592 seconds left has less time left after a restart.
+# Observed: It has 600 seconds left.
+# Impact:   Each restart keeps the locks and registrations of dead clients for another full lease. If restarts are more
+#           frequent than the TTL, they never expire.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

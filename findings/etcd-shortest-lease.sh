@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# etcd has no lease of one second
+# etcd cannot grant a one-second lease.
 #
-# etcd 3.4.23 with its default settings. One expects a lease for the time that was asked for, or an error. Seen: `lease grant 1` is
-# "granted with TTL(2s)"; the least is one and a half election timeouts, rounded up, so with an election timeout of 5 s it is 8 s.
-# It matters to locks and leader elections on etcd: who asks for 1 s, and reckons with it, waits at least twice as long for
-# a dead holder. The answer names the true TTL; few clients look at it.
+# Versions: etcd 3.4.23 with the default settings.
+# Expected: The lease has the requested TTL, or the request fails.
+# Observed: `lease grant 1` is "granted with TTL(2s)". The minimum is 1.5 election timeouts, rounded up, so it is 8
+#           seconds with a 5-second election timeout.
+# Impact:   Locks and elections wait at least twice as long as planned for a dead holder. The reply contains the real
+#           TTL, but few clients check it.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# 0.1 + 0.2 is 0.3 in a string or a hash, and 0.30000000000000004 in a sorted set
+# 0.1 + 0.2 is 0.3 in a string or hash, but 0.30000000000000004 in a sorted set.
 #
-# Redis 7.0.15 on x86-64. One expects the same sum from INCRBYFLOAT, HINCRBYFLOAT and ZINCRBY. The first two add 80-bit
-# numbers and print 17 digits after the point, the last adds 64-bit ones. Seen: 0.3, 0.3, 0.30000000000000004.
-# It matters to whoever keeps a balance in a hash and its ranking in a sorted set, and compares the two.
+# Versions: Redis 7.0.15 on x86-64.
+# Expected: INCRBYFLOAT, HINCRBYFLOAT and ZINCRBY compute the same sum.
+# Observed: The results are 0.3, 0.3 and 0.30000000000000004. The first two commands use 80-bit floats, and ZINCRBY uses
+#           64-bit floats.
+# Impact:   A balance in a hash does not compare equal to the same balance in a leaderboard.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Names of functions ignore case, names of their libraries do not
+# Function names are case-insensitive, but library names are not.
 #
-# Redis 7.0.15. Functions are written in Lua, where `Charge` and `charge` are two things, and a library `Shop` and one
-# named `shop` live side by side. But of the functions in them only one may be called `charge`, whatever its capitals:
-# the second library is refused, and FCALL takes any spelling. Seen: FCALL CHARGE answers; "Function charge already exists".
-# It matters to whoever loads libraries of several teams, or keeps functions in a map by name beside the server.
+# Versions: Redis 7.0.15.
+# Expected: `Charge` and `charge` are different functions, as they are in Lua.
+# Observed: The libraries `Shop` and `shop` can coexist. FCALL accepts a function name in any case, and loading a second
+#           spelling fails with "Function charge already exists".
+# Impact:   Libraries from different teams can conflict, and a case-sensitive map of function names disagrees with the
+#           server.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# The last of the 11 characters that GEOHASH answers says nothing
+# The last of the 11 characters that GEOHASH returns is always 0.
 #
-# Redis 7.0.15 and ngeohash 0.6.4. One expects the 11 characters that any geohash library computes. Seen: the last is always 0,
-# since the server has bits for 10 only; of 40 places 2 have the same full hash, by chance. 4 differ in the tenth already, because
-# the server hashes the middle of its own cell and not what was stored.
-# It matters to whoever joins places from Redis and from another store by their geohash: compare 9 characters at most.
+# Versions: Redis 7.0.15 and ngeohash 0.6.4.
+# Expected: GEOHASH returns the same 11 characters as a geohash library.
+# Observed: The server stores enough bits for only 10 characters. Of 40 locations, 2 match in full, by chance. 4 differ
+#           in the tenth character too, because the server encodes the center of its own cell.
+# Impact:   When you join locations from Redis and another store by geohash, compare at most 9 characters.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# redisCommand of hiredis takes quotes literally, and one %zu makes the connection useless
+# hiredis treats quotes in a format literally, and %zu breaks the connection.
 #
-# hiredis 0.14.1, Redis 7.0.15. Its format looks like that of printf and like a line of redis-cli, and is neither. Seen:
-#   SET name "ann lee"   is sent as 4 arguments, two of them with a quote: "ERR syntax error"
-#   EXPIRE name %zu      gives NULL, "Invalid format string", and every later command on this connection gives NULL too
-#   EXPIRE name %lu      works
-# It matters to C programs: %zu is what compilers ask for with a size_t, and no compiler warns here. What comes after looks like
-# a lost connection.
+# Versions: hiredis 0.14.1 and Redis 7.0.15.
+# Expected: The format of redisCommand works like printf, or like a redis-cli command line.
+# Observed: `SET name "ann lee"` is sent as four arguments and fails with a syntax error. `EXPIRE name %zu` returns NULL
+#           with "Invalid format string", and so does every later command on that connection. %lu works.
+# Impact:   %zu is the normal format for size_t, and the compiler does not warn. The failure looks like a lost
+#           connection.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

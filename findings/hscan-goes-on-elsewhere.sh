@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# HSCAN that goes on at a replica, or after a failover, misses elements and looks complete
+# HSCAN misses elements when it continues on a replica or after a failover.
 #
-# Redis 7.0.15. A hash of 20,000 fields, scanned half through at the primary and to the end at a replica that is in sync.
-# A cursor is a place in a hash table, and every process orders its tables by a secret of its own. One expects an error, or
-# at least doubles. Seen: the scan ends with cursor 0 as usual, and a quarter of the fields never came. The same holds for
-# SCAN, SSCAN and ZSCAN, and for a client that is sent to another replica by a load balancer.
-# It matters to whoever cleans up, exports or counts by scanning: what was missed stays behind, silently.
+# Versions: Redis 7.0.15.
+# Expected: A cursor from another server produces an error, or at worst duplicates.
+# Observed: A scan of 20,000 fields that starts on the primary and finishes on an in-sync replica ends normally, but
+#           misses a quarter of the fields. Each process uses its own hash seed. SCAN, SSCAN and ZSCAN behave the same
+#           way.
+# Impact:   Cleanup jobs, exports and counts skip data without any error, including behind a load balancer.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# a Redis Cluster node that imports a slot never hears who owns it
+# A Redis Cluster node that is importing a slot never learns who owns it.
 #
-# Redis 7.0.15. A node that joins hears from the others who owns which slot, within a second or so. Where it was told
-# `CLUSTER SETSLOT ... IMPORTING` before that, it hears nothing of this slot any more, and refuses each key that is sent to it with
-# "CLUSTERDOWN Hash slot not served": a script that adds a node and moves slots to it at once fails now and then, and repeating it does
-# not help. `SETSLOT ... NODE` with the owner's id does.
-# Here the node forgets two slots (DELSLOTS), as if it had just joined, and imports one of them.
+# Versions: Redis 7.0.15. The script uses DELSLOTS to simulate a node that has just joined.
+# Expected: A new node learns the owner of every slot within about a second.
+# Observed: If it gets `CLUSTER SETSLOT ... IMPORTING` first, it ignores gossip about that slot and rejects its keys
+#           with "CLUSTERDOWN Hash slot not served". `CLUSTER SETSLOT ... NODE` with the owner's ID fixes it.
+# Impact:   A tool that adds a node and immediately migrates slots to it fails intermittently, and retrying does not
+#           help.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

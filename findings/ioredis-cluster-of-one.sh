@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# ioredis cannot use a cluster of one node
+# ioredis cannot connect to a single-node cluster.
 #
-# ioredis 5.11.1, redis (node-redis) 5.12.5, Redis 7.0.15. A cluster for tests is often one node that has all slots. It has never met
-# another, so it does not know its own address and calls itself "" in CLUSTER SLOTS, which means "where you asked". Seen:
-# ioredis says "None of startup nodes is available", node-redis works.
-# It matters to whoever builds small test clusters: CLUSTER MEET with the node's own address does not help, but
-# cluster-announce-ip does (the last line).
+# Versions: ioredis 5.11.1, node-redis 5.12.5 and Redis 7.0.15.
+# Expected: A cluster client works with one node that owns all slots.
+# Observed: A node that has never met another reports an empty address in CLUSTER SLOTS, which means "the address that
+#           you connected to". node-redis handles this. ioredis fails with "None of startup nodes is available".
+# Impact:   Small test clusters need cluster-announce-ip. CLUSTER MEET with the node's own address does not help.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

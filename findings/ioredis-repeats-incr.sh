@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# ioredis counts twice when a connection breaks at the wrong moment
+# ioredis runs INCR twice when the connection breaks before the reply.
 #
-# ioredis 5.11.1, redis (node-redis) 5.12.5, Redis 7.0.15. The server carries out INCR and the connection breaks before the answer
-# is through. One expects an error, since nobody can know what happened. Seen: ioredis connects again, sends INCR once more
-# and answers 2 as if nothing had been; node-redis fails with "Socket closed unexpectedly", and the counter is 1.
-# The option behind it, autoResendUnfulfilledCommands, is on by default and described for commands that block.
-# It matters for everything that must happen once: payments, LPUSH of a job, tickets. MULTI is repeated as well.
+# Versions: ioredis 5.11.1, node-redis 5.12.5 and Redis 7.0.15.
+# Expected: The client reports an error, because the outcome is unknown.
+# Observed: ioredis reconnects, resends INCR and returns 2. node-redis fails with "Socket closed unexpectedly", and the
+#           counter is 1. The cause is autoResendUnfulfilledCommands, which is on by default and documented for blocking
+#           commands.
+# Impact:   Commands that must run once, such as payments or enqueuing a job, can run twice. Transactions are resent
+#           too.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# libraft makes 450 ms of an election timeout of 150 ms
+# libraft turns a 150 ms election timeout into 450 ms.
 #
-# libraft 0.22.1 (from backports, the one that Debian's dqlite uses). One expects raft_set_election_timeout(150) to set 150 ms, the
-# least that the Raft paper names. Seen: with a heartbeat of 15 ms set before, both become three times as long, 450 and 45;
-# with 149 or 14 they are what was asked for. It is there for the tests of dqlite.
-# It matters to whoever tunes failover: the pair that everybody tries first is the one that does not work, and elections take
-# three times as long as computed.
+# Versions: libraft 0.22.1 from Debian backports.
+# Expected: raft_set_election_timeout(150) sets 150 ms, the lowest value suggested by the Raft paper.
+# Observed: If the heartbeat timeout is 15 ms, both values are tripled, to 450 and 45. With 149 or 14, they are
+#           unchanged. The special case exists for dqlite's tests.
+# Impact:   With these common values, elections take three times as long as calculated.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# A number that passes through a script is another one on the other side
+# Numbers change when they pass through a Lua script.
 #
-# Redis 7.0.15. One expects `return redis.call('INCR', key)` to answer what INCR answers, and 0.1 to be stored as 0.1.
-# Seen: the counter is 12345678901234569, the script says ...568; SET with the number 0.1 stores 0.10000000000000001;
-# INCRBY with the whole number 1e17 fails with "value is not an integer", with 1e16 it works.
-# It matters to whoever makes ids in Lua (the second client gets the id of the first), and to those who compare stored
-# text. Pass numbers as strings, and read a large counter with GET. (Valkey 8.0.1 stores 0.1 and takes 1e17.)
+# Versions: Redis 7.0.15. Valkey 8.0.1 stores 0.1 unchanged and accepts 1e17.
+# Expected: `return redis.call('INCR', key)` returns the counter, and the number 0.1 is stored as 0.1.
+# Observed: The counter is 12345678901234569, but the script returns 12345678901234568. SET stores 0.1 as
+#           0.10000000000000001. INCRBY accepts 1e16, but rejects 1e17 with "value is not an integer".
+# Impact:   A script that generates IDs can return duplicates. Pass numbers as strings, and read large counters with
+#           GET.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

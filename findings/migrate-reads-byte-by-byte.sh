@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# MIGRATE reads the replies of its target with one system call for each byte
+# MIGRATE reads the target's replies with one system call per byte.
 #
-# Redis 7.4.7. With KEYS it sends all keys in a few writes, as its documentation promises. But each "+OK" that comes back costs
-# five calls of read(), while the server serves nobody: 1,000 small keys made 5,005 of them (five are for SELECT).
-# So larger batches do not make small keys much cheaper.
+# Versions: Redis 7.4.7.
+# Expected: MIGRATE with KEYS batches its I/O.
+# Observed: It sends the keys in a few writes, but each "+OK" reply takes five read() calls, during which the server is
+#           blocked. Migrating 1,000 small keys took 5,005 reads, including five for SELECT.
+# Impact:   Larger batches do little to reduce the cost of migrating small keys.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait 2>/dev/null; rm -rf "$dir"' EXIT

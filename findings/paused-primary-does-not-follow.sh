@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# A paused primary that is replaced takes nothing from its successor until the pause is over
+# A paused primary that is demoted applies no replicated writes until the pause ends.
 #
-# Redis 7.0.15, a shard of two. A careful hand-over pauses writes at the old primary, waits for the replica and promotes it. One expects
-# the pause to be about clients, and to end with the role. Seen: the old primary calls itself a replica at once, its link is up,
-# but what the new one is told does not arrive; it does as soon as the pause is ended.
-# It matters to the time in which a shard has one copy only: with a generous CLIENT PAUSE of a minute, what is written in that
-# minute is lost if the new primary dies. Pause briefly, or end it with CLIENT UNPAUSE.
+# Versions: Redis 7.0.15, with one primary and one replica.
+# Expected: CLIENT PAUSE WRITE affects only clients, or ends when the node is demoted.
+# Observed: After the failover, the old primary reports that it is a replica with its link up. It applies the new
+#           primary's writes only after the pause ends.
+# Impact:   The shard has a single copy of new writes for the rest of the pause. Keep the pause short, or end it with
+#           CLIENT UNPAUSE.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# PFCOUNT, a read, makes the transaction of another client fail
+# PFCOUNT is flagged as read-only but aborts other clients' transactions.
 #
-# Redis 7.0.15. COMMAND calls PFCOUNT read-only, so one expects that counting disturbs nobody. But it stores what it
-# has counted in the key, and that is a change: a client that watches the key gets nil from EXEC, though nobody wrote.
-# Client-side caches are told to forget the key for the same reason. Seen: "(counted) 3", then an empty answer to EXEC;
-# with a plain read (GET) in place of PFCOUNT the transaction runs.
-# It matters to whoever retries failed transactions: a dashboard that counts visitors can starve them.
+# Versions: Redis 7.0.15.
+# Expected: A read-only command does not affect a client that watches the key.
+# Observed: PFCOUNT caches its result in the key, which counts as a change. The watching client gets nil from EXEC, and
+#           client-side caches are invalidated. With GET instead of PFCOUNT, the transaction succeeds.
+# Impact:   A dashboard that polls PFCOUNT can starve clients that retry transactions.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

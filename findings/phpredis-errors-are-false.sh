@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# phpredis throws some errors of the server, and answers others with false, as it does for a missing key
+# phpredis throws for some server errors and returns false for others.
 #
-# phpredis 5.3.7 with PHP 8.2, Redis 7.0.15. One expects an exception for every error, or for none. Seen: a full memory (OOM) throws; GET of
-# a list, INCR of a text and a script that fails give false without a word, just as GET of a key that is not there. Only
-# getLastError() knows, and it keeps its text until the next error.
-# It matters to whoever catches RedisException and feels safe: a counter that never counts, or a lock script with a mistake in
-# it, looks like "nothing found".
+# Versions: phpredis 5.3.7, PHP 8.2 and Redis 7.0.15.
+# Expected: Either every server error throws an exception, or none does.
+# Observed: OOM throws. GET on a list, INCR on a non-numeric string and a failing script all return false, as GET does
+#           for a missing key. Only getLastError() shows the error, and it keeps the text until the next one.
+# Impact:   Code that catches RedisException misses these errors. A broken counter or lock script looks like a missing
+#           key.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

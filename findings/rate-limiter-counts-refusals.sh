@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# rate-limiter-flexible charges for what it refuses
+# rate-limiter-flexible charges for requests that it rejects.
 #
-# rate-limiter-flexible 11.6.2 with ioredis 5.11.1, Redis 7.0.15: 10 points a minute. One expects that after 7 points 3 are left,
-# also if somebody asks for 5 in between and is refused. Seen: 7 granted, 5 refused, then 1 refused too: 12 and 13 are "consumed".
-# It matters where requests cost different numbers of points (bytes, mails, rows): one that is too large locks its user out
-# for the rest of the period, and trying again never helps.
+# Versions: rate-limiter-flexible 11.6.2, ioredis 5.11.1 and Redis 7.0.15, with a limit of 10 points per minute.
+# Expected: After 7 points are consumed and a request for 5 is rejected, 3 points remain.
+# Observed: A following request for 1 point is also rejected. The consumed totals are 12 and 13.
+# Impact:   If requests have different costs, one oversized request locks the user out for the rest of the period.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# redis-cli -e reports errors by its exit code, but not those of commands that it reads from a pipe
+# redis-cli -e ignores errors from commands on standard input.
 #
-# redis-cli 7.0.15. `-e` is described as "return exit error code when command execution fails". Seen: 1 for a command on the
-# command line, 0 for the same command on standard input, alone, first or last.
-# It matters to scripts of deployments that feed a file to `redis-cli -e`: a half-applied file counts as success. Look for
-# error lines in the output, or give each command on the command line.
+# Versions: redis-cli 7.0.15.
+# Expected: With -e, any failed command produces a nonzero exit status.
+# Observed: The status is 1 for a command passed as arguments. It is 0 for the same command on standard input, in any
+#           position.
+# Impact:   A deployment script that pipes a file to `redis-cli -e` reports success after a partial failure. Check the
+#           output, or pass each command as arguments.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

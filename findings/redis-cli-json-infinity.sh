@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# redis-cli --json prints what is not JSON when a score is infinite
+# redis-cli --json prints invalid JSON for an infinite score.
 #
-# redis-cli 7.0.15. Infinity is an ordinary score (+inf pins a member to the top), and one expects --json to quote it or to
-# write null. Seen: [["pinned",inf]], which no JSON parser takes, so one member makes the whole answer unreadable.
-# It matters to scripts that hand the output to jq or to Python.
+# Versions: redis-cli 7.0.15.
+# Expected: The score +inf is printed as a string or as null.
+# Observed: The output is [["pinned",inf]].
+# Impact:   One such member makes the entire reply unreadable for strict JSON parsers.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# One lost answer, and redlock cannot take a free lock
+# After one lost reply, redlock cannot acquire a free lock.
 #
-# redlock 5.0.0-beta.2 with ioredis 5.11.1, Redis 7.0.15. The server carries out the acquisition, and the connection breaks before the
-# answer is through. Nobody else wants the lock, so one expects to have it after the next try. Seen: the key is there with
-# the client's own value, each try is refused because of it, and acquire() fails after 10 tries: "unable to achieve a quorum".
-# It matters to jobs that run once a night: a network hiccup of a millisecond skips them, and the logs blame a competitor
-# that does not exist. Whoever builds locks: a key that holds my own value is mine.
+# Versions: redlock 5.0.0-beta.2, ioredis 5.11.1 and Redis 7.0.15.
+# Expected: If the connection breaks after the server has granted the lock, the next attempt succeeds.
+# Observed: The key holds the client's own value, but every retry treats it as another owner's. acquire() fails after 10
+#           attempts with "unable to achieve a quorum".
+# Impact:   A brief network error can skip a scheduled job, and the error suggests contention that does not exist.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

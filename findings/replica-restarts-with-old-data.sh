@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# A promoted replica that crashes soon comes back with the data from before its synchronisation
+# A promoted replica that crashes soon after a full sync restarts with its old data.
 #
-# Redis 7.0.15, appendonly yes, appendfsync always. One expects that what such a server has acknowledged survives a crash.
-# But after a full synchronisation the append-only file is written anew in the background, and until that has ended a
-# restart reads the old one. Seen: the server holds 20,000 keys of its primary, is promoted, answers OK to a write; files
-# taken at that moment load as 1 key, the one that it had before it became a replica, and it serves that without a warning.
-# INFO said aof_last_write_status:ok all the time.
-# It matters to whoever promotes replicas: with gigabytes the window is minutes. Prefer one with aof_rewrite_in_progress:0.
+# Versions: Redis 7.0.15 with appendonly yes and appendfsync always.
+# Expected: Acknowledged writes survive a crash.
+# Observed: After a full sync, the server rewrites its append-only file in the background, and a restart loads the old
+#           file until that finishes. A server with 20,000 keys is promoted and acknowledges a write. Its files at that
+#           moment load as the 1 key that it had before the sync. INFO reports aof_last_write_status:ok throughout.
+# Impact:   With gigabytes of data, the window lasts minutes. Prefer to promote a replica with
+#           aof_rewrite_in_progress:0.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

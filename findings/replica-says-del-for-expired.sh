@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# At a replica an expired key is announced as deleted, and other events have other names too
+# Replicas publish different keyspace events than their primary.
 #
-# Redis 7.0.15, notify-keyspace-events KEA at both. One expects a replica to announce what its primary does. But it announces
-# the commands that it is sent, and these are others. Seen, for the same five commands:
-#   primary  expired   incrbyfloat   spop   getset->set   hincrbyfloat
-#   replica  del       set           srem   set           hset
-# It matters to whoever moves subscribers to a replica to spare the primary: a listener for `expired` hears nothing, and
-# one for `del` takes sessions that ran out for sessions that were ended.
+# Versions: Redis 7.0.15, with notify-keyspace-events KEA on both nodes.
+# Expected: A replica publishes the same events as its primary.
+# Observed: A replica publishes events for the rewritten commands that it receives. The primary's expired, incrbyfloat,
+#           spop and hincrbyfloat become del, set, srem and hset.
+# Impact:   A subscriber on a replica never sees `expired`, and cannot tell an expired session from a deleted one.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# a primary that returns after slots have moved is left without a task, and its shard without a replica
+# A failed primary that returns after a slot migration does not become a replica.
 #
-# Redis 7.0.15. A primary dies, its replica takes over, and the old one becomes a replica of that one when it is started again. That
-# is so only while the successor has what the old one had. Here one slot goes elsewhere meanwhile and another one comes, as in any
-# rebalance, and `cluster-allow-replica-migration no` keeps replicas at their shards. The old primary stays a primary, without a slot,
-# for ever: CLUSTER INFO says ok, and the next death takes the shard away. `CLUSTER REPLICATE` helps, after a FLUSHALL.
+# Versions: Redis 7.0.15 with cluster-allow-replica-migration no.
+# Expected: The old primary becomes a replica of the node that replaced it.
+# Observed: If the shard lost one slot and gained another while the node was down, the node remains a primary without
+#           slots. CLUSTER INFO reports ok. FLUSHALL followed by CLUSTER REPLICATE fixes it.
+# Impact:   The shard has no replica, so the next failure makes it unavailable.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

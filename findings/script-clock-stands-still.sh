@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Inside a script GET still reads a key whose PTTL is 0
+# Inside a script, GET still returns a key whose PTTL is 0.
 #
-# Redis 7.0.15. One expects a key with 20 ms to live to be gone after a script has worked for longer, or the script to see
-# no time pass at all. But expiry is judged by the time at which the script began, while TIME and PTTL run on. Seen: 50 ms
-# later PTTL says 0 and GET answers all the same; the key is gone as soon as the script has ended.
-# It matters to locks and rate limiters in Lua: a holder can be "expired" by one command and alive by the next. (In
-# Valkey 8.0.1 TIME stands still as well, so that a script which waits by it never ends.)
+# Versions: Redis 7.0.15. In Valkey 8.0.1, TIME is also frozen during a script.
+# Expected: Either the key expires during the script, or the script sees no time pass.
+# Observed: Expiration uses the script's start time, but TIME and PTTL keep advancing. For a key with a 20 ms TTL, PTTL
+#           returns 0 after 50 ms while GET returns the value. The key expires when the script ends.
+# Impact:   In a lock or rate limiter script, two commands can disagree about whether a key has expired.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

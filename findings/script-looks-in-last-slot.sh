@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# in Redis 7.4 a script misses a key of a migrating slot when its last command was in another slot
+# In Redis 7.4, a script cannot read a key in a migrating slot right after it uses another slot.
 #
-# Redis 7.4.7; 7.0.15, 8.8.0 and Valkey 8.0 and 9.1 answer the value. A script without flags may use keys of several slots of its node, and
-# a key that is still there in a MIGRATING slot is served. But right behind a command in another slot the same GET fails with "Script
-# attempted to access a non local key in a cluster node". A PING between the two makes it work.
+# Versions: Redis 7.4.7. Redis 7.0.15 and 8.8.0, and Valkey 8.0 and 9.1, return the value.
+# Expected: A script without flags can read any key that is still on its node, including one in a MIGRATING slot.
+# Observed: Directly after a command in another slot, GET fails with "Script attempted to access a non local key in a
+#           cluster node". It succeeds if a PING runs in between.
+# Impact:   Scripts that use several slots of one node fail during a migration.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

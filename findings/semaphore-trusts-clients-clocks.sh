@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# redis-semaphore lets one more client in if that client's clock is fast
+# redis-semaphore admits an extra client whose clock is ahead.
 #
-# redis-semaphore 5.8.0 with ioredis 5.11.1, Redis 7.0.15: a semaphore for one, held and renewed. One expects the server to judge who is
-# late. But each client sends its own time, and whoever is older than that less the lock's lifetime is thrown out. Seen: a
-# second client is refused, but gets in when its clock is ahead by more than the lifetime (10 s by default, 20 s here).
-# It matters where machines keep time badly or a virtual machine was asleep: the first holder learns of it at its next
-# renewal only. The library's Mutex does not have this.
+# Versions: redis-semaphore 5.8.0, ioredis 5.11.1 and Redis 7.0.15.
+# Expected: The server's clock decides when a holder has expired.
+# Observed: Each client sends its own time and evicts the holders that look expired to it. A second client enters a
+#           semaphore with a limit of 1 when its clock is ahead by more than the lock timeout (10 seconds by default, 20
+#           here). The library's Mutex is not affected.
+# Impact:   Clock skew or a suspended virtual machine breaks the limit. The first holder finds out only when it next
+#           renews.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

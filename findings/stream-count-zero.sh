@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# COUNT 0 is nothing for XRANGE, and everything for XREAD and XREADGROUP
+# COUNT 0 returns nothing from XRANGE, but everything from XREAD and XREADGROUP.
 #
-# Redis 7.0.15. Whatever one expects of COUNT 0, one expects it of all stream commands. Seen, with 500 entries in the
-# stream: XRANGE gives none, XREAD 500; XREADGROUP gives all 500 to one consumer, and they are pending from then on.
-# It matters to workers that ask for "as many as I have room for": with no room left they take the whole backlog.
+# Versions: Redis 7.0.15.
+# Expected: COUNT 0 means the same thing in all stream commands.
+# Observed: With 500 entries in the stream, XRANGE returns none and XREAD returns 500. XREADGROUP delivers all 500 to
+#           one consumer and marks them as pending.
+# Impact:   A worker that sets COUNT to its free capacity takes the entire backlog when it has none.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

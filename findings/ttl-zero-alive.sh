@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# TTL answers 0 for a key that is there, and 2 for one that has less than 2 seconds left
+# TTL returns 0 for a key that still exists.
 #
-# Redis 7.0.15. One expects whole seconds left, rounded up or down. TTL rounds to the nearest: with 400 ms left it says
-# 0, with 1.7 s it says 2. Seen: TTL 0 and GET still answers; TTL 2 beside PTTL 1700 or a little less.
-# It matters to caches and locks: `if ttl > 0` takes a living lock for free, and a lease renewed "a second before the
-# TTL is over" can be half a second late. PTTL has the truth.
+# Versions: Redis 7.0.15.
+# Expected: TTL consistently rounds up or down.
+# Observed: It rounds to the nearest second. It returns 0 with 400 ms left, and 2 with 1.7 seconds left.
+# Impact:   `if ttl > 0` treats a held lock as free, and a renewal scheduled from TTL can be half a second late. Use
+#           PTTL.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

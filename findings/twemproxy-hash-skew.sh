@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# twemproxy with crc32 and ketama sends every key to one server
+# twemproxy with crc32 and ketama sends every key to one server.
 #
-# twemproxy (nutcracker) 0.5.0, Redis 7.0.15, 4 servers of equal weight, keys user:1 to user:1000. One expects some 250 keys at each.
-# Seen: crc32 with ketama 0 0 0 1000, since this crc32 has 15 bits and the ring has 32. The default hash, fnv1a_64, puts
-# user:1 to user:9 at one server too, for keys that end differently lie next to each other on the ring; murmur spreads them.
-# It matters to whoever chooses crc32 because another client uses it: three of four servers stay empty, and nothing says so.
+# Versions: twemproxy (nutcracker) 0.5.0 and Redis 7.0.15, with four servers of equal weight.
+# Expected: The keys user:1 to user:1000 are spread evenly.
+# Observed: All 1,000 go to one server, because this crc32 has 15 bits and the ring has 32. The default hash, fnv1a_64,
+#           also sends user:1 to user:9 to one server. murmur spreads them.
+# Impact:   Choosing crc32 to match another client leaves the other servers empty, without a warning.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Two replicas of a shard can both be promoted, and both acknowledge writes
+# Two replicas of one shard can both be promoted and both acknowledge writes.
 #
-# Redis 7.0.15, a shard with two replicas whose primary has died. CLUSTER FAILOVER TAKEOVER is sent to both, as two impatient
-# operators or two instances of a tool would. One expects an error for the second, or at least that a write is refused by the
-# one that gives way. Seen: OK and OK, then both take writes for the same slots until they have heard of each other (0.2 to
-# 4 s), and what the loser has acknowledged is gone: here the keys that are left are fewer than the OKs.
-# It matters to failover tools: decide in one place, and never ask a second replica while the first may have heard you.
+# Versions: Redis 7.0.15, with a failed primary and two replicas.
+# Expected: The second CLUSTER FAILOVER TAKEOVER fails, or the node that loses rejects writes.
+# Observed: Both commands return OK. Both nodes accept writes for the same slots until they learn about each other, 0.2
+#           to 4 seconds later. The loser's acknowledged writes are discarded.
+# Impact:   A failover tool must decide in one place, and must not promote a second replica while the first may have
+#           received the command.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

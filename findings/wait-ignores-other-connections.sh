@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# in Redis 7.4 WAIT confirms a write of another connection that no replica has
+# In Redis 7.4, WAIT does not cover a write that the connection has only read.
 #
-# Redis 7.4.7, and Valkey 8.0. WAIT is documented for the writes of its own connection. But Redis 7.0.15 notes the replication offset
-# after each command, so that "GET, then WAIT" tells whether a replica has what was read. Here it answers 1 at once although the
-# only replica is stopped; after a write of its own it answers 0. This concerns whoever sends WAIT to the target of a MIGRATE.
+# Versions: Redis 7.4.7 and Valkey 8.0.
+# Expected: As in Redis 7.0.15, GET followed by WAIT confirms that a replica has the value that was read. The
+#           documentation promises this only for the connection's own writes.
+# Observed: WAIT returns 1 immediately, although the only replica is stopped. After a write on the same connection, it
+#           returns 0.
+# Impact:   Sending WAIT to the target of a MIGRATE does not confirm that the keys were replicated.
 set -eu
 dir=$(mktemp -d) && cd "$dir"
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait 2>/dev/null; rm -rf "$dir"' EXIT
