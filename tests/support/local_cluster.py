@@ -1,0 +1,95 @@
+"""Starts and stops the cluster of `keyway-cli local`, which is also what `./dev up` runs."""
+
+import glob
+import json
+import os
+import re
+import signal
+import subprocess
+
+import harness
+import processes
+from harness import Client, bin_path, free_port, temp_dir, wait_until
+
+
+def start_time(pid):
+    """Field 22 of /proc/PID/stat, or None when there is no such process or only its remains."""
+    try:
+        with open("/proc/%d/stat" % pid) as f:
+            fields = f.read().rsplit(") ", 1)[1].split()
+    except (OSError, IndexError):
+        return None
+    return None if fields[0] in "ZX" else int(fields[19])
+
+
+def run_to_end(argv, **kw):
+    """A program that has ended, with all that it wrote as its stdout."""
+    timeout = 150 * harness.TIME_SCALE
+    return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=timeout, **kw)
+
+
+class LocalCluster:
+    """A cluster that `keyway-cli local up` starts in a temporary directory, with the proxy on a free port."""
+
+    def __init__(self, name="local"):
+        self.dir = os.path.join(temp_dir(name), ".keyway")
+        self.port = free_port()
+        harness.at_end(self.end)
+
+    def argv(self, action, *args):
+        return [bin_path("keyway-cli"), "local", action, "--dir", self.dir] + [str(a) for a in args]
+
+    def run(self, action, *args, **kw):
+        return run_to_end(self.argv(action, *args), **kw)
+
+    def up(self, *args):
+        timeout = int(60 * min(harness.TIME_SCALE, 2))
+        server = [] if "--server" in args or harness.redis_server() == "redis-server" else ["--server", harness.redis_server()]
+        return self.run("up", "--port", self.port, "--timeout", timeout, *server, *args)
+
+    def status(self):
+        return json.loads(self.run("status", "--json").stdout)
+
+    def recorded(self):
+        """(pid, start) of everything that the state file names."""
+        try:
+            with open(os.path.join(self.dir, "local.state")) as f:
+                text = f.read()
+        except OSError:
+            return []
+        return [(int(p), int(s)) for p, s in re.findall(r"^(?:node|meta|proxy) \d+ (\d+) (\d+)$", text, re.M)]
+
+    def running(self):
+        return [pid for pid, start in self.recorded() if pid and start_time(pid) == start]
+
+    def end(self):
+        """Stops the cluster, and has the supervisor check how its daemons exited while their logs still exist."""
+        if self.running():
+            self.run("down")
+        for pid in self.running():
+            os.kill(pid, signal.SIGKILL)
+        processes.check_daemons(glob.glob(self.path("proxy.log")) + glob.glob(self.path("**", "meta.log"), recursive=True))
+
+    def client(self):
+        return Client(self.port)
+
+    def path(self, *names):
+        return os.path.join(self.dir, *names)
+
+    def secret(self):
+        with open(self.path("meta.secret")) as f:
+            return f.read().strip()
+
+    def meta(self, port):
+        """A connection to the metadata node on that port, logged in."""
+        return Client(port, password=self.secret())
+
+    def meta_leader(self):
+        """The entry of the leading metadata node in `status`; after a vote there may be none for a moment."""
+        return wait_until(lambda: next((m for m in self.status()["meta"] if m.get("role") == "leader"), None), what="a leader")
+
+    def edit_state(self, pattern, replacement):
+        with open(self.path("local.state")) as f:
+            text = f.read()
+        with open(self.path("local.state"), "w") as f:
+            f.write(re.sub(pattern, replacement, text, flags=re.M))
