@@ -1,27 +1,28 @@
-# Adopts a Redis Cluster that runs already: installs the metadata service and the proxies, and leaves the Redis nodes as
-# they are. ansible-playbook attach.yml -e nodes=10.0.0.21:6379,10.0.0.22:6379
-# keyway_redis_user and keyway_redis_password are those by which one may administer the nodes.
-- name: Metadata service
+# Installs the metadata service and the proxies in front of an existing Redis Cluster:
+#   ansible-playbook attach.yml -e nodes=10.0.0.21:6379,10.0.0.22:6379
+# Set keyway_redis_user and keyway_redis_password to a Redis user with administrative permissions. The playbook installs
+# nothing on the Redis nodes, but the metadata service takes over failover. See docs/deploy/ansible.md.
+- name: Set up the metadata service
   hosts: keyway_meta
   become: true
   any_errors_fatal: true
   roles:
     - keyway_meta
 
-- name: Adopt the cluster
+- name: Attach the Redis Cluster
   hosts: keyway_meta[0]
   become: true
   gather_facts: false
   roles:
     - role: keyway_common
   tasks:
-    - name: Check which one
+    - name: Check that 'nodes' is set
       ansible.builtin.assert:
         that: nodes | default('') | length > 0
-        fail_msg: Name some of its nodes (-e nodes=10.0.0.21:6379,10.0.0.22:6379)
+        fail_msg: The variable 'nodes' is not set. Pass one or more Redis nodes, as in `-e nodes=10.0.0.21:6379,10.0.0.22:6379`.
         quiet: true
 
-    - name: See whether it is adopted already
+    - name: Check whether the cluster is already attached
       ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       register: keyway_status
@@ -29,7 +30,7 @@
       failed_when: false
       check_mode: false
 
-    - name: Tell the metadata service of it
+    - name: Attach the cluster to the metadata service
       when: (nodes | default('')).split(',')[0] | to_json not in keyway_status.stdout
       ansible.builtin.command: >-
         keyway-cli attach {{ (nodes | default("")).split(',') | join(' ') }}
@@ -37,7 +38,7 @@
       environment: "{{ keyway_cli_environment }}"
       changed_when: true
 
-- name: Proxies
+- name: Set up the proxies
   hosts: keyway_proxies
   become: true
   roles:

@@ -1,7 +1,8 @@
-# Saves all shards as they are at one moment, and the metadata, in a folder of this machine: ansible-playbook backup.yml
-# -e backup=FOLDER names it; the default is backups/DATE. Its name is the id of the set. Writes wait while the nodes fork.
-# set.json is written last: a folder without it is no backup, and the same command makes it anew.
-- name: Backup
+# Saves a point-in-time snapshot of all shards, and the metadata, to a directory on the control node:
+#   ansible-playbook backup.yml [-e backup=DIRECTORY]
+# The default directory is backups/TIMESTAMP. Writes pause briefly while the primaries fork. The manifest, set.json, is
+# written last. If it is missing, the backup is incomplete: run the playbook again. See docs/operate/backup.md.
+- name: Back up the cluster
   hosts: keyway_meta[0]:keyway_shards
   become: true
   gather_facts: false
@@ -9,12 +10,12 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Name the set # noqa: run-once[task]
+    - name: Choose the backup directory # noqa: run-once[task]
       ansible.builtin.set_fact:
         keyway_set: "{{ backup | default('backups/' ~ now(utc=true, fmt='%Y-%m-%dT%H%M%SZ')) | expanduser | realpath }}"
       run_once: true
 
-    - name: Save it
+    - name: Create the backup
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: backup

@@ -1,7 +1,9 @@
-# Brings the keys of a single Redis here while its clients go on: ansible-playbook import.yml -e source=10.0.0.5:6379
-# With -e switch=yes the old Redis refuses writes at the end: point its clients to Keyway then. See docs/migrate/from-redis.md.
-# Further: source_password, source_user, source_tls, db (0), into (the same). Interrupted, the same command goes on.
-- name: Import
+# Copies one database from a standalone Redis server, which stays online:
+#   ansible-playbook import.yml -e source=10.0.0.5:6379
+# To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
+# Optional variables: source_user, source_password, source_tls, db (default: 0) and into (default: same as db).
+# If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
+- name: Import data from a Redis server
   hosts: keyway_proxies[0]
   become: true
   gather_facts: false
@@ -9,24 +11,24 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Check from where
+    - name: Check that 'source' is set
       ansible.builtin.assert:
         that: source | default('') | length > 0
-        fail_msg: Name the Redis (-e source=10.0.0.5:6379)
+        fail_msg: The variable 'source' is not set. Pass the Redis server to import from, as in `-e source=10.0.0.5:6379`.
         quiet: true
 
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
 
-    - name: Make a folder in which it remembers how far it is
+    - name: Create the directory for the import state
       ansible.builtin.file:
         path: /var/cache/keyway
         state: directory
         mode: "0755"
 
-    - name: Copy, catch up and compare
+    - name: Copy and verify the keys
       ansible.builtin.command:
         cmd: >-
           keyway-cli import {{ source }} --db {{ db | default(0) }} --into {{ into | default(db | default(0)) }}

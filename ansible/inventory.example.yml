@@ -1,13 +1,13 @@
-# Three shards with a replica each, three metadata nodes and two proxies, on six machines. Copy it to inventory.yml.
-# A machine may be in several groups. `ansible_host` is the address by which the machines reach each other; where that
-# is another one than yours, add `keyway_ip`.
+# Six hosts that run three shards with one replica each, three metadata nodes and two proxies.
+# Copy this file to inventory.yml. A host can be in several groups. The hosts connect to each other at `ansible_host`.
+# If they must use a different address than Ansible does, also set `keyway_ip` for each host.
 all:
   vars:
-    # Better in a vault: ansible-vault encrypt_string
+    # In production, store these in Ansible Vault: ansible-vault encrypt_string
     keyway_secret: "{{ lookup('env', 'KEYWAY_SECRET') }}"
     keyway_redis_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
     keyway_requirepass: "{{ lookup('env', 'KEYWAY_REQUIREPASS') }}"
-    # One address for the applications, held by whichever proxy serves.
+    # Optional virtual IP for applications. keepalived assigns it to a healthy proxy.
     # keyway_address: 10.0.0.10
 
   hosts:
@@ -19,7 +19,7 @@ all:
     six: { ansible_host: 10.0.0.16 }
 
   children:
-    # The first machine of a shard is its first primary; who is it later the metadata service decides.
+    # Hosts with the same keyway_shard form one shard. The first one listed is the initial primary.
     keyway_shards:
       hosts:
         one: { keyway_shard: 1 }
@@ -29,14 +29,14 @@ all:
         five: { keyway_shard: 2 }
         six: { keyway_shard: 3 }
 
-    # Three or five. A number is for ever: a machine whose disk was lost gets a new one.
+    # Use three or five hosts. Never reuse an ID: a host that has lost its disk needs a new one.
     keyway_meta:
       hosts:
         one: { keyway_meta_id: 1 }
         two: { keyway_meta_id: 2 }
         three: { keyway_meta_id: 3 }
 
-    # Better on machines of their own: a primary that dies together with a proxy is replaced 1.4 s later.
+    # Prefer dedicated hosts. If a primary and a proxy fail together, the failover takes about 1.4s longer.
     keyway_proxies:
       hosts:
         four:

@@ -1,6 +1,7 @@
-# Brings in the packages of this machine (or of the repository), and newer ones of Redis, one host after the other. Each
-# step waits until the whole is well again; it stops where it is not, and goes on when it is started again.
-- name: Metadata service
+# Upgrades the metadata nodes, then Redis, then the proxies, one host at a time. Keyway's packages come from
+# keyway_packages, or from apt if that is empty. The playbook stops if the cluster is unhealthy. Fix the problem and run
+# it again to resume. See docs/operate/upgrades.md.
+- name: Upgrade the metadata nodes
   hosts: keyway_meta
   become: true
   gather_facts: false
@@ -9,12 +10,12 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
 
-    # A leader hands its leadership on when it ends.
+    # The package restarts the service. A leader transfers leadership before it exits.
     - name: Upgrade the metadata node
       ansible.builtin.include_role:
         name: keyway_common
@@ -23,7 +24,7 @@
         keyway_install: [keyway-cli, keyway-meta]
         keyway_upgrades: true
 
-- name: Redis nodes
+- name: Upgrade the Redis nodes
   hosts: keyway_shards
   become: true
   gather_facts: false
@@ -32,7 +33,7 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
@@ -45,7 +46,7 @@
         keyway_install: [keyway-cli]
         keyway_upgrades: true
 
-    - name: See whether there is a newer Redis
+    - name: Check for a newer Redis package
       ansible.builtin.apt:
         name: redis-server
         state: latest # noqa: package-latest
@@ -53,7 +54,7 @@
       check_mode: true
       register: keyway_newer
 
-    - name: Give the shard to a replica # noqa: no-handler
+    - name: Fail over to a replica # noqa: no-handler
       ansible.builtin.include_role:
         name: redis_shard
         tasks_from: hand_on
@@ -65,7 +66,7 @@
         state: latest # noqa: package-latest
       when: keyway_newer is changed
 
-- name: Proxies
+- name: Upgrade the proxies
   hosts: keyway_proxies
   become: true
   gather_facts: false
@@ -74,7 +75,7 @@
   roles:
     - role: keyway_common
   tasks:
-    # Its clients finish what is on its way, and connect again.
+    # The package restarts the proxy, which finishes in-flight requests and then closes its client connections.
     - name: Upgrade the proxy
       ansible.builtin.include_role:
         name: keyway_common
@@ -83,18 +84,18 @@
         keyway_install: [keyway-cli, keyway-proxy]
         keyway_upgrades: true
 
-    - name: Wait until it serves
+    - name: Wait for the proxy to accept connections
       ansible.builtin.wait_for:
         host: "{{ keyway_ip }}"
         port: "{{ keyway_proxy_port }}"
         timeout: 30
 
-- name: Is all well
+- name: Verify that the cluster is healthy
   hosts: keyway_meta[0]
   become: true
   gather_facts: false
   tasks:
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check

@@ -1,8 +1,9 @@
-# Changes secrets while clients are served. Write the new ones into the inventory, and name those that they replace:
-#   ansible-playbook rotate_secrets.yml -e @old.yml      with old_secret, old_redis_password, or both
-# For the clients' password set keyway_requirepass to the new one and keyway_requirepass_also to the old one, until all
-# applications have changed. Interrupted, the same command goes on.
-- name: Rotate
+# Rotates the metadata secret and the Redis password while the cluster stays online. Put the new values in the
+# inventory, and the current values in old.yml as old_secret, old_redis_password or both. Then run:
+#   ansible-playbook rotate_secrets.yml -e @old.yml
+# The proxies restart one at a time, so clients must reconnect. If the rotation is interrupted, run the same command again.
+# To rotate the client password, see docs/deploy/ansible.md.
+- name: Rotate credentials
   hosts: keyway_meta:keyway_shards:keyway_proxies
   become: true
   gather_facts: false
@@ -10,21 +11,21 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Name the old and the new secrets
+    - name: Collect the old and new credentials
       ansible.builtin.set_fact:
         keyway_old: ["{{ old_secret | default(keyway_secret) }}", "{{ old_redis_password | default(keyway_redis_password) }}"]
         keyway_new: ["{{ keyway_secret }}", "{{ keyway_redis_password }}"]
       no_log: true
 
-    - name: See how far an earlier run has come
+    - name: Read the progress of any interrupted rotation
       ansible.builtin.command: cat /var/cache/keyway/rotation
       register: keyway_rotated
       changed_when: false
       failed_when: false
       check_mode: false
 
-    # First all accept the new ones, too; then all use them; then nobody accepts the old ones.
-    - name: Change them in three rounds
+    # Phase 1 accepts both the old and new credentials, phase 2 switches to the new ones, and phase 3 revokes the old ones.
+    - name: Rotate the credentials in three phases
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: rotate

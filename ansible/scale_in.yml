@@ -1,6 +1,7 @@
-# Takes machines out: ansible-playbook scale_in.yml -e leave=seven,eight. Slots and data go to the other shards first.
-# Afterwards delete the machines from the inventory. Interrupted, the same command goes on.
-- name: Is all well
+# Removes hosts from the cluster. If an entire shard is removed, its slots migrate to the other shards first.
+#   ansible-playbook scale_in.yml -e leave=seven,eight
+# Afterward, delete the hosts from the inventory. If the playbook is interrupted, run the same command again to resume.
+- name: Remove Redis nodes from the cluster
   hosts: keyway_meta[0]
   become: true
   gather_facts: false
@@ -9,26 +10,28 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Check who is to leave
+    - name: Check that 'leave' lists valid hosts
       ansible.builtin.assert:
         that:
           - keyway_leave | length > 0
           - keyway_leave | difference(groups['all']) | length == 0
           - groups['keyway_meta'] | difference(keyway_leave) | length > 0
-        fail_msg: Say who leaves, by the names in the inventory (-e leave=seven,eight); a metadata node has to stay
+        fail_msg: >-
+          The variable 'leave' is empty, lists an unknown host, or lists every metadata node. No changes were made.
+          Pass inventory host names, as in `-e leave=seven,eight`, and keep at least one metadata node.
         quiet: true
 
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
 
-    - name: Take out their Redis nodes
+    - name: Remove the Redis nodes from the cluster
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: leave
 
-- name: Proxies and metadata nodes that leave
+- name: Stop the services on the removed hosts
   hosts: "{{ leave | default([]) }}"
   become: true
   gather_facts: false
@@ -36,7 +39,7 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Give up the virtual address
+    - name: Stop keepalived to release the virtual IP
       ansible.builtin.systemd:
         name: keepalived
         state: stopped
@@ -50,7 +53,7 @@
         enabled: false
       when: inventory_hostname in groups['keyway_proxies']
 
-    - name: Leave the metadata service
+    - name: Remove the node from the metadata service
       ansible.builtin.command: keyway-cli meta remove {{ keyway_meta_id }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       register: keyway_left

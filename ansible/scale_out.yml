@@ -1,16 +1,16 @@
-# Brings in machines that are new in the inventory: a shard, a replica, a proxy, a metadata node. Clients are served
-# meanwhile. Interrupted, the same command goes on.
-- name: Is all well
+# Adds the hosts that are new in the inventory as shards, replicas, proxies or metadata nodes. The cluster must be
+# healthy, and it stays online. If the playbook is interrupted, run it again to resume.
+- name: Verify that the cluster is healthy
   hosts: keyway_meta[0]
   become: true
   gather_facts: false
   roles:
     - role: keyway_common
   tasks:
-    - name: Check the whole
+    - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
 
-- name: Install, start and join
+- name: Set up the new hosts and add them to the cluster
   ansible.builtin.import_playbook: site.yml

@@ -1,12 +1,12 @@
-# Shows the whole, and what is wrong with it.
-- name: Status
+# Prints the output of `keyway-cli status` and `keyway-cli doctor`.
+- name: Show the cluster status
   hosts: keyway_meta[0]
   become: true
   gather_facts: false
   roles:
     - role: keyway_common
   tasks:
-    - name: Ask the metadata service, and look at all nodes
+    - name: Run keyway-cli status and keyway-cli doctor
       ansible.builtin.command: keyway-cli {{ item }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       register: keyway_said
@@ -17,7 +17,7 @@
         - status
         - doctor --username {{ keyway_redis_user }}
 
-    - name: Show it
+    - name: Print the results
       ansible.builtin.debug:
         msg: "{{ item.stdout_lines }}"
       loop: "{{ keyway_said.results }}"

@@ -178,7 +178,7 @@ def scan_ports():
 
 def interrupted():
     """The run ends when Redis has another configuration, and has not read it yet."""
-    play("site.yml", "-e", "redis_maxmemory=9000gb", refusal="needs as much memory")
+    play("site.yml", "-e", "redis_maxmemory=9000gb", refusal="too small for 'redis_maxmemory'")
     host, words = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]
     hosts.run(*host.inside("systemctl", "--quiet", "mask", "redis-server"))
     play(*words, refusal="masked")
@@ -254,7 +254,7 @@ def restore():
     one, other = sorted(BACKUP.glob("*.rdb"))[:2]
     right = one.read_bytes()
     one.write_bytes(other.read_bytes())
-    play(*words, refusal="of another backup")
+    play(*words, refusal="does not match its checksum")
     one.write_bytes(right)
     token = redis("LOCK", "ACQUIRE", "l", "OWNER", "me", "PX", 1)
     assert redis("FLUSHALL") == redis("KEYWAY", "FAMILY", "DEL", "cart") == redis("SET", "later", 1) == redis("ACL", "SETUSER", "ops", "off") == "OK"
@@ -312,7 +312,7 @@ def switch_to_tls():
     issue_certificates(authority, "first")
     SETTINGS.update(keyway_tls=str(CERTIFICATES))
     write_inventory(FIRST)
-    play("site.yml", refusal="restore.yml after")
+    play("site.yml", refusal="Cannot turn TLS on or off")
     play("restore.yml", "-e", "backup=%s replace=yes" % BACKUP)
     wait_healthy()
     wait_for(lambda: redis("--tls", "--cacert", authority.cert, "GET", "a") == "1", "the address to be served by TLS")
@@ -353,7 +353,7 @@ def newer_packages():
 
 def upgrade():
     newer = "keyway_packages=%s" % newer_packages()
-    play("site.yml", "-e", newer, refusal="brought in by rolling_upgrade.yml")
+    play("site.yml", "-e", newer, refusal="To change the installed version, run rolling_upgrade.yml")
     play("rolling_upgrade.yml", "-e", newer)
     for name, package in (("h1", "keyway-meta"), ("h5", "keyway-proxy")):
         version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))

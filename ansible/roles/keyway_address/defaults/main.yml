@@ -1,8 +1,8 @@
-# The virtual address keyway_address, held by one of the proxies (keepalived). When that proxy or its machine dies, another one
-# takes it. The machines must share a network segment; in a cloud use its load balancer instead.
+# Uses keepalived to assign the virtual IP keyway_address to one proxy host. If that proxy or its host fails, the
+# address moves to another. The hosts must share a layer 2 network. In a cloud, use a load balancer instead.
 
-# From 1 to 255; another one for each whole in the same segment.
+# VRRP router ID, from 1 to 255. It must be unique on the network segment.
 keyway_address_router_id: 73
 
-# Seconds between two signs of life of the holder. After three that are missing it counts as dead.
+# Seconds between VRRP advertisements. Another host takes over after three missed advertisements.
 keyway_address_interval: 0.3

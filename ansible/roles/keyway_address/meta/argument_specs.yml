@@ -1,10 +1,10 @@
 argument_specs:
   main:
-    short_description: One address for all proxies, held by one that serves
+    short_description: Assign a virtual IP to a healthy proxy with keepalived
     options:
       keyway_address_router_id:
         type: int
-        description: Number of the virtual router, 1 to 255
+        description: VRRP router ID, from 1 to 255. Must be unique on the network segment.
       keyway_address_interval:
         type: float
-        description: Seconds between two signs of life of the holder
+        description: Seconds between VRRP advertisements.

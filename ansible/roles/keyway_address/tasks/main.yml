@@ -5,16 +5,18 @@
     update_cache: true
     cache_valid_time: 3600
 
-- name: Find the network of the address
+- name: Find the network interface for the virtual IP
   ansible.builtin.command: ip -json route show match {{ keyway_address }} scope link
   register: keyway_route
   changed_when: false
   check_mode: false
 
-- name: Check that this machine is in it
+- name: Check that the virtual IP is on a local subnet
   ansible.builtin.assert:
     that: keyway_route.stdout | from_json | length > 0
-    fail_msg: keyway_address {{ keyway_address }} is in no network of this machine
+    fail_msg: >-
+      The virtual IP {{ keyway_address }} is not on any subnet of this host.
+      Set 'keyway_address' to an unused address on the subnet of the proxies.
     quiet: true
 
 - name: Configure keepalived

@@ -1,4 +1,4 @@
-# Makes one cluster of the machines in keyway_shards, and brings in those that are new. Runs on one metadata node.
+# Creates a cluster from the hosts in keyway_shards, and adds new hosts to it. Runs on one metadata node.
 
-# Whether new shards get their share of the slots at once.
+# Migrate slots to new shards immediately. If false, new shards stay empty until you run `keyway-cli rebalance`.
 keyway_rebalance: true

@@ -1,7 +1,7 @@
 argument_specs:
   main:
-    short_description: One cluster of the machines in keyway_shards; new ones join
+    short_description: Create a cluster from the hosts in keyway_shards, and add new hosts to it
     options:
       keyway_rebalance:
         type: bool
-        description: Whether new shards get their share of the slots at once
+        description: Migrate slots to new shards immediately.

@@ -1,6 +1,6 @@
-# Runs on all machines with a shard, and on the first metadata node. Files are fetched without sudo, with which Ansible would
-# hold them in memory.
-- name: Make the folder here
+# Runs on every Redis host and on the first metadata node. Files are fetched without sudo, because with sudo Ansible
+# reads each file into memory.
+- name: Create the backup directory on the control node
   ansible.builtin.file:
     path: "{{ keyway_set }}"
     state: directory
@@ -9,20 +9,20 @@
   become: false
   run_once: true
 
-- name: Make a folder there
+- name: Create a staging directory on each host
   ansible.builtin.tempfile:
     path: /var/tmp
     state: directory
   become: false
   register: keyway_stage
 
-- name: Save and fetch
+- name: Take the snapshot and download it
   vars:
     keyway_saver: "{{ groups['keyway_meta'][0] }}"
     keyway_saved: "{{ (hostvars[keyway_saver].keyway_snapshot.stdout | from_json).shards }}"
     keyway_own: "{{ keyway_saved | selectattr('address', 'eq', keyway_ip ~ ':' ~ keyway_redis_port) | list }}"
   block:
-    - name: Have every shard fork, and save the metadata
+    - name: Snapshot all shards and back up the metadata
       ansible.builtin.shell:
         cmd: |
           set -e
@@ -35,13 +35,13 @@
       changed_when: true
       when: inventory_hostname == keyway_saver
 
-    - name: Put the file aside, before the node saves again
+    - name: Copy the RDB file before Redis overwrites it
       ansible.builtin.shell:
         cmd: |
           set -eo pipefail
           exec <{{ item.file | quote }}
           if ! {{ keyway_redis_cli }} INFO persistence </dev/null | grep -w 'rdb_saves:{{ item.saves }}'; then
-            echo "The node has saved again meanwhile: run the backup once more" >&2
+            echo "Redis started another save after the snapshot, so this backup is incomplete. Run backup.yml again." >&2
             exit 1
           fi
           cat >slots-{{ item.slots[0][0] }}.rdb
@@ -53,7 +53,7 @@
       loop: "{{ keyway_own | selectattr('slots') | list }}"
       changed_when: true
 
-    - name: Fetch the files
+    - name: Download the backup files
       ansible.builtin.fetch:
         src: "{{ keyway_stage.path }}/{{ item }}"
         dest: "{{ keyway_set }}/"
@@ -64,7 +64,7 @@
       become: false
       register: keyway_fetched
 
-    - name: Write down what belongs to the set
+    - name: Write the backup manifest
       run_once: true
       vars:
         keyway_sums: >-
@@ -75,7 +75,9 @@
         - name: Check that no shard is missing
           ansible.builtin.assert:
             that: keyway_sums | length == keyway_slots | length + 1
-            fail_msg: Not all of {{ keyway_saved | map(attribute='address') | join(', ') }} are in keyway_shards
+            fail_msg: >-
+              The backup is incomplete because a primary is missing from the inventory. Make sure that 'keyway_shards'
+              includes {{ keyway_saved | map(attribute='address') | join(', ') }}, then run backup.yml again.
             quiet: true
 
         - name: Write set.json
@@ -86,7 +88,7 @@
           delegate_to: localhost
           become: false
   always:
-    - name: Remove the folder there
+    - name: Remove the staging directory
       ansible.builtin.file:
         path: "{{ keyway_stage.path }}"
         state: absent

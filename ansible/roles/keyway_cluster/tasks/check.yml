@@ -1,5 +1,5 @@
-# Stops before harm: nothing is changed while the whole is not well, or while something else is changing it.
-- name: Look at the whole
+# Stops the playbook if the cluster is unhealthy, or if a failover or slot migration is in progress.
+- name: Wait for the cluster to be healthy and idle
   ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   register: keyway_status
@@ -10,14 +10,16 @@
   delay: 1
   until: keyway_status.rc == 0 and (keyway_status.stdout | from_json).operations | length == 0
 
-- name: Stop unless all is well
+- name: Check that the cluster is healthy and idle
   ansible.builtin.assert:
     that: keyway_status.rc == 0 and (keyway_status.stdout | from_json).operations | length == 0
     fail_msg: >-
       {% if keyway_status.rc not in [0, 3] -%}
-      The metadata service does not answer, or has no majority: {{ keyway_status.stderr }}
+      The metadata service is unreachable or has no quorum. Check keyway-meta on the metadata hosts, then run the
+      playbook again. Details: {{ keyway_status.stderr }}
       {%- else -%}
-      The whole is not well, or something is under way; `keyway-cli status` says more.
+      The cluster is unhealthy, or a failover or slot migration is in progress. Run `ansible-playbook status.yml` for
+      details, and run this playbook again when the cluster is healthy.
       {{ (keyway_status.stdout | from_json).reasons | join('; ') }}
       {%- endif %}
     quiet: true

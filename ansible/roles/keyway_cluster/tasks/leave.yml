@@ -1,5 +1,5 @@
-# Takes the Redis nodes of the hosts in keyway_leave out of the cluster: whole shards, or single replicas.
-- name: Sort them by what they are
+# Removes the Redis nodes of the hosts in keyway_leave, either as entire shards or as individual replicas.
+- name: Collect the addresses of the nodes to remove
   ansible.builtin.set_fact:
     keyway_leaving: >-
       {%- set list = [] -%}
@@ -10,7 +10,7 @@
       {{ list }}
     keyway_shards_now: "{{ (keyway_status.stdout | from_json).shards }}"
 
-- name: Remove whole shards
+- name: Remove shards that have no remaining nodes
   ansible.builtin.command: >-
     keyway-cli shard remove {{ item.address }} --large --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
@@ -20,8 +20,8 @@
   changed_when: true
   when: ([item.address] + item.replicas) | difference(keyway_leaving) | length == 0
 
-# A primary gives its shard to a replica that stays.
-- name: Hand on shards that stay
+# Promote a replica that stays in the cluster.
+- name: Fail over primaries that are being removed
   ansible.builtin.command: >-
     keyway-cli failover {{ item.address }} --to {{ item.replicas | difference(keyway_leaving) | first }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"

@@ -1,4 +1,4 @@
-- name: Look at the cluster
+- name: Read the cluster status
   ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   register: keyway_status
@@ -7,9 +7,9 @@
   failed_when: keyway_status.rc not in [0, 3] and not ansible_check_mode
   retries: 20
   delay: 1
-  until: keyway_status.rc in [0, 3] or ansible_check_mode # before the first run there is nobody to ask
+  until: keyway_status.rc in [0, 3] or ansible_check_mode # The service does not exist before the first run.
 
-- name: Compare it with the inventory
+- name: Compare the cluster with the inventory
   ansible.builtin.set_fact:
     keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3] else [] }}"
     keyway_wanted: >-
@@ -21,7 +21,7 @@
       {%- endfor -%}
       {{ shards }}
 
-- name: Make the cluster
+- name: Create the cluster
   ansible.builtin.command: >-
     keyway-cli create {{ keyway_wanted.values() | map('first') | join(' ') }}
     --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
@@ -56,8 +56,8 @@
     - keyway_known | length == 0 or item.0.all | intersect(keyway_known) | length > 0
     - item.1 != item.0.all | first or keyway_known | length > 0
 
-# A run was interrupted when they had joined.
-- name: Give slots to shards that have none
+# A shard has no slots if an earlier run was interrupted just after adding it.
+- name: Migrate slots to shards that have none
   ansible.builtin.command: keyway-cli rebalance --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true

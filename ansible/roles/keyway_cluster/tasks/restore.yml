@@ -1,5 +1,6 @@
-# Runs on all machines. Leaves the Redis nodes stopped, with their data and slots, and the metadata service without a cluster.
-- name: Stop everything, and put its data aside
+# Runs on all hosts. Afterward, the Redis nodes have their data and slots but are stopped, and the metadata service is
+# running with no cluster attached.
+- name: Stop all services and move their data aside
   ansible.builtin.shell: |
     set -e
     systemctl stop {{ item.service }}
@@ -11,7 +12,7 @@
     {{ item.more | default('') }}
   loop:
     - { group: keyway_proxies, service: keyway-proxy }
-    # A new metadata node wants an empty folder.
+    # A new metadata node requires an empty data directory.
     - group: keyway_meta
       service: keyway-meta
       folder: /var/lib/keyway
@@ -22,20 +23,20 @@
   changed_when: true
   when: inventory_hostname in groups[item.group]
 
-- name: Fill the first node of each shard
+- name: Restore the first node of each shard
   when: inventory_hostname in keyway_firsts
   vars:
     keyway_nth: "{{ keyway_firsts.index(inventory_hostname) + 1 }}"
     keyway_slots: "{{ keyway_listed.shards[keyway_nth | int - 1] }}"
   block:
-    - name: Copy its data
+    - name: Upload the RDB file
       ansible.builtin.copy:
         src: "{{ keyway_set }}/slots-{{ keyway_slots[0][0] }}.rdb"
         dest: /var/lib/redis/dump.rdb
         mode: "0640"
 
-    # With an append-only file a node does not read dump.rdb, so that is also the base of one.
-    - name: Give it its slots
+    # With appendonly enabled, Redis ignores dump.rdb, so the file also serves as the base of the AOF.
+    - name: Write the AOF manifest and the slot assignment
       ansible.builtin.shell:
         cmd: |
           set -e
@@ -52,7 +53,8 @@
         chdir: /var/lib/redis
       changed_when: true
 
-# The backup names the old Redis nodes, which may still serve elsewhere. Until they are forgotten it may not log in there.
+# The backup lists the original Redis nodes, which may still be in use. A nonexistent username keeps the restored
+# service from logging in to them until they are detached.
 - name: Start an empty metadata service
   ansible.builtin.include_role:
     name: keyway_meta
@@ -60,16 +62,16 @@
     keyway_redis_user: nobody-while-restoring
   when: inventory_hostname in groups['keyway_meta']
 
-- name: Give it the backup
+- name: Restore the metadata
   when: inventory_hostname == groups['keyway_meta'][0]
   block:
-    - name: Copy the metadata
+    - name: Upload the metadata backup
       ansible.builtin.copy:
         src: "{{ keyway_set }}/metadata"
         dest: /var/cache/keyway/
         mode: "0600"
 
-    - name: Restore it, without the old nodes
+    - name: Load the metadata backup and detach the old Redis nodes
       ansible.builtin.shell: |
         set -e
         keyway-cli meta restore /var/cache/keyway/metadata --meta {{ keyway_meta_nodes }}

@@ -1,44 +1,46 @@
-# What all roles share. Set these in the inventory.
+# Variables that all roles share. Set them in the inventory.
 
-# The address by which the machines reach each other.
+# Address that the other hosts use to connect to this host.
 keyway_ip: "{{ ansible_host | default(inventory_hostname) }}"
 
-# Folder on this machine with the .deb packages of `./dev package`. Empty: apt has them from a repository of yours.
+# Directory on the control node that contains the .deb files from `./dev package`.
+# Set it to "" to install from an apt repository that you have configured on the hosts.
 keyway_packages: "{{ playbook_dir }}/../build-package/packages"
 
-# Secrets: of the metadata service, of the Redis nodes, and for clients (but see keyway_proxy_open).
+# The metadata secret (at least 8 characters), the Redis password, and the password for clients.
+# All three are required, but see keyway_proxy_open.
 keyway_secret: ""
 keyway_redis_password: ""
 keyway_requirepass: ""
-# A second password for clients, while they change from one to the other.
+# A second client password that the proxies accept during a rotation.
 keyway_requirepass_also: ""
-# A user with all rights that you have made (ACL SETUSER), as which the playbooks log in at a proxy. Empty: `default`.
+# Proxy user for the playbooks. Create it with ACL SETUSER and grant it all permissions. If empty, they use `default`.
 keyway_proxy_user: ""
 keyway_proxy_password: ""
 
-# Folder on this machine with ca.crt, and NAME.crt and NAME.key for each machine of the inventory: then every port speaks TLS only.
-# Empty: none does.
+# Directory on the control node that contains ca.crt, and NAME.crt and NAME.key for each inventory host. If set, all
+# Redis and Keyway ports require TLS. The files are copied to keyway_tls_folder on each host.
 keyway_tls: ""
 keyway_tls_folder: /etc/keyway-tls
 
-# A free address of the proxies' network that one of them holds at any time (role keyway_address). Empty: none.
+# Virtual IP for the proxies: an unused address on their subnet. If empty, keepalived is not installed.
 keyway_address: ""
 
-# The user that Keyway is at the Redis nodes. All others are switched off there.
+# ACL user that Keyway uses on the Redis nodes. The redis_shard role creates it and disables the default user.
 keyway_redis_user: keyway
 
 keyway_redis_port: 6379
 keyway_meta_port: 7380
 keyway_proxy_port: 7379
 
-# Where the metadata service is, for proxies and keyway-cli.
+# Addresses of the metadata nodes, for the proxies and keyway-cli.
 keyway_meta_nodes: >-
   {% for host in groups['keyway_meta'] -%}
   {{ hostvars[host].keyway_ip | default(hostvars[host].ansible_host | default(host)) }}:{{ keyway_meta_port }}
   {{- '' if loop.last else ',' -}}
   {%- endfor %}
 
-# What keyway-cli needs beside its arguments.
+# Credentials and TLS settings for keyway-cli.
 keyway_cli_environment:
   KEYWAY_SECRET: "{{ keyway_secret }}"
   KEYWAY_CLUSTER_PASSWORD: "{{ keyway_redis_password }}"
@@ -50,12 +52,12 @@ keyway_cli_environment:
   KEYWAY_TLS_CERT: "{{ keyway_tls and keyway_tls_folder ~ '/host.crt' }}"
   KEYWAY_TLS_KEY: "{{ keyway_tls and keyway_tls_folder ~ '/host.key' }}"
 
-# The Redis node of this machine, for redis-cli with REDISCLI_AUTH.
+# Command that connects to this host's Redis node. Pass the password in REDISCLI_AUTH.
 keyway_redis_cli: >-
   redis-cli -e -h {{ keyway_ip }} -p {{ keyway_redis_port }} --user {{ keyway_redis_user }}
   {{ keyway_tls and '--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key'.format(keyway_tls_folder) }}
 
-# Redis, metadata node and proxy take the same lines; the number of the port follows.
+# Port and TLS directives, which are the same for Redis, keyway-meta and keyway-proxy. Templates append the port number.
 keyway_port_directives: |-
   {% if keyway_tls %}
   tls-ca-cert-file {{ keyway_tls_folder }}/ca.crt

@@ -1,51 +1,51 @@
 argument_specs:
   main:
-    short_description: "What all roles share: the system is looked at, the secrets are there"
+    short_description: Define the shared variables, and check the operating system and credentials
     options:
       keyway_ip:
         type: str
-        description: Address by which the machines reach each other
+        description: Address that the other hosts use to connect to this host.
       keyway_packages:
         type: str
-        description: Folder on the controller with the .deb packages; empty when apt has them
+        description: Directory on the control node that contains the .deb files. If empty, packages come from apt.
       keyway_secret:
         type: str
-        description: Secret of the metadata service, 8 characters or more
+        description: Shared secret of the metadata service. At least 8 characters.
         required: true
       keyway_redis_password:
         type: str
-        description: Password of keyway_redis_user at the Redis nodes
+        description: Password of keyway_redis_user on the Redis nodes.
         required: true
       keyway_requirepass:
         type: str
-        description: Password that clients give to a proxy
+        description: Password that clients use to authenticate to a proxy.
       keyway_redis_user:
         type: str
-        description: User that Keyway is at the Redis nodes
+        description: ACL user that Keyway uses on the Redis nodes.
       keyway_redis_port:
         type: int
-        description: Port of the Redis nodes
+        description: Client port of the Redis nodes. The cluster bus uses this port plus 10000.
       keyway_meta_port:
         type: int
-        description: Port of the metadata nodes; 10000 above it they talk to each other
+        description: Client port of the metadata nodes. Raft uses this port plus 10000.
       keyway_proxy_port:
         type: int
-        description: Port of the proxies, for applications
+        description: Port that applications connect to.
       keyway_requirepass_also:
         type: str
-        description: A second password for clients, while they change from one to the other
+        description: Second client password that the proxies accept during a rotation.
       keyway_proxy_user:
         type: str
-        description: User as which the playbooks log in at a proxy; empty is the default one
+        description: Proxy user for the playbooks. If empty, they use the default user.
       keyway_proxy_password:
         type: str
-        description: Password of keyway_proxy_user
+        description: Password of keyway_proxy_user.
       keyway_address:
         type: str
-        description: Virtual address of the proxies; empty is none
+        description: Virtual IP for the proxies. Unset by default.
       keyway_tls:
         type: str
-        description: Folder on the controller with ca.crt, and NAME.crt and NAME.key of each machine; empty is no TLS
+        description: Directory on the control node with ca.crt, and NAME.crt and NAME.key for each host. Setting it enables TLS.
       keyway_tls_folder:
         type: str
-        description: Where the machines keep these files
+        description: Directory on each host where the TLS files are installed.

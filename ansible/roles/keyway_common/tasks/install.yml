@@ -1,6 +1,6 @@
-# Installs the packages keyway_install, from a folder of this machine or by apt. Another version than the one that is there comes
-# only with keyway_upgrades: its service restarts, and so it has to be one machine after the other.
-- name: Install from a repository
+# Installs the packages in keyway_install, from the control node or from apt. Changing a version restarts the service,
+# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time.
+- name: Install the packages from an apt repository
   ansible.builtin.apt:
     name: "{{ keyway_install }}"
     state: "{{ 'latest' if keyway_upgrades | default(false) else 'present' }}"
@@ -8,7 +8,7 @@
     cache_valid_time: "{{ 0 if keyway_upgrades | default(false) else 3600 }}"
   when: keyway_packages | length == 0
 
-- name: Install from files
+- name: Install the packages from local files
   when: keyway_packages | length > 0
   vars:
     keyway_files: >-
@@ -17,7 +17,7 @@
     keyway_there: "{{ keyway_versions.stdout_lines | map('split') | selectattr(0, 'eq', 'installed') | map('last') | list }}"
     keyway_missing: "{{ keyway_files | difference(keyway_there) }}"
   block:
-    - name: See what is installed
+    - name: Read the installed package versions
       ansible.builtin.command:
         argv: "{{ ['dpkg-query', '-W', '-f', keyway_format] + keyway_install }}"
       vars:
@@ -27,17 +27,18 @@
       failed_when: false
       check_mode: false
 
-    - name: Check the versions
+    - name: Check the package versions
       ansible.builtin.assert:
         that:
           - keyway_files | length == keyway_install | length
           - keyway_upgrades | default(false) or keyway_there | difference(keyway_files) | length == 0
         fail_msg: >-
-          {{ keyway_packages }} must have one file of each package (./dev package), and has {{ keyway_files }}.
-          Installed is {{ keyway_there }}; another version is brought in by rolling_upgrade.yml
+          The package files are missing or differ from the installed version. Found in {{ keyway_packages }}:
+          {{ keyway_files }}. Installed: {{ keyway_there }}. Run `./dev package` to build exactly one file per package.
+          To change the installed version, run rolling_upgrade.yml.
         quiet: true
 
-    - name: Copy the packages
+    - name: Upload the packages
       ansible.builtin.copy:
         src: "{{ keyway_packages }}/{{ item }}"
         dest: /var/cache/keyway/

@@ -1,24 +1,24 @@
-# Gives the certificates to the service that runs as keyway_tls_user.
-- name: Make the group that may read the key
+# Installs the certificates for the service that runs as keyway_tls_user.
+- name: Create the group that can read the private key
   ansible.builtin.group:
     name: keyway-tls
     system: true
 
-- name: Put the service's user into it
+- name: Add the service user to that group
   ansible.builtin.user:
     name: "{{ keyway_tls_user }}"
     groups: keyway-tls
     append: true
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Make a folder for the certificates
+- name: Create the certificate directory
   ansible.builtin.file:
     path: "{{ keyway_tls_folder }}"
     state: directory
     group: keyway-tls
     mode: "0750"
 
-- name: Copy them
+- name: Upload the certificates and the private key
   ansible.builtin.copy:
     src: "{{ keyway_tls }}/{{ item | replace('host', inventory_hostname) }}"
     dest: "{{ keyway_tls_folder }}/{{ item }}"

@@ -1,7 +1,7 @@
-# A node of the metadata service.
+# Installs and configures a metadata node.
 
-# Its number, another one on each machine, never used again.
+# Node ID, 1 or greater. It must be unique and must never be reused.
 keyway_meta_id: ""
 
-# Further directives of keyway-meta: name and value. See `man keyway-meta`.
+# Additional keyway-meta directives, as a mapping of names to values. See `man keyway-meta`.
 keyway_meta_settings: {}

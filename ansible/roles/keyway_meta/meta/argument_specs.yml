@@ -1,11 +1,11 @@
 argument_specs:
   main:
-    short_description: A node of the metadata service
+    short_description: Install and configure a metadata node
     options:
       keyway_meta_id:
         type: int
-        description: Its number, never used again
+        description: Node ID. Must be unique and must never be reused.
         required: true
       keyway_meta_settings:
         type: dict
-        description: Further directives of keyway-meta
+        description: Additional keyway-meta directives.

@@ -1,7 +1,7 @@
-- name: Check the number of the node
+- name: Check the metadata node ID
   ansible.builtin.assert:
     that: keyway_meta_id | int > 0
-    fail_msg: Give each host of keyway_meta its own keyway_meta_id, 1 or more
+    fail_msg: The metadata node ID is missing or invalid. Set 'keyway_meta_id' to a unique number, 1 or greater, for each host.
     quiet: true
 
 - name: Install the metadata service
@@ -11,7 +11,7 @@
   vars:
     keyway_install: [keyway-cli, keyway-meta]
 
-- name: Bring the certificates
+- name: Install the TLS certificates
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: tls
@@ -19,13 +19,13 @@
     keyway_tls_user: keyway
   when: keyway_tls | length > 0
 
-# The data folder keeps who the node is, so this is written once.
-- name: See whether the node has begun
+# After the first start, the data directory stores the membership, so this file is written only once.
+- name: Check whether the node is already initialized
   ansible.builtin.stat:
     path: /etc/keyway/meta-first.conf
   register: keyway_first
 
-- name: See whether the service is running already
+- name: Check whether the metadata service already exists
   ansible.builtin.command: keyway-cli meta list --json --timeout 3 --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   register: keyway_members
@@ -34,7 +34,7 @@
   check_mode: false
   when: not keyway_first.stat.exists
 
-- name: Say who the first members are, or that this node joins them
+- name: Write the initial membership configuration
   ansible.builtin.template:
     src: meta-first.conf.j2
     dest: /etc/keyway/meta-first.conf
@@ -53,7 +53,7 @@
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Make it a member
+- name: Add the node to the metadata service
   ansible.builtin.command: >-
     keyway-cli meta add {{ keyway_meta_id }} {{ keyway_ip }}:{{ keyway_meta_port }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
@@ -61,8 +61,8 @@
   throttle: 1
   when: not keyway_first.stat.exists and keyway_members.rc == 0
 
-# Each time, since a run may have been interrupted before it. No connection is closed.
-- name: Have the certificates read again
+# Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
+- name: Reload the TLS certificates
   ansible.builtin.systemd:
     name: keyway-meta
     state: reloaded

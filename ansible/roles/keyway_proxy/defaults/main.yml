@@ -1,16 +1,16 @@
-# A proxy: where applications connect.
+# Installs and configures a proxy.
 
-# Addresses to listen on.
+# Addresses to listen on. "*" means all IPv4 addresses.
 keyway_proxy_bind: "*"
 
-# Further directives of keyway-proxy: name and value. See `man keyway-proxy`.
+# Additional keyway-proxy directives, as a mapping of names to values. See `man keyway-proxy`.
 keyway_proxy_settings: {}
 
-# Loads the library of functions (leaderboards, limiters, queues, ...) at every shard: see docs/develop/functions.md.
+# Load the built-in functions (leaderboards, rate limiters and queues) on every shard. See docs/develop/functions.md.
 keyway_library: true
 
-# Whether keyway_requirepass may be empty.
+# Allow an empty keyway_requirepass. Any client that can reach a proxy then has full access.
 keyway_proxy_open: false
 
-# With keyway_tls: whether applications must show a certificate, as the machines do among themselves.
+# Require applications to present a client certificate. Applies only if keyway_tls is set.
 keyway_proxy_client_certificates: false

@@ -1,19 +1,19 @@
 argument_specs:
   main:
-    short_description: A proxy, where applications connect
+    short_description: Install and configure a proxy
     options:
       keyway_proxy_bind:
         type: str
-        description: Addresses to listen on
+        description: Addresses to listen on.
       keyway_proxy_settings:
         type: dict
-        description: Further directives of keyway-proxy
+        description: Additional keyway-proxy directives.
       keyway_library:
         type: bool
-        description: Whether the library of functions is loaded
+        description: Load the built-in functions on every shard.
       keyway_proxy_open:
         type: bool
-        description: Whether keyway_requirepass may be empty, which lets everybody in
+        description: Allow an empty keyway_requirepass, which gives every client full access.
       keyway_proxy_client_certificates:
         type: bool
-        description: With keyway_tls, whether applications must show a certificate
+        description: Require applications to present a client certificate. Applies only if keyway_tls is set.

@@ -5,10 +5,10 @@
     owner: keyway
     group: keyway
     mode: "0640"
-  diff: false # it has secrets
+  diff: false # The file contains passwords.
 
-# One after the other. The time of the file decides, so that a run which was interrupted here is made up for.
-- name: Restart the proxy if it runs with an older configuration
+# Restarts one host at a time. Comparing timestamps also catches a change that an interrupted run left unapplied.
+- name: Restart the proxy if its configuration changed
   ansible.builtin.shell: |
     set -e
     systemctl --quiet is-active keyway-proxy || exit 0

@@ -1,7 +1,9 @@
-- name: Check that not everybody is let in by mistake
+- name: Check that clients must authenticate
   ansible.builtin.assert:
     that: keyway_requirepass | length > 0 or keyway_proxy_open | bool or (keyway_tls | length > 0 and keyway_proxy_client_certificates)
-    fail_msg: Set keyway_requirepass; or keyway_proxy_open, if everybody who reaches a proxy may do everything
+    fail_msg: >-
+      No client password is set, so any client that can reach a proxy would have full access.
+      Set 'keyway_requirepass', or set 'keyway_proxy_open' to true to allow unauthenticated clients.
     quiet: true
 
 - name: Install the proxy
@@ -11,7 +13,7 @@
   vars:
     keyway_install: [keyway-cli, keyway-proxy]
 
-- name: Bring the certificates
+- name: Install the TLS certificates
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: tls
@@ -29,14 +31,14 @@
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Wait until it serves
+- name: Wait for the proxy to accept connections
   ansible.builtin.wait_for:
     host: "{{ keyway_ip }}"
     port: "{{ keyway_proxy_port }}"
     timeout: 30
   when: not ansible_check_mode
 
-- name: Look for the library of functions
+- name: Check whether the built-in functions are loaded
   ansible.builtin.command: keyway-cli library list --host {{ keyway_ip }} --port {{ keyway_proxy_port }}
   environment: "{{ keyway_cli_environment }}"
   register: keyway_functions
@@ -45,7 +47,7 @@
   run_once: true
   when: keyway_library and not ansible_check_mode
 
-- name: Load the library of functions
+- name: Load the built-in functions
   ansible.builtin.command: keyway-cli library load --host {{ keyway_ip }} --port {{ keyway_proxy_port }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
@@ -54,8 +56,8 @@
     - keyway_library and not ansible_check_mode
     - keyway_functions.rc != 0 or 'another version' in keyway_functions.stdout
 
-# Each time, since a run may have been interrupted before it. No connection is closed.
-- name: Have the certificates read again
+# Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
+- name: Reload the TLS certificates
   ansible.builtin.systemd:
     name: keyway-proxy
     state: reloaded

@@ -1,15 +1,16 @@
-# One Redis node. What stands here is for data that matters; a cache wants other values.
+# Installs and configures a Redis node. The defaults suit persistent data. For a cache, change eviction and persistence.
 
-# Which shard the machine belongs to: a number, the same for a primary and its replicas.
+# Shard number. A primary and its replicas have the same number.
 keyway_shard: ""
 
-# Leave a third of the machine's memory to forks and buffers. "0": no limit, and at the end the kernel kills Redis.
+# Memory limit. The default is 60% of RAM, which leaves room for forks and buffers.
+# "0" removes the limit, so the kernel may OOM-kill Redis.
 redis_maxmemory: "{{ (redis_room.stdout_lines[0] | int * 0.6) | int }}mb"
-# With another policy than noeviction queues, locks and limiters lose keys when memory is full.
+# Any other policy can evict the keys of queues, locks and rate limiters when memory is full.
 redis_maxmemory_policy: noeviction
 
 redis_appendonly: true
 redis_appendfsync: everysec
 
-# Further lines of redis.conf: name and value.
+# Additional redis.conf directives, as a mapping of names to values.
 redis_settings: {}

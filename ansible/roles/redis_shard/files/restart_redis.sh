@@ -1,8 +1,10 @@
 #!/bin/sh
 #
-# restart_redis.sh HOST:PORT NOTE: restarts the Redis of this machine without an error to any client. A primary gives its
-# shard to a replica first. Returns when it serves again, and has all data; then the file NOTE is deleted. The environment
-# has REDIS_CLI (a command line), KEYWAY_META, and the secrets of both tools.
+# Usage: restart_redis.sh HOST:PORT MARKER
+#
+# Restarts the local Redis node. If the node is a primary with a replica, fails over first so that clients see no errors.
+# Waits until the node is a primary or a connected replica, then deletes the file MARKER. The environment must contain
+# REDIS_CLI (a command line), KEYWAY_META, and the credentials for redis-cli and keyway-cli.
 set -eu
 node=$1
 note=$2
@@ -18,9 +20,10 @@ systemctl restart redis-server
 tries=0
 until is role:master || is master_link_status:up; do
     tries=$((tries + 1))
-    # The first start with a user of one's own is seen here as well: the old process did not know it.
+    # On the first run, this also confirms that the restarted process accepts the new ACL user.
     if [ $tries -gt 600 ]; then
-        echo "redis-server does not serve after a minute: journalctl -u redis-server" >&2
+        echo "Redis node $node is not ready 60s after its restart. It may still be loading or synchronizing data." \
+            "Check /var/log/redis/redis-server.log, then run the playbook again." >&2
         exit 1
     fi
     sleep 0.1

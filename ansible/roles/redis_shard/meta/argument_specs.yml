@@ -1,23 +1,23 @@
 argument_specs:
   main:
-    short_description: A Redis node of a shard
+    short_description: Install and configure a Redis node
     options:
       keyway_shard:
         type: int
-        description: Number of its shard; machines with the same number are its primary and replicas
+        description: Shard number. A primary and its replicas have the same number.
         required: true
       redis_maxmemory:
         type: str
-        description: Limit of its data; three fifths of the memory by default
+        description: Value of maxmemory. The default is 60% of RAM.
       redis_maxmemory_policy:
         type: str
-        description: What it does when that is reached
+        description: Eviction policy that applies when maxmemory is reached.
       redis_appendonly:
         type: bool
-        description: Whether it writes what it does to its disk
+        description: Enable the append-only file (AOF).
       redis_appendfsync:
         type: str
-        description: How often that reaches the disk
+        description: How often to fsync the AOF (always, everysec or no).
       redis_settings:
         type: dict
-        description: Further directives of redis.conf
+        description: Additional redis.conf directives.

@@ -1,5 +1,5 @@
-# Where the node is a primary with a replica, that one takes its place.
-- name: Ask the node what it is
+# If this node is a primary with a replica, promotes the replica.
+- name: Read the replication role of the node
   ansible.builtin.command: "{{ keyway_redis_cli }} INFO replication"
   environment:
     REDISCLI_AUTH: "{{ keyway_redis_password }}"
@@ -7,15 +7,17 @@
   changed_when: false
   check_mode: false
 
-- name: Stop where it has no replica
+- name: Check that the primary has a replica
   ansible.builtin.assert:
     that: >-
       'role:master' not in keyway_replication.stdout or 'connected_slaves:0' not in keyway_replication.stdout
       or downtime | default(false) | bool
-    fail_msg: This shard has no replica, and would be away while its node restarts. Add one, or say -e downtime=yes
+    fail_msg: >-
+      This primary has no connected replica, so its shard would be unavailable during the restart.
+      Add a replica, or pass `-e downtime=yes` to accept the outage.
     quiet: true
 
-- name: Hand the shard on
+- name: Promote a replica
   ansible.builtin.command: keyway-cli failover {{ keyway_ip }}:{{ keyway_redis_port }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true

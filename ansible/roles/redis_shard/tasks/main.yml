@@ -1,4 +1,4 @@
-- name: Is there room
+- name: Check memory and disk capacity
   ansible.builtin.import_tasks: room.yml
 
 - name: Install keyway-cli
@@ -14,7 +14,7 @@
     update_cache: true
     cache_valid_time: 3600
 
-- name: Bring the certificates
+- name: Install the TLS certificates
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: tls
@@ -22,7 +22,7 @@
     keyway_tls_user: redis
   when: keyway_tls | length > 0
 
-# `validate` runs just before a file is changed. Unlike a handler, its note outlives a run that is interrupted.
+# `validate` runs just before the file changes. Unlike a handler, the marker file that it creates survives an interrupted run.
 - name: Configure Redis
   ansible.builtin.template:
     src: keyway.conf.j2
@@ -31,15 +31,15 @@
     group: redis
     mode: "0640"
     validate: touch {{ redis_restart_note }} %s
-  diff: false # it has secrets
+  diff: false # The file contains passwords.
 
-- name: Have it read last, so that it wins
+- name: Include the Keyway settings at the end of redis.conf
   ansible.builtin.lineinfile:
     path: /etc/redis/redis.conf
     line: include /etc/redis/keyway.conf
     regexp: ^include /etc/redis/keyway\.conf
     validate: touch {{ redis_restart_note }} %s
-  ignore_errors: "{{ ansible_check_mode }}" # before the first run there is no Redis
+  ignore_errors: "{{ ansible_check_mode }}" # Redis is not installed before the first run.
 
 - name: Start Redis
   ansible.builtin.systemd:
@@ -48,7 +48,7 @@
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Restart Redis where its configuration has changed
+- name: Restart Redis if its configuration changed
   ansible.builtin.script:
     cmd: restart_redis.sh {{ keyway_ip }}:{{ keyway_redis_port }} {{ redis_restart_note }}
     removes: "{{ redis_restart_note }}"
@@ -60,8 +60,8 @@
       KEYWAY_META: "{{ keyway_meta_nodes }}"
   throttle: 1
 
-# Each time, since a run may have been interrupted before it. No connection is closed.
-- name: Have the certificates read again
+# Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
+- name: Reload the TLS certificates
   ansible.builtin.command: "{{ keyway_redis_cli }} CONFIG SET tls-cert-file {{ keyway_tls_folder }}/host.crt"
   environment:
     REDISCLI_AUTH: "{{ keyway_redis_password }}"

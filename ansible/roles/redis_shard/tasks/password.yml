@@ -1,8 +1,8 @@
-# Changes the passwords of a node that runs, without a restart.
-- name: Is there room
+# Changes the passwords of a running node without restarting it.
+- name: Check memory and disk capacity
   ansible.builtin.import_tasks: room.yml
 
-- name: Write the passwords down
+- name: Write the passwords to the Redis configuration
   ansible.builtin.template:
     src: keyway.conf.j2
     dest: /etc/redis/keyway.conf
@@ -11,7 +11,7 @@
     mode: "0640"
   diff: false
 
-- name: Tell the node
+- name: Apply the passwords to the running node
   ansible.builtin.shell:
     cmd: |
       set -e
