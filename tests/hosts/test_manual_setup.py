@@ -1,0 +1,181 @@
+"""
+Follows the manual procedures in the docs on real systemd hosts (hosts.py): docs/deploy/systemd.md, the virtual IP in
+docs/deploy/load-balancing.md, and the backup and restore in docs/operate/backup.md.
+
+The first line of a code block is either "# Run on HOSTS" or "# /PATH on HOSTS". The tests change only what the pages
+tell the reader to change. The one exception is `sysctl`, because the hosts share this machine's kernel.
+"""
+
+import concurrent.futures
+import json
+import os
+import re
+import subprocess
+
+import pytest
+
+import docs
+import hosts
+import processes
+from harness import wait_until
+
+pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
+
+SETUP, BALANCING, BACKUP = "deploy/systemd.md", "deploy/load-balancing.md", "operate/backup.md"
+PASSWORDS = {"<redis-password>": "1" * 32, "<metadata-secret>": "2" * 32, "<client-password>": "3" * 32}
+ALL = range(1, 7)
+VIRTUAL_IP = hosts.NETWORK + ".10"
+KEYS = ["key:%d" % n for n in range(30)]  # Enough to put keys on every shard.
+
+
+def host(number):
+    return hosts.Host("h%d" % number)
+
+
+def shell(number, script, stdin=b""):
+    """Runs a script as root on a host, and returns its output. Fails if any command in the script fails."""
+    argv = host(number).inside("bash", "-e", "-o", "pipefail", "-c", script)
+    done = subprocess.run(argv, input=stdin, capture_output=True, check=False)
+    assert done.returncode == 0, "host %d:\n%s\n%s" % (number, script, (done.stdout + done.stderr).decode(errors="replace")[-4000:])
+    return done.stdout
+
+
+def in_parallel(function, numbers):
+    with concurrent.futures.ThreadPoolExecutor(len(numbers)) as pool:
+        return dict(zip(numbers, pool.map(function, numbers)))
+
+
+def parse_hosts(text):
+    """Converts "host 1", "hosts 4 and 5" or "hosts 1 to 3" to host numbers."""
+    numbers = [int(n) for n in re.findall(r"\d+", text)]
+    return range(numbers[0], numbers[1] + 1) if " to " in text else numbers
+
+
+def follow(block, numbers=None, edits=lambda number: {}):
+    """Runs a block or writes it to its file, on the hosts that its first line lists. Returns each host's output."""
+    header = re.match(r"# (Run|/\S+) on (.+)\n", block.text)
+    assert header, "the block at line %d does not state where it applies" % block.line
+
+    def on_host(number):
+        text = block.text.replace("10.0.0.", hosts.NETWORK + ".")
+        for old, new in {**PASSWORDS, "<host-address>": host(number).address, **edits(number)}.items():
+            text = text.replace(old, new)
+        assert not re.search(r"<[a-z-]+>", text), "unknown placeholder in:\n" + text
+        if header[1] != "Run":
+            return shell(number, "cat > " + header[1], text.encode())
+        return shell(number, 'sysctl() { test "$1" = -p && test -s "$2"; }\n' + text)
+
+    return in_parallel(on_host, numbers or parse_hosts(header[2]))
+
+
+def status():
+    return json.loads(shell(1, '. /root/keyway.env; keyway-cli status --json --meta "$META" || true') or "{}")
+
+
+def wait_healthy():
+    def healthy():
+        shown = status()
+        replicas = [len(shard["replicas"]) for shard in shown.get("shards", [])]
+        return shown.get("state") == "healthy" and replicas == [1, 1, 1] and len(shown["proxies"]) == 2 and not shown["operations"]
+
+    wait_until(healthy, 60, "three shards with a replica each, and two proxies")
+
+
+def primaries():
+    return {shard["address"] for shard in status()["shards"]}
+
+
+def redis(*words, address=None):
+    argv = ["timeout", "10", "redis-cli", "-h", address or host(5).address, "-p", 7379, "-a", PASSWORDS["<client-password>"]]
+    return hosts.text_of(*hosts.on_switch(*argv, *words)).split()
+
+
+@pytest.fixture(scope="module")
+def setup_output():
+    """Follows the setup guide on new hosts. Returns everything that its commands printed on host 1."""
+    if os.geteuid() != 0 or subprocess.run(["unshare", "--net", "--mount", "--cgroup", "true"], capture_output=True).returncode != 0:
+        pytest.skip("the test hosts need root privileges and namespaces")
+    hosts.down()
+    try:
+        hosts.up(len(ALL))
+        hosts.offer_packages((hosts.ROOT / "build-package/packages").glob("*.deb"))
+        in_parallel(lambda number: shell(number, "cp /srv/packages/keyway-*.deb /root"), ALL)
+        outputs = [follow(block, edits=lambda number: {"\nid 1\n": "\nid %d\n" % number}) for block in docs.blocks(SETUP)]
+        yield b"".join(output.get(1, b"") for output in outputs).decode()
+    finally:
+        if not processes.keep_files():
+            hosts.down()
+
+
+def test_setup_guide_creates_a_working_cluster(setup_output):
+    wait_healthy()
+    assert "OK\nann\nbob\n" in setup_output
+    assert primaries() == {host(number).address + ":6379" for number in (4, 2, 3)}
+    assert "NOAUTH" in shell(1, "redis-cli PING").decode()
+    assert "NOAUTH" in shell(4, "redis-cli -p 7379 PING").decode()
+    for number, path in ((1, "/etc/redis/keyway.conf"), (1, "/etc/keyway/meta.conf"), (1, "/root/keyway.env"), (4, "/etc/keyway/proxy.conf")):
+        assert shell(number, "stat -c %a " + path).strip() in (b"600", b"640"), path
+
+
+def test_cluster_survives_a_host_crash_and_reboot(setup_output):
+    for number, service in ((2, "redis-server"), (2, "keyway-meta"), (4, "keyway-proxy")):
+        shell(number, "systemctl is-enabled " + service)
+    wait_healthy()
+    host(2).crash()
+    wait_until(lambda: redis("MSET", *(word for key in KEYS for word in (key, "1"))) == ["OK"], 60, "every shard to accept writes")
+    host(2).boot()
+    host(2).wait_up()
+    wait_healthy()
+
+
+def test_setup_guide_has_the_redis_settings_of_the_ansible_role():
+    (block,) = docs.blocks(SETUP, "ini")
+    template = (hosts.ROOT / "ansible/roles/redis_shard/templates/keyway.conf.j2").read_text()
+    settings = re.findall(r"(?m)^[a-z].*", template)
+    assert settings
+    for setting in settings:
+        assert "\n" + re.split(r'"?{{', setting)[0] in block.text, setting
+
+
+def test_virtual_ip_moves_when_its_proxy_stops(setup_output):
+    for block in docs.blocks(BALANCING, heading="Use a virtual IP"):
+        follow(block, edits=lambda number: {"priority 200": "priority 100"} if number == 5 else {})
+    wait_until(lambda: redis("PING", address=VIRTUAL_IP) == ["PONG"], 30, "the virtual IP")
+    holder = next(number for number in (4, 5) if shell(number, "ip address show to " + VIRTUAL_IP))
+    shell(holder, "systemctl stop keyway-proxy")
+    wait_until(lambda: redis("PING", address=VIRTUAL_IP) == ["PONG"], 30, "the virtual IP to move")
+    shell(holder, "systemctl start keyway-proxy")
+
+
+def back_up():
+    """Returns the slot ranges and the RDB file of each shard."""
+    take_snapshot, link_file = docs.blocks(BACKUP, "sh", "Back up manually")
+    follow(take_snapshot)
+    shards = []
+    for shard in json.loads(shell(1, "cat /root/backup/snapshot.json"))["shards"]:
+        number = next(n for n in ALL if shard["address"] == host(n).address + ":6379")
+        assert follow(link_file, [number])[number].strip() == b"rdb_saves:%d" % shard["saves"]
+        shards.append((" ".join("%d-%d" % tuple(pair) for pair in shard["slots"]), shell(number, "cat /var/lib/redis/backup.rdb")))
+    return shards
+
+
+def test_manual_backup_and_restore(setup_output):
+    wait_healthy()
+    # Uneven slot ranges show that the restore uses the ranges in the backup.
+    shell(1, '. /root/keyway.env; keyway-cli reshard --only 100-199 --from 1 --to 2 --yes --meta "$META"')
+    assert redis("MSET", *(word for key in KEYS for word in (key, key))) == ["OK"]
+    assert redis("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all") == ["OK"]
+    slots = sorted(shard["slots"] for shard in status()["shards"])
+    shards = back_up()
+    (token,) = redis("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 1)
+    assert redis("FLUSHALL") == redis("SET", "later", 1) == ["OK"] and redis("ACL", "DELUSER", "app") == ["1"]
+
+    in_parallel(lambda number: shell(number, "cat > /root/restore.rdb", shards[number - 1][1]), (1, 2, 3))
+    for block in docs.blocks(BACKUP, "sh", "Restore manually"):
+        follow(block, edits=lambda number: {"<slots>": shards[number - 1][0], "<epoch>": str(number)} if number <= 3 else {})
+
+    wait_healthy()
+    assert sorted(shard["slots"] for shard in status()["shards"]) == slots
+    assert redis("MGET", *KEYS, "later") == KEYS
+    assert "app" in redis("ACL", "USERS")
+    assert int(redis("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 1)[0]) > int(token)
