@@ -31,10 +31,6 @@ static void print(const redisReply *rows) {
 }
 
 int kw_cli_command_advice(int argc, char **argv) {
-    static const struct kw_cli_proxy_list command = {
-        "advice",
-        "Shows which keys keep meeting in commands over several slots at a proxy, what that costs,\n"
-        "and the family or database that would make it free.\n",
-        print};
+    static const struct kw_cli_proxy_list command = {"advice", print};
     return kw_cli_proxy_list(&command, argc, argv);
 }

@@ -14,7 +14,7 @@
 #include "base/base.h"
 #include "cli/report.h"
 
-enum { NAME_MAX_LEN = 31, NEAR_MAX = 2, HELP_COLUMN = 28 };
+enum { NAME_MAX_LEN = 31, NEAR_MAX = 2 };
 
 static unsigned least(unsigned a, unsigned b, unsigned c) {
     unsigned low = a < b ? a : b;
@@ -57,9 +57,9 @@ const char *kw_cli_args_nearest(const char *word, const void *names, size_t coun
 static int unknown_report(const struct kw_cli_args *args, const char *word, const char *name) {
     const char *near = kw_cli_args_nearest(name, args->options, args->option_count, sizeof(*args->options));
     if (near != NULL)
-        kw_report_error("there is no option '%s'; did you mean '--%s'?", word, near);
+        kw_report_error("Unknown option '%s'. Did you mean '--%s'?", word, near);
     else
-        kw_report_error("there is no option '%s'; see `keyway-cli %s --help`", word, args->command);
+        kw_report_error("Unknown option '%s'. Run `keyway-cli %s --help` to list the options.", word, args->command);
     return KW_CLI_ARGS_BAD;
 }
 
@@ -83,18 +83,18 @@ static int option_take(struct kw_cli_args *args, const char *word) {
         return unknown_report(args, word, plain);
     }
     if (option->mask != 0 && (option->mask & args->mask) == 0) {
-        kw_report_error("`keyway-cli %s` has no option --%s", args->command, option->name);
+        kw_report_error("The command `keyway-cli %s` has no option --%s.", args->command, option->name);
         return KW_CLI_ARGS_BAD;
     }
     bool attached = name[len] == '=';
     if (option->value == NULL) {
         args->value = NULL;
         if (!attached) return option->id;
-        kw_report_error("--%s takes no value", option->name);
+        kw_report_error("Option --%s takes no value.", option->name);
         return KW_CLI_ARGS_BAD;
     }
     if (!attached && args->at + 1 >= args->argc) {
-        kw_report_error("--%s takes a value: --%s %s", option->name, option->name, option->value);
+        kw_report_error("Option --%s requires a value: --%s %s.", option->name, option->name, option->value);
         return KW_CLI_ARGS_BAD;
     }
     args->value = attached ? name + len + 1 : args->argv[++args->at];
@@ -116,27 +116,13 @@ int kw_cli_args_next(struct kw_cli_args *args) {
     return word[1] == '-' ? option_take(args, word) : unknown_report(args, word, word + 1);
 }
 
-void kw_cli_args_option_print(const char *name, const char *value, const char *help) {
-    int width = printf("  --%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
-    while (*help != '\0') {
-        int len = (int)strcspn(help, "\n");
-        (void)printf("%*s%.*s\n", width < HELP_COLUMN ? HELP_COLUMN - width : 1, "", len, help);
-        help += len + (help[len] == '\n');
-        width = 0;
-    }
-}
-
-void kw_cli_args_options_print(const struct kw_cli_option *options, size_t count) {
-    for (size_t i = 0; i < count; i++) kw_cli_args_option_print(options[i].name, options[i].value, options[i].help);
-    kw_cli_args_option_print("help", NULL, "this text");
-}
-
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {
     char *end;
     errno = 0;
     unsigned long long number = strtoull(text, &end, 10);
     if (text[0] < '0' || text[0] > '9' || *end != '\0' || errno != 0 || number < low || number > high) {
-        kw_report_error("%s takes a number from %" PRIu64 " to %" PRIu64 ", not '%s'", name, low, high, text);
+        kw_report_error("Invalid value '%s': %s takes a number from %" PRIu64 " to %" PRIu64 ".", text, name, low,
+                        high);
         return false;
     }
     *value = number;
@@ -151,8 +137,9 @@ size_t kw_cli_args_action(const char *command, const char *word, const void *act
     }
     const char *near = kw_cli_args_nearest(word, actions, count, stride);
     if (near != NULL)
-        kw_report_error("there is no `%s %s`; did you mean `%s %s`?", command, word, command, near);
+        kw_report_error("Unknown action `%s %s`. Did you mean `%s %s`?", command, word, command, near);
     else
-        kw_report_error("there is no `%s %s`; see `keyway-cli %s --help`", command, word, command);
+        kw_report_error("Unknown action `%s %s`. Run `keyway-cli %s --help` to list the actions.", command, word,
+                        command);
     return count;
 }

@@ -14,7 +14,7 @@
 struct kw_cli_option {
     const char *name;  /* without its dashes */
     const char *value; /* what the value is called in the help; NULL: it takes none */
-    const char *help;  /* for people; may have several lines */
+    const char *help;  /* starts with a verb; wrapped when printed */
     int id;            /* what kw_cli_args_next returns for it; above KW_CLI_ARGS_LAST */
     unsigned mask;     /* which actions of the command know it; 0: all */
 };
@@ -26,7 +26,7 @@ enum { KW_CLI_ARGS_END, KW_CLI_ARGS_WORD, KW_CLI_ARGS_HELP, KW_CLI_ARGS_BAD, KW_
 struct kw_cli_args {
     int argc;
     char **argv;
-    const char *command; /* "local up", for messages */
+    const char *command; /* "local up": for messages, and the name of the help page */
     const struct kw_cli_option *options;
     size_t option_count;
     unsigned mask;     /* of the action at hand */
@@ -37,12 +37,6 @@ struct kw_cli_args {
 
 /* The next option or word. KW_CLI_ARGS_BAD was reported and ends in KW_EXIT_USAGE. */
 int kw_cli_args_next(struct kw_cli_args *args);
-
-/* Prints one option as a line of help. `value` may be NULL. */
-void kw_cli_args_option_print(const char *name, const char *value, const char *help);
-
-/* Prints the options of a table as a paragraph of help, --help at the end. */
-void kw_cli_args_options_print(const struct kw_cli_option *options, size_t count);
 
 /* A whole number within the bounds; reports under `name` ("--shards") and returns false otherwise. */
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value);

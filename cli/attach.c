@@ -13,6 +13,7 @@
 #include "base/error.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/meta.h"
 #include "cli/reply.h"
 #include "cli/report.h"
@@ -22,26 +23,9 @@ enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_REPLACE };
 
 static const struct kw_cli_option options[] = {
     KW_CLI_LOGIN_OPTION(OPT_USER),
-    {"replace", NULL, "in place of another cluster that is attached", OPT_REPLACE, 0},
+    {"replace", NULL, "Replace the cluster that is currently attached", OPT_REPLACE, 0},
     KW_CLI_META_OPTIONS,
 };
-
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli attach HOST:PORT [HOST:PORT ...] [OPTION ...]\n"
-        "\n"
-        "Adopts the Redis Cluster that HOST:PORT is a node of (of several addresses, the first that answers):\n"
-        "its nodes and slots become the map that proxies follow.\n"
-        "\n"
-        "From then on the metadata service decides who takes the place of a dead primary, and sets the nodes so\n"
-        "that they elect none themselves. With `failover no` in the configuration of the metadata nodes that\n"
-        "stays with the Redis nodes; `keyway-cli detach` gives it back to them.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    (void)fputs("\nThe metadata nodes log in with their own settings: cluster-username, cluster-password.\n", stdout);
-    return KW_EXIT_OK;
-}
 
 void kw_cli_attach_address(struct kw_cli_attach_request *request, const char *address) {
     kw_str_printf(&request->addresses, "%s%s", request->addresses.len > 0 ? "," : "", address);
@@ -56,7 +40,7 @@ static int parse(struct kw_cli_attach_request *request, int argc, char **argv, b
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&request->target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case KW_CLI_ARGS_WORD: kw_cli_attach_address(request, args.value); break;
         case OPT_USER: request->login.user = args.value; break;
         case OPT_REPLACE: request->replace = true; break;

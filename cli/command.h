@@ -4,7 +4,7 @@
 
 struct kw_cli_command {
     const char *name;
-    const char *summary; /* one line, for help */
+    const char *group; /* its heading in the top-level help; the rows of a group are adjacent */
     /* argv[0] is the command's own name. Returns an enum kw_exit. */
     int (*run)(int argc, char **argv);
 };

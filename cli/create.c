@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "cli/attach.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/link.h"
 #include "cli/node.h"
 #include "cli/report.h"
@@ -41,19 +42,6 @@ struct creation {
     unsigned count;
     uint64_t deadline_ms;
 };
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli create HOST:PORT [HOST:PORT ...] [OPTION ...]\n"
-                "\n"
-                "Makes a cluster of new, empty Redis nodes (`cluster-enabled yes`): each becomes a shard with an even\n"
-                "share of the slots, and the metadata service gets to know them. Replicas come afterwards, by\n"
-                "`keyway-cli node add`. Can be interrupted: the same command goes on where it was. For a cluster that\n"
-                "is there already it is `keyway-cli attach`.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- looking */
 
@@ -206,7 +194,7 @@ static int parse(struct creation *create, int argc, char **argv, bool *leave) {
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&create->attach.target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case KW_CLI_ARGS_WORD: kw_cli_attach_address(&create->attach, args.value); break;
         case OPT_USER: create->attach.login.user = args.value; break;
         default: return KW_EXIT_USAGE;

@@ -46,10 +46,6 @@ static void print(const redisReply *databases) {
 }
 
 int kw_cli_command_databases(int argc, char **argv) {
-    static const struct kw_cli_proxy_list command = {
-        "databases",
-        "Shows the keys of each database that has some, its shard, its share of that shard's keys,\n"
-        "and how many commands this proxy has served there.\n",
-        print};
+    static const struct kw_cli_proxy_list command = {"databases", print};
     return kw_cli_proxy_list(&command, argc, argv);
 }

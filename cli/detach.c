@@ -13,6 +13,7 @@
 #include "base/base.h"
 #include "cli/cluster.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/meta.h"
 #include "cli/redis_node.h"
 #include "cli/reply.h"
@@ -22,25 +23,14 @@ enum { OPT_YES = KW_CLI_META_OPT_LAST + 1, OPT_NODES, OPT_USER };
 enum { ANSWER_MS = 2000, SERVICE_MS = 1000 };
 
 static const struct kw_cli_option options[] = {
-    {"yes", NULL, "do not ask", OPT_YES, 0},
-    {"nodes", "HOST:PORT", "without the metadata service, when that is gone for good: any\nnode of the cluster",
+    {"yes", NULL, "Skip the confirmation prompt", OPT_YES, 0},
+    {"nodes", "HOST:PORT",
+     "Reconfigure the cluster directly, starting from this Redis node. Use this only if the metadata service is "
+     "permanently lost.",
      OPT_NODES, 0},
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
 };
-
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli detach [OPTION ...]\n"
-        "\n"
-        "The metadata service forgets the cluster that is attached; its nodes run on and keep their data.\n"
-        "Proxies go on with the nodes that they know, and with their own --cluster-nodes. From then on the Redis\n"
-        "nodes elect a new primary themselves when one dies.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 struct request {
     struct kw_cli_meta_target target;
@@ -57,7 +47,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&request->target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case OPT_YES: request->yes = true; break;
         case OPT_NODES: request->nodes = args.value; break;
         case OPT_USER: request->login.user = args.value; break;

@@ -12,27 +12,12 @@
 #include "base/alloc.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/status.h"
 
 static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS};
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli doctor [HOST:PORT] [OPTION ...]\n"
-                "\n"
-                "Looks at nodes, shards, slots, a sample of the keys, proxies and metadata nodes, and says what is\n"
-                "wrong, why it matters, and what to type. It only reads, for a few seconds. HOST:PORT is any Redis\n"
-                "node, for when there is no metadata service.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    (void)fputs(
-        "\nWhat CONFIG SET changes lasts until the node is restarted, unless CONFIG REWRITE follows.\n"
-        "Exit code: 0 nothing has to be mended (there may be advice), 3 something has (!), 1 nobody can be asked.\n",
-        stdout);
-    return KW_EXIT_OK;
-}
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
     return kw_cli_reply_text(doctor->infos[node]);
@@ -125,7 +110,7 @@ int kw_cli_command_doctor(int argc, char **argv) {
         .argc = argc, .argv = argv, .command = "doctor", .options = options, .option_count = KW_ARRAY_LEN(options)};
     int id, code = KW_EXIT_FAILED;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (!kw_cli_fleet_target_take(&target, id, args.value)) return KW_EXIT_USAGE;
     }
     if (kw_cli_fleet_open(&doctor.fleet, &target, "doctor")) {

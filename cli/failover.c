@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "cli/cluster.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/meta.h"
 #include "cli/reply.h"
@@ -21,9 +22,11 @@ enum { TIMEOUT_MS = 20000 };
 enum { OPT_TO = KW_CLI_META_OPT_LAST + 1, OPT_FORCE, OPT_JSON };
 
 static const struct kw_cli_option options[] = {
-    {"to", "NODE", "the replica that becomes the primary (default: the one that\nhas most)", OPT_TO, 0},
-    {"force", NULL, "at once, also where the primary does not answer: what its\nreplica lacks is lost", OPT_FORCE, 0},
-    {"json", NULL, "for programs", OPT_JSON, 0},
+    {"to", "NODE", "Promote this replica (default: the most up-to-date one)", OPT_TO, 0},
+    {"force", NULL,
+     "Promote immediately, even if the primary is unreachable. Writes that the replica has not received are lost.",
+     OPT_FORCE, 0},
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
     KW_CLI_META_OPTIONS,
 };
 
@@ -33,19 +36,6 @@ struct request {
     bool force, json;
 };
 
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli failover SHARD [OPTION ...]\n"
-        "\n"
-        "Gives a shard another primary, without an error to any client and without loss: writes wait for some\n"
-        "milliseconds. SHARD is the address or id of any of its nodes, or its number in `keyway-cli status`; a\n"
-        "replica named there is the one that becomes the primary. A dead primary is replaced without this.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
-
 static int parse(struct request *request, int argc, char **argv, bool *leave) {
     struct kw_cli_args args = {
         .argc = argc, .argv = argv, .command = "failover", .options = options, .option_count = KW_ARRAY_LEN(options)};
@@ -54,7 +44,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&request->target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case KW_CLI_ARGS_WORD:
             if (request->shard != NULL) {
                 kw_report_error("'%s' is one word too many; see `keyway-cli failover --help`", args.value);

@@ -13,6 +13,7 @@
 #include "cli/args.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/link.h"
 #include "cli/reply.h"
 #include "cli/report.h"
@@ -22,10 +23,13 @@ enum { LIST = 1, SET = 2, DEL = 4 };
 enum { OPT_PORT = KW_CLI_ARGS_LAST + 1, OPT_HOST, OPT_PASSWORD, OPT_FORCE };
 
 static const struct kw_cli_option options[] = {
-    {"host", "HOST", "of the proxy (default: 127.0.0.1)", OPT_HOST, 0},
-    {"port", "PORT", "of the proxy (default: 7379)", OPT_PORT, 0},
-    {"password", "PASSWORD", "requirepass of the proxy (default: KEYWAY_REQUIREPASS)", OPT_PASSWORD, 0},
-    {"force", NULL, "also where keys would not be found any more (set, del)", OPT_FORCE, SET | DEL},
+    {"host", "HOST", "Connect to the proxy on this host (default: 127.0.0.1)", OPT_HOST, 0},
+    {"port", "PORT", "Connect to the proxy on this port (default: 7379)", OPT_PORT, 0},
+    {"password", "PASSWORD",
+     "Log in to the proxy with this password. Other users can see it in the process list, so prefer "
+     "KEYWAY_REQUIREPASS.",
+     OPT_PASSWORD, 0},
+    {"force", NULL, "Apply the change even if it makes existing keys inaccessible", OPT_FORCE, SET | DEL},
 };
 
 struct call {
@@ -36,27 +40,6 @@ struct call {
     int count;
     bool force;
 };
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli families [list] [OPTION ...]\n"
-                "       keyway-cli families set NAME PATTERN [RULE ...] [OPTION ...]\n"
-                "       keyway-cli families set NAME preset PRESET [RULE ...] [OPTION ...]\n"
-                "       keyway-cli families del NAME [OPTION ...]\n"
-                "       keyway-cli families check [HOST:PORT] [OPTION ...]\n"
-                "\n"
-                "Keys of database 0 that belong together: `set limiter 'limiter:{*}:*'` keeps all keys of one limiter\n"
-                "on one shard. set and del change them at all proxies at one moment; they are refused while keys are\n"
-                "there that the application would not find any more. check looks for keys that break the rules, and\n"
-                "for slots that a family has overloaded; `check --help` says more.\n"
-                "\n"
-                "Rules: tag required, tag warn, stream-maxlen N, member-max BYTES, script-budget MS, durable N.\n"
-                "Presets: bullmq, bullmq-flows, rq, leaderboard, limiter, stream; `prefix TEXT` behind one where the\n"
-                "names begin in another way.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- list */
 
@@ -175,7 +158,7 @@ static int read_and_run(int argc, char **argv, unsigned action) {
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         bool good = true;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help_action(&args, argv[0]);
         case OPT_HOST: call.host = args.value; break;
         case OPT_PASSWORD: call.password = args.value; break;
         case OPT_FORCE: call.force = true; break;

@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "cli/families.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/keys.h"
 #include "cli/paragraph.h"
 #include "cli/reply.h"
@@ -24,8 +25,9 @@ enum { OPT_FAMILY = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE };
 enum { DEFAULT_SHARE = 10, SHOWN_BYTES = 80, SKEW_KEYS = 1000, SKEW_PERCENT = 20 };
 
 static const struct kw_cli_option options[] = {
-    {"family", "LINE", "judge by this one, too, as `family` in a configuration has it", OPT_FAMILY, 0},
-    {"share", "P", "percent of a node's time that this may take (default 10)", OPT_SHARE, 0},
+    {"family", "DEFINITION", "Also check this family, written as in the 'family' directive. Can be repeated.",
+     OPT_FAMILY, 0},
+    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", OPT_SHARE, 0},
     KW_CLI_FLEET_OPTIONS,
 };
 
@@ -50,22 +52,6 @@ struct check {
     unsigned long long *of_node;  /* own; keys of each */
     uint64_t share;
 };
-
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli families check [HOST:PORT] [OPTION ...]\n"
-        "\n"
-        "Goes over the keys of all shards, slowly enough for clients not to notice, and shows those that break\n"
-        "the rules of their family: without the hash tag that it asks for, or stored before there was the\n"
-        "family, so that no application finds them. It also shows slots that a family has overloaded.\n"
-        "HOST:PORT is any Redis node, for when there is no metadata service; then --family says what to judge\n"
-        "by, and may come several times. It also tells what a new family would find.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    (void)fputs("\nExit code: 0 all is well, 3 something is not, 1 not all shards could be asked.\n", stdout);
-    return KW_EXIT_OK;
-}
 
 /* ---- looking */
 
@@ -244,7 +230,7 @@ int kw_cli_families_check(int argc, char **argv) {
     int id;
     bool good = true;
     while (good && (id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == OPT_FAMILY)
             kw_str_printf(&check.lines, "%s%s", check.lines.len ? "\n" : "", args.value);
         else if (id == OPT_SHARE)

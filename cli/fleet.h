@@ -23,17 +23,12 @@ enum { KW_CLI_FLEET_OPT_USER = KW_CLI_META_OPT_LAST + 1, KW_CLI_FLEET_OPT_JSON, 
 
 /* Rows for the table of options of such a command. */
 #define KW_CLI_FLEET_OPTIONS                                                                                           \
-    {"json", NULL, "for programs", KW_CLI_FLEET_OPT_JSON, 0}, KW_CLI_LOGIN_OPTION(KW_CLI_FLEET_OPT_USER),              \
+    {"json", NULL, "Print output as JSON", KW_CLI_FLEET_OPT_JSON, 0}, KW_CLI_LOGIN_OPTION(KW_CLI_FLEET_OPT_USER),      \
         KW_CLI_META_OPTIONS
 
 /* One more row, for those that ask proxies, too. */
 #define KW_CLI_PROXY_OPTION(id, only)                                                                                  \
-    {                                                                                                                  \
-        "proxy", "HOST:PORT",                                                                                          \
-            "a proxy (default: all that the metadata service knows); its\npassword: KEYWAY_REQUIREPASS in the "        \
-            "environment",                                                                                             \
-            id, only                                                                                                   \
-    }
+    { "proxy", "HOST:PORT", "Query only this proxy (default: all proxies known to the metadata service)", id, only }
 
 struct kw_cli_fleet_node {
     const struct kw_topo_node *at; /* ref, of the topology */

@@ -31,8 +31,8 @@ static bool source_open(struct kw_import *import) {
     if (kw_cli_redis_node_kind(&node, &kind) != 0) return false;
     if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(&node), false;
     if (kind == KW_CLI_REDIS_CLUSTERED && options->source_count == 0) {
-        kw_report_error("%s is a node of a Redis Cluster: `keyway-cli attach %s` adopts it as it is; --cluster copies "
-                        "its keys",
+        kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
+                        "`keyway-cli attach %s` to use it without copying.",
                         options->source, options->source);
         return false;
     }
@@ -47,7 +47,8 @@ static bool source_open(struct kw_import *import) {
     if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %llu",
                              (unsigned long long)options->database))
         return true;
-    kw_report_error("%s: database %llu: %s", options->source, (unsigned long long)options->database, error);
+    kw_report_error("Cannot select database %llu on %s: %s", (unsigned long long)options->database, options->source,
+                    error);
     return false;
 }
 
@@ -61,14 +62,18 @@ static bool proxy_open(struct kw_import *import, bool fresh) {
     if (count > 0) kw_free(at);
     bool good = import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %llu",
                                                               (unsigned long long)options->into);
-    if (!good) kw_report_error("the proxy %s: %s", options->proxy, error);
+    if (!good)
+        kw_report_error("Cannot open database %llu on proxy %s: %s", (unsigned long long)options->into, options->proxy,
+                        error);
     if (!good || !fresh) return good;
     redisReply *size = kw_cli_link_command(import->proxy, "DBSIZE");
     long long keys = kw_cli_reply_int(size, -1);
     if (size != NULL) freeReplyObject(size);
     if (keys != 0)
-        kw_report_error("database %llu of the cluster has %lld keys: an import needs one that is empty (--into)",
-                        (unsigned long long)options->into, keys);
+        kw_report_error(
+            "Cannot import into database %llu because it is not empty (DBSIZE is %lld). Choose an empty database with "
+            "--into. To resume an earlier import, run the command in the same directory or pass --state.",
+            (unsigned long long)options->into, keys);
     return keys == 0;
 }
 
@@ -119,8 +124,9 @@ static void phase_go(struct kw_import *import) {
     redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
     const redisReply *names = kw_cli_list_at(reply, 1);
     if (names == NULL)
-        (void)snprintf(import->trouble, sizeof(import->trouble), "SCAN: %.200s",
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot scan the keys on %.100s: %.200s",
+                       link == import->proxy ? import->options->proxy : import->options->source,
+                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
     size_t total = kw_cli_list_len(names);
     for (size_t at = 0; at < total && import->trouble[0] == '\0';) {
         struct kw_import_key *page[KW_IMPORT_PAGE];
@@ -205,7 +211,8 @@ void kw_import_step(struct kw_import *import, unsigned idle_ms) {
 bool kw_import_begin(struct kw_import *import) {
     bool good = kw_import_feed_open(import);
     if (!good && import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble), "%s gives no replication stream",
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
                        import->options->source);
     if (good && import->again) phase_begin(import, KW_IMPORT_COPY);
     if (good) import->again = false;

@@ -87,7 +87,7 @@ struct kw_import {
     bool again; /* the source was flushed, or changes were missed: all phases have to be gone through once more */
 
     unsigned long long keys, seen, copied, refused; /* seen: of this phase */
-    char trouble[400];                              /* "" none; why it cannot go on */
+    char trouble[512];                              /* "" none; why it cannot go on */
     char refusal[400];                              /* the first key that the cluster does not take, and why */
 };
 

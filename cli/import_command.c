@@ -16,6 +16,7 @@
 #include "base/clock.h"
 #include "cli/args.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/import.h"
 #include "cli/import_switch.h"
 #include "cli/process.h"
@@ -47,18 +48,20 @@ enum {
 };
 
 static const struct kw_cli_option options_table[] = {
-    {"db", "N", "database of the source (default 0)", OPT_DB, 0},
-    {"into", "N", "database of the cluster, which must be empty (default: the same)", OPT_INTO, 0},
-    {"proxy", "HOST:PORT",
-     "a proxy of the cluster (default 127.0.0.1:7379); its password:\nKEYWAY_REQUIREPASS in the environment", OPT_PROXY,
+    {"db", "N", "Import this database of the source (default: 0)", OPT_DB, 0},
+    {"into", "N", "Write to this database, which must be empty (default: same as --db)", OPT_INTO, 0},
+    {"proxy", "HOST:PORT", "Write through this proxy (default: 127.0.0.1:7379)", OPT_PROXY, 0},
+    {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", OPT_CLUSTER, 0},
+    {"switch", NULL,
+     "Once in sync, pause writes, copy the last changes and make the source read-only. This blocks writes to ALL "
+     "databases on the source, not only the imported one.",
+     OPT_SWITCH, 0},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", OPT_NO_FOLLOW, 0},
+    {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", OPT_SHARE, 0},
+    {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE-DB in the current directory)", OPT_STATE,
      0},
-    {"cluster", NULL, "HOST:PORT is any node of a Redis Cluster: from all its primaries", OPT_CLUSTER, 0},
-    {"switch", NULL, "when all is there: end writing at the source", OPT_SWITCH, 0},
-    {"no-follow", NULL, "end when all is there; the same command goes on from there", OPT_NO_FOLLOW, 0},
-    {"share", "P", "percent of the source's time that copying may take (default 30)", OPT_SHARE, 0},
-    {"state", "FILE", "remembers how far it is (default: by the source's name, here)", OPT_STATE, 0},
-    {"json", NULL, "for programs", OPT_JSON, 0},
-    {"username", "U", "user at the source; its password: " KW_CLI_PASSWORD_ENV "\nin the environment", OPT_USER, 0},
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
+    {"username", "USER", "Log in to the source as this ACL user (default: the default user)", OPT_USER, 0},
 };
 
 /* All sources together. */
@@ -72,22 +75,11 @@ struct imports {
     unsigned long long phase_seen;
 };
 
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli import HOST:PORT [--db N] [OPTION ...]\n"
-        "       keyway-cli import HOST:PORT --cluster [OPTION ...]\n"
-        "\n"
-        "Brings the keys of a Redis, or of a whole Redis Cluster, into the cluster while its clients go on. First\n"
-        "all keys are copied, then whatever changes, and both sides are compared. Ctrl-C ends that; the same\n"
-        "command goes on. With --switch writes wait for a moment at the end, the rest is copied, and the old Redis\n"
-        "refuses writes from then on: point the clients to the proxy.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    return KW_EXIT_OK;
-}
-
 /* ---- telling */
+
+static const char *keys_noun(unsigned long long count) {
+    return count == 1 ? "key" : "keys";
+}
 
 static void sum(const struct imports *imports, struct kw_import *out, size_t *changed) {
     *out = (struct kw_import){.phase = KW_IMPORT_FOLLOW};
@@ -107,9 +99,9 @@ static void sum(const struct imports *imports, struct kw_import *out, size_t *ch
 }
 
 static void progress_print(struct imports *imports, bool terminal) {
-    static const char *const words[] = {[KW_IMPORT_COPY] = "copying",
-                                        [KW_IMPORT_SWEEP] = "looking for keys that are gone",
-                                        [KW_IMPORT_COMPARE] = "comparing"};
+    static const char *const words[] = {[KW_IMPORT_COPY] = "Copying",
+                                        [KW_IMPORT_SWEEP] = "Checking for deleted keys",
+                                        [KW_IMPORT_COMPARE] = "Comparing"};
     struct kw_import all;
     size_t changed;
     sum(imports, &all, &changed);
@@ -121,12 +113,12 @@ static void progress_print(struct imports *imports, bool terminal) {
     unsigned long long took_ms = kw_clock_ms() - imports->phase_ms, seen = all.seen - imports->phase_seen;
     if (terminal) (void)fputs("\r", stdout);
     if (all.phase == KW_IMPORT_FOLLOW)
-        (void)printf("following: %llu keys", all.keys);
+        (void)printf("Replicating changes: %llu %s", all.keys, keys_noun(all.keys));
     else
-        (void)printf("%s: %llu of %llu keys", words[all.phase], all.seen, all.keys);
-    (void)printf(", %zu changed", changed);
+        (void)printf("%s: %llu of %llu %s", words[all.phase], all.seen, all.keys, keys_noun(all.keys));
+    (void)printf(", %zu changed and queued", changed);
     if (all.phase != KW_IMPORT_FOLLOW && took_ms >= SAVE_MS && seen > 0 && all.keys > all.seen)
-        (void)printf("; %llu a second, about %llu s left", seen * 1000 / took_ms,
+        (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
                      took_ms * (all.keys - all.seen) / seen / 1000 + 1);
     (void)fputs(terminal ? "\033[K" : "\n", stdout);
     (void)fflush(stdout);
@@ -145,9 +137,11 @@ static bool complain(const struct kw_import *import, bool switched) {
     char shown[KW_IMPORT_SHOWN];
     if (import->trouble[0] != '\0') kw_report_error("%s", import->trouble);
     if (import->refused > 0)
-        kw_report_error("%llu keys were refused by the cluster, first %s", import->refused, import->refusal);
+        kw_report_error("The cluster rejected %llu %s, so the import is incomplete. The first was %s", import->refused,
+                        keys_noun(import->refused), import->refusal);
     if (!switched && import->doubts > 0 && import->suspects.first != NULL)
-        kw_report_error("%zu keys are different still, such as %s", import->suspects.table.count,
+        kw_report_error("The source and the cluster still differ in %zu %s, including %s.",
+                        import->suspects.table.count, keys_noun(import->suspects.table.count),
                         kw_import_key_show(import->suspects.first, shown));
     return import->trouble[0] != '\0' || import->refused > 0;
 }
@@ -167,11 +161,12 @@ static int tell(struct imports *imports, bool level, bool switched) {
         (void)printf("{\"keys\": %llu, \"copied\": %llu, \"refused\": %llu, \"complete\": %s, \"switched\": %s}\n",
                      all.keys, all.copied, all.refused, level ? "true" : "false", switched ? "true" : "false");
     else if (switched)
-        (void)printf("All %llu keys are in the cluster. Point the clients to the proxies, such as %s.\n", all.keys,
+        (void)printf("Imported %llu %s. Point your clients at a proxy, such as %s.\n", all.keys, keys_noun(all.keys),
                      options->proxy);
     else if (!stuck)
-        (void)printf("%s The same command goes on from here%s\n", level ? "All keys are there." : "It is not done yet.",
-                     level ? "; with --switch it ends writing at the source." : ".");
+        (void)puts(level ? "All keys have been copied. Run the same command again to copy later changes, or add "
+                           "--switch to cut over."
+                         : "The import is incomplete. Run the same command again to resume.");
     for (unsigned i = 0; switched && !options->json && i < imports->count; i++) kw_import_switch_tell(imports->all[i]);
     return level && !wrong && (switched || !options->finish) ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
@@ -277,7 +272,8 @@ static char **primaries_find(const struct kw_import_options *options, unsigned *
     for (unsigned i = 0; topology != NULL && i < topology->node_count; i++) {
         if (topology->nodes[i].slot_count > 0) found[(*count)++] = kw_strdup(topology->nodes[i].addr);
     }
-    if (topology != NULL && *count == 0) kw_report_error("%s knows of no node that has slots", options->source);
+    if (topology != NULL && *count == 0)
+        kw_report_error("Cannot import from %s: no node in its cluster has any slots.", options->source);
     kw_topology_unref(topology);
     kw_cli_redis_node_close(&node);
     return found;
@@ -329,7 +325,8 @@ static bool option_take(struct kw_import_options *options, int id, const char *v
     case OPT_NO_FOLLOW: options->no_follow = true; return true;
     case OPT_JSON: options->json = true; return true;
     case KW_CLI_ARGS_WORD:
-        if (options->source != NULL) kw_report_error("'%s' is one word too many", value);
+        if (options->source != NULL)
+            kw_report_error("Unexpected argument '%s'. Run `keyway-cli import --help` for usage.", value);
         if (options->source != NULL) return false;
         options->source = value;
         return true;
@@ -346,11 +343,11 @@ int kw_cli_command_import(int argc, char **argv) {
                                .option_count = KW_ARRAY_LEN(options_table)};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (!option_take(&options, id, args.value)) return KW_EXIT_USAGE;
     }
     if (options.source == NULL) {
-        kw_report_error("from where? It is `keyway-cli import HOST:PORT`");
+        kw_report_error("Missing source address. Run `keyway-cli import HOST:PORT`.");
         return KW_EXIT_USAGE;
     }
     if (!kw_cli_login_complete(&options.login)) return KW_EXIT_USAGE;

@@ -79,7 +79,7 @@ static redisReply *reply_of(struct kw_import *import, redisContext *link) {
     if (link->err == 0 && redisGetReply(link, &reply) == REDIS_OK && reply != NULL) return reply;
     if (import->trouble[0] == '\0')
         (void)snprintf(import->trouble, sizeof(import->trouble),
-                       "%s does not answer: %.128s. The same command goes on from here",
+                       "Lost the connection to %s (%.128s). Run the same command again to resume.",
                        link == import->source ? import->options->source : import->options->proxy, link->errstr);
     return NULL;
 }
@@ -104,10 +104,10 @@ static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
         if (strcmp(import->options->sources[i], address) == 0) return true;
     }
     if (import->trouble[0] == '\0')
-        (void)snprintf(
-            import->trouble, sizeof(import->trouble),
-            "%.100s is a primary of the source now, in place of %.100s or beside it. The same command goes on", address,
-            import->options->source);
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "The source cluster has changed: %.100s now serves slots that were on %.100s. Run the same "
+                       "command again to resume.",
+                       address, import->options->source);
     return true;
 }
 
@@ -133,10 +133,12 @@ static void result_take(struct kw_import *import, const struct kw_import_key *ke
         kw_import_owe(import, key);
     } else if (strstr(error, "payload version") != NULL) {
         (void)snprintf(import->trouble, sizeof(import->trouble),
-                       "the servers of the cluster are older than %s, and cannot read its values",
+                       "The cluster cannot read the data format of %s. Upgrade the cluster's Redis nodes to the "
+                       "source's version or later.",
                        import->options->source);
     } else if (strncmp(error, "OOM", 3) == 0 || strncmp(error, "NO", 2) == 0) {
-        (void)snprintf(import->trouble, sizeof(import->trouble), "the cluster takes no more keys: %.200s", error);
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "The import stopped because the cluster is rejecting writes: %.200s", error);
     } else if (import->refused++ == 0) {
         char shown[KW_IMPORT_SHOWN];
         (void)snprintf(import->refusal, sizeof(import->refusal), "%s: %.128s", kw_import_key_show(key, shown), error);
@@ -161,7 +163,7 @@ static void value_take(struct kw_import *import, const struct kw_import_key *key
         is_type(ttl, REDIS_REPLY_INTEGER) && (is_type(value, REDIS_REPLY_STRING) || is_type(value, REDIS_REPLY_NIL));
     bool elsewhere = !told && is_elsewhere(import, value);
     if (!told && !elsewhere && import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble), "%s does not give its keys away: %.150s",
+        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
                        import->options->source, is_type(value, REDIS_REPLY_ERROR) ? value->str : ttl->str);
     if (!told)
         (void)redisAppendCommand(import->proxy, "PING");

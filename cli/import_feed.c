@@ -85,7 +85,9 @@ static bool place_take(struct kw_import *import, redisContext *link) {
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
     bool good = answer_take(import, reply);
     if (!good && reply != NULL && reply->type == REDIS_REPLY_ERROR)
-        (void)snprintf(import->trouble, sizeof(import->trouble), "%s does not let this tool replicate: %.150s",
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot replicate from %s (%.150s). The import requires permission to run PSYNC and REPLCONF on "
+                       "the source.",
                        import->options->source, reply->str);
     if (known != NULL) freeReplyObject(known);
     if (reply != NULL) freeReplyObject(reply);

@@ -46,5 +46,7 @@ void kw_import_state_save(struct kw_import *import) {
                       doubts ? "0" : import->cursor);
     }
     if (file != NULL && fclose(file) == 0 && rename(fresh, import->state) == 0) return;
-    (void)snprintf(import->trouble, sizeof(import->trouble), "cannot write %.150s: %s", import->state, strerror(errno));
+    (void)snprintf(import->trouble, sizeof(import->trouble),
+                   "Cannot save progress to %.150s: %s. Pass --state with a writable path.", import->state,
+                   strerror(errno));
 }

@@ -34,7 +34,8 @@ bool kw_import_offset_ask(struct kw_import *import, unsigned long long *offset, 
 static bool differs(struct kw_import *import) {
     char shown[KW_IMPORT_SHOWN];
     (void)snprintf(import->trouble, sizeof(import->trouble),
-                   "%s is not the same in the cluster after it was copied again",
+                   "Cannot cut over: key %s still differs between the source and the cluster after being copied again. "
+                   "The source still accepts writes.",
                    kw_import_key_show(import->suspects.first, shown));
     return false;
 }
@@ -59,7 +60,8 @@ static void min_replicas_set(struct kw_import *import, long long number) {
     if (kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET min-replicas-to-write %lld", number))
         return;
     (void)snprintf(import->trouble, sizeof(import->trouble),
-                   "%s cannot be made to refuse writes (%.100s): end its clients yourself when all keys are there",
+                   "Cannot set 'min-replicas-to-write' on %s (%.100s). To cut over manually, stop the clients that "
+                   "write to it, then run the import with --no-follow instead of --switch.",
                    import->options->source, error);
 }
 
@@ -80,8 +82,8 @@ static bool all_copy(struct kw_import *import) {
     unsigned long long offset;
     if (!kw_import_offset_ask(import, &offset, &primary)) return false;
     if (!primary)
-        (void)snprintf(import->trouble, sizeof(import->trouble), "%s is a replica: import from its primary",
-                       import->options->source);
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot cut over: %s is a replica. Import from its primary instead.", import->options->source);
     return primary && rest_copy(import, offset, kw_clock_ms() + WAIT_MS);
 }
 
@@ -90,7 +92,9 @@ bool kw_import_switch(struct kw_import *import) {
     char error[128];
     uint64_t begun_ms = kw_clock_ms();
     if (!kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS)) {
-        (void)snprintf(import->trouble, sizeof(import->trouble), "%s cannot have writes wait: %.128s",
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot pause writes on %s (%.128s). To cut over manually, stop the clients that write to it, "
+                       "then run the import with --no-follow instead of --switch.",
                        import->options->source, error);
         return false;
     }
@@ -108,8 +112,8 @@ void kw_import_switch_back(struct kw_import *import) {
 
 void kw_import_switch_tell(const struct kw_import *import) {
     const char *source = import->options->source, *colon = strrchr(source, ':');
-    (void)printf("%s refuses writes now (-NOREPLICAS); they waited for %llu ms.\n"
-                 "To go back: redis-cli -h %.*s -p %s CONFIG SET min-replicas-to-write %lld\n",
-                 source, (unsigned long long)import->waited_ms, (int)(colon - source), source, colon + 1,
-                 import->min_replicas);
+    (void)printf(
+        "%s is now read-only: writes to all of its databases fail with NOREPLICAS. Writes were paused for %llums.\n"
+        "To undo this, run: redis-cli -h %.*s -p %s CONFIG SET min-replicas-to-write %lld\n",
+        source, (unsigned long long)import->waited_ms, (int)(colon - source), source, colon + 1, import->min_replicas);
 }

@@ -11,19 +11,18 @@
 
 #include "cli/args.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/link.h"
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "lua/library.h"
 
-#define PASSWORD_ENV "KEYWAY_REQUIREPASS"
-
 enum { TIMEOUT_MS = 10000, DEFAULT_PORT = 7379 };
 enum { OPT_HOST = KW_CLI_ARGS_LAST + 1, OPT_PORT };
 
 static const struct kw_cli_option options[] = {
-    {"host", "HOST", "of the proxy (default: 127.0.0.1)", OPT_HOST, 0},
-    {"port", "PORT", "of the proxy (default: 7379); its password: " PASSWORD_ENV "\nin the environment", OPT_PORT, 0},
+    {"host", "HOST", "Connect to the proxy on this host (default: 127.0.0.1)", OPT_HOST, 0},
+    {"port", "PORT", "Connect to the proxy on this port (default: 7379)", OPT_PORT, 0},
 };
 
 struct request {
@@ -85,27 +84,17 @@ static int list(redisContext *proxy) {
 static const struct action {
     const char *name;
     int (*run)(redisContext *proxy); /* NULL: print, which needs none */
-    const char *help;
 } actions[] = {
-    {"load", load, "load the functions at every shard, or replace them by those of this version"},
-    {"list", list, "show the functions that are loaded, with their keys and arguments"},
-    {"print", NULL, "print the text of the library, as FUNCTION LOAD takes it"},
+    {"load", load},
+    {"list", list},
+    {"print", NULL},
 };
 
 /* ---- the command line */
 
 static void usage_print(FILE *out) {
-    (void)fputs("usage: keyway-cli library load|list|print [OPTION ...]\n\n", out);
-    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
-        (void)fprintf(out, "  %-7s %s\n", actions[i].name, actions[i].help);
-    }
-}
-
-static int help(void) {
-    usage_print(stdout);
-    (void)fputc('\n', stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
+    struct kw_cli_args args = {.command = "library", .options = options, .option_count = KW_ARRAY_LEN(options)};
+    kw_cli_help_print(out, &args);
 }
 
 static const struct action *action_find(const char *name) {
@@ -116,12 +105,11 @@ static const struct action *action_find(const char *name) {
     return NULL;
 }
 
-/* What one option or word says. False: the command ends with the exit code *code. */
-static bool take(struct request *request, int id, const char *value, int *code) {
+/* What one option or word says. Returns false after reporting a usage error. */
+static bool take(struct request *request, int id, const char *value) {
     switch (id) {
     case OPT_HOST: request->host = value; return true;
     case OPT_PORT: return kw_cli_args_number("--port", value, 1, UINT16_MAX, &request->port);
-    case KW_CLI_ARGS_HELP: *code = help(); return false;
     case KW_CLI_ARGS_WORD:
         if (request->action == NULL) return (request->action = action_find(value)) != NULL;
         kw_report_error("'%s' is one word too many", value);
@@ -134,9 +122,11 @@ int kw_cli_command_library(int argc, char **argv) {
     struct request request = {.host = "127.0.0.1", .port = DEFAULT_PORT};
     struct kw_cli_args args = {
         .argc = argc, .argv = argv, .command = "library", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    int code = KW_EXIT_USAGE, id;
+    int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (!take(&request, id, args.value, &code)) return code;
+        if (id == KW_CLI_ARGS_HELP)
+            return kw_cli_help_action(&args, request.action != NULL ? request.action->name : NULL);
+        if (!take(&request, id, args.value)) return KW_EXIT_USAGE;
     }
     if (request.action == NULL) {
         usage_print(stderr);
@@ -148,7 +138,7 @@ int kw_cli_command_library(int argc, char **argv) {
     }
     redisContext *proxy = proxy_open(&request);
     if (proxy == NULL) return KW_EXIT_FAILED;
-    code = request.action->run(proxy);
+    int code = request.action->run(proxy);
     redisFree(proxy);
     return code;
 }

@@ -10,6 +10,7 @@
 #include "base/base.h"
 #include "cli/args.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/report.h"
 
 #define DEFAULT_DIR ".keyway/local"
@@ -30,48 +31,36 @@ enum {
 };
 
 static const struct kw_cli_option options_table[] = {
-    {"dir", "D", "folder of the cluster (default " DEFAULT_DIR ")", OPT_DIR, 0},
-    {"shards", "N", "up: primaries (default 3)", OPT_SHARDS, ON_UP},
-    {"replicas", "N", "up: replicas of each primary (default 1)", OPT_REPLICAS, ON_UP},
-    {"meta", "N", "up: metadata nodes, 0, 1, 3 or 5 (default 3)", OPT_META, ON_UP},
-    {"port", "P", "up: port of the proxy; 0 takes any free one (default 7379)", OPT_PORT, ON_UP},
-    {"server", "S", "up: server program, name or path (default redis-server)", OPT_SERVER, ON_UP},
-    {"timeout", "N", "up: seconds until it gives up (default 60)", OPT_TIMEOUT, ON_UP},
-    {"wipe", NULL, "down: remove the data as well", OPT_WIPE, ON_DOWN},
-    {"json", NULL, "status: for programs", OPT_JSON, ON_STATUS},
+    {"dir", "DIR", "Use the cluster in this directory (default: " DEFAULT_DIR ")", OPT_DIR, 0},
+    {"shards", "N", "Create N shards (default: 3)", OPT_SHARDS, ON_UP},
+    {"replicas", "N", "Create N replicas per shard (default: 1)", OPT_REPLICAS, ON_UP},
+    {"meta", "N", "Run N metadata nodes: 0, 1, 3 or 5 (default: 3)", OPT_META, ON_UP},
+    {"port", "PORT", "Run the proxy on this port, or on any free port if 0 (default: 7379)", OPT_PORT, ON_UP},
+    {"server", "PROGRAM", "Run this Redis or Valkey server, given by name or path (default: redis-server)", OPT_SERVER,
+     ON_UP},
+    {"timeout", "SECONDS", "Fail if startup takes longer than this (default: 60)", OPT_TIMEOUT, ON_UP},
+    {"wipe", NULL, "Also delete the cluster's data", OPT_WIPE, ON_DOWN},
+    {"json", NULL, "Print output as JSON", OPT_JSON, ON_STATUS},
 };
 
 static const struct action {
     const char *name;
     unsigned mask;
     int (*run)(const struct kw_cli_local_options *options);
-    const char *help;
 } actions[] = {
-    {"up", ON_UP, kw_cli_local_up,
-     "start shards, metadata nodes and a proxy on this machine, or resume those in the folder"},
-    {"down", ON_DOWN, kw_cli_local_down, "stop what `up` started; the data stays"},
-    {"status", ON_STATUS, kw_cli_local_status, "show its processes (exit code: 0 all well, 1 degraded, 3 not running)"},
+    {"up", ON_UP, kw_cli_local_up},
+    {"down", ON_DOWN, kw_cli_local_down},
+    {"status", ON_STATUS, kw_cli_local_status},
 };
 
 static void usage_print(FILE *out) {
-    (void)fputs("usage: keyway-cli local up|down|status [OPTION ...]\n\n", out);
-    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
-        (void)fprintf(out, "  %-7s %s\n", actions[i].name, actions[i].help);
-    }
+    struct kw_cli_args args = {
+        .command = "local", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
+    kw_cli_help_print(out, &args);
 }
 
 static int help(void) {
     usage_print(stdout);
-    (void)fputc('\n', stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    (void)fputs(
-        "\n"
-        "Several clusters can run side by side, each with a --dir and a --port of its own. The metadata nodes of\n"
-        "the one on port 7379 are on 7380 and above where these ports are free, those of the others on free ones.\n"
-        "Cluster clients (ioredis.Cluster, RedisCluster of redis-py) connect to the port that is 100 above the "
-        "proxy's,\n"
-        "7479, or to another free one: `up` and `status` say which.\n",
-        stdout);
     return KW_EXIT_OK;
 }
 
@@ -133,7 +122,7 @@ static bool options_parse(struct kw_cli_local_options *options, const struct act
     *code = KW_EXIT_USAGE;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (id == KW_CLI_ARGS_HELP) {
-            *code = help();
+            *code = kw_cli_help(&args);
             return false;
         }
         if (id == KW_CLI_ARGS_WORD) {

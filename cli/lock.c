@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/meta.h"
 #include "cli/process.h"
@@ -22,8 +23,9 @@ enum { OPT_JSON = KW_CLI_META_OPT_LAST + 1, OPT_OWNER };
 enum { ON_LIST = 1, ON_INFO = 2, ON_RELEASE = 4, ON_WATCH = 8 };
 
 static const struct kw_cli_option options_table[] = {
-    {"json", NULL, "for programs (list, info)", OPT_JSON, ON_LIST | ON_INFO},
-    {"owner", "O", "only what this owner holds or waits for (release)", OPT_OWNER, ON_RELEASE},
+    {"json", NULL, "Print output as JSON", OPT_JSON, ON_LIST | ON_INFO},
+    {"owner", "OWNER", "Release only this owner's hold on the lock, or remove it from the queue", OPT_OWNER,
+     ON_RELEASE},
     KW_CLI_META_OPTIONS,
 };
 
@@ -287,30 +289,25 @@ static int watch(struct kw_cli_meta_link *link, const struct options *options) {
 
 static const struct action {
     const char *name; /* first: kw_cli_args_nearest */
-    const char *words, *help;
+    const char *words;
     unsigned mask;
     bool named; /* takes the name of a lock */
     int (*run)(struct kw_cli_meta_link *link, const struct options *options);
 } actions[] = {
-    {"list", "", "all locks that are held or waited for", ON_LIST, false, list},
-    {"info", "NAME", "who holds a lock, with which token, and who waits", ON_INFO, true, info},
-    {"release", "NAME", "take a lock away from whoever holds it; the next one gets it", ON_RELEASE, true, release},
-    {"watch", "NAME", "print a line whenever it changes hands", ON_WATCH, true, watch},
+    {"list", "", ON_LIST, false, list},
+    {"info", "NAME", ON_INFO, true, info},
+    {"release", "NAME", ON_RELEASE, true, release},
+    {"watch", "NAME", ON_WATCH, true, watch},
 };
 
 static void usage_print(FILE *out) {
-    (void)fputs("usage: keyway-cli lock SUBCOMMAND [NAME] [OPTION ...]\n\n", out);
-    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
-        (void)fprintf(out, "  %-7s %-5s  %s\n", actions[i].name, actions[i].words, actions[i].help);
-    }
-    (void)fputs("\nWho loses a lock to `release` is not told, and may go on writing: see \"Rules to rely on\" in "
-                "docs/develop/locks.md.\n\n",
-                out);
+    struct kw_cli_args args = {
+        .command = "lock", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
+    kw_cli_help_print(out, &args);
 }
 
 static int help(void) {
     usage_print(stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
     return KW_EXIT_OK;
 }
 
@@ -330,7 +327,7 @@ static int parse(struct options *options, const struct action *action, int argc,
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&options->target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case KW_CLI_ARGS_WORD:
             options->name = args.value;
             words++;

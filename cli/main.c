@@ -10,37 +10,46 @@
 #include "cli/args.h"
 #include "cli/command.h"
 #include "cli/completion.h"
+#include "cli/help.h"
 #include "cli/report.h"
 #include "cli/tls.h"
 
 static int completion(int argc, char **argv);
 
+enum { COMMAND_COLUMN = 14 };
+
+#define GROUP_INSPECT  "Inspect"
+#define GROUP_CLUSTER  "Manage the cluster"
+#define GROUP_FEATURES "Manage application features"
+#define GROUP_DATA     "Migrate and back up"
+#define GROUP_TOOLS    "Development and tools"
+
 static const struct kw_cli_command commands[] = {
-    {"local", "start, stop and look at a whole cluster on this machine", kw_cli_command_local},
-    {"status", "what the metadata service knows: shards, nodes, proxies, leader", kw_cli_command_status},
-    {"doctor", "what is wrong with the whole, why it matters, what to type", kw_cli_command_doctor},
-    {"slots", "the map by shard, and the slots with most keys", kw_cli_command_slots},
-    {"top", "live: commands a second and their latency, by shard, command and proxy", kw_cli_command_top},
-    {"bigkeys", "the largest keys", kw_cli_command_bigkeys},
-    {"hotkeys", "the keys that are used most", kw_cli_command_hotkeys},
-    {"import", "bring the keys of a live Redis into the cluster", kw_cli_command_import},
-    {"create", "make a cluster of new, empty Redis nodes", kw_cli_command_create},
-    {"attach", "adopt an existing Redis Cluster", kw_cli_command_attach},
-    {"detach", "let it go again; it runs on", kw_cli_command_detach},
-    {"failover", "give a shard another primary", kw_cli_command_failover},
-    {"node", "add a replica to a shard, or remove one", kw_cli_command_node},
-    {"shard", "add a shard, remove one, list them", kw_cli_command_shard},
-    {"reshard", "move slots from one shard to another", kw_cli_command_reshard},
-    {"rebalance", "give every shard as many slots as the others", kw_cli_command_rebalance},
-    {"ops", "what is running: failovers, and slots that move", kw_cli_command_ops},
-    {"snapshot", "save all shards as they are at one moment", kw_cli_command_snapshot},
-    {"lock", "the locks: who holds them, who waits, take one away", kw_cli_command_lock},
-    {"databases", "where the databases are, and how large", kw_cli_command_databases},
-    {"advice", "which keys keep meeting over slots, and what would make it free", kw_cli_command_advice},
-    {"families", "keys that belong together: list, set, delete, check them", kw_cli_command_families},
-    {"library", "the bundled functions: load them, list them", kw_cli_command_library},
-    {"meta", "the metadata nodes: list, add, remove, transfer, backup, restore", kw_cli_command_meta},
-    {"completion", "what bash needs to complete all this", completion},
+    {"status", GROUP_INSPECT, kw_cli_command_status},
+    {"doctor", GROUP_INSPECT, kw_cli_command_doctor},
+    {"top", GROUP_INSPECT, kw_cli_command_top},
+    {"slots", GROUP_INSPECT, kw_cli_command_slots},
+    {"bigkeys", GROUP_INSPECT, kw_cli_command_bigkeys},
+    {"hotkeys", GROUP_INSPECT, kw_cli_command_hotkeys},
+    {"databases", GROUP_INSPECT, kw_cli_command_databases},
+    {"advice", GROUP_INSPECT, kw_cli_command_advice},
+    {"create", GROUP_CLUSTER, kw_cli_command_create},
+    {"attach", GROUP_CLUSTER, kw_cli_command_attach},
+    {"detach", GROUP_CLUSTER, kw_cli_command_detach},
+    {"failover", GROUP_CLUSTER, kw_cli_command_failover},
+    {"node", GROUP_CLUSTER, kw_cli_command_node},
+    {"shard", GROUP_CLUSTER, kw_cli_command_shard},
+    {"reshard", GROUP_CLUSTER, kw_cli_command_reshard},
+    {"rebalance", GROUP_CLUSTER, kw_cli_command_rebalance},
+    {"ops", GROUP_CLUSTER, kw_cli_command_ops},
+    {"meta", GROUP_CLUSTER, kw_cli_command_meta},
+    {"families", GROUP_FEATURES, kw_cli_command_families},
+    {"lock", GROUP_FEATURES, kw_cli_command_lock},
+    {"library", GROUP_FEATURES, kw_cli_command_library},
+    {"import", GROUP_DATA, kw_cli_command_import},
+    {"snapshot", GROUP_DATA, kw_cli_command_snapshot},
+    {"local", GROUP_TOOLS, kw_cli_command_local},
+    {"completion", GROUP_TOOLS, completion},
 };
 
 static int completion(int argc, char **argv) {
@@ -48,12 +57,35 @@ static int completion(int argc, char **argv) {
 }
 
 static void usage_print(FILE *out) {
-    (void)fprintf(out, "usage: keyway-cli COMMAND [ARGUMENT ...]\n\n");
+    (void)fputs("Inspect and manage a Keyway cluster.\n\n"
+                "Usage:\n"
+                "  keyway-cli COMMAND [ARGUMENT ...] [options]\n",
+                out);
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
-        (void)fprintf(out, "  %-10s %s\n", commands[i].name, commands[i].summary);
+        const struct kw_cli_help_page *page = kw_cli_help_find(commands[i].name);
+        KW_ASSERT(page != NULL);
+        if (i == 0 || strcmp(commands[i].group, commands[i - 1].group) != 0)
+            (void)fprintf(out, "\n%s:\n", commands[i].group);
+        kw_cli_help_row(out, page->name, COMMAND_COLUMN, page->summary);
     }
-    (void)fprintf(out, "  %-10s %s\n\n", "help", "this text, or that of a command");
-    (void)fprintf(out, "`keyway-cli COMMAND --help` says more; `keyway-cli --version` prints the version.\n");
+    kw_cli_help_row(out, "help", COMMAND_COLUMN, "Show this help, or the help for a command");
+    (void)fputs("\nRun `keyway-cli COMMAND --help` for a command's options and examples.\n", out);
+}
+
+static void overview_print(void) {
+    usage_print(stdout);
+    (void)fputs("\nExamples:\n"
+                "  # Start a development cluster and check its health\n"
+                "  keyway-cli local up\n"
+                "  keyway-cli status\n\n"
+                "  # Diagnose a remote cluster\n"
+                "  keyway-cli doctor --meta 10.0.0.1:7380 --secret-file secret.txt\n\n"
+                "Options:\n",
+                stdout);
+    kw_cli_help_option(stdout, "version", NULL, "Print the version");
+    kw_cli_help_option(stdout, "help", NULL, "Show this help");
+    kw_cli_tls_help();
+    kw_cli_help_environment(stdout);
 }
 
 static const struct kw_cli_command *command_find(const char *name) {
@@ -62,18 +94,15 @@ static const struct kw_cli_command *command_find(const char *name) {
     }
     const char *near = kw_cli_args_nearest(name, commands, KW_ARRAY_LEN(commands), sizeof(commands[0]));
     if (near != NULL)
-        kw_report_error("there is no command '%s'; did you mean '%s'?", name, near);
+        kw_report_error("Unknown command '%s'. Did you mean '%s'?", name, near);
     else
-        kw_report_error("there is no command '%s'; see `keyway-cli help`", name);
+        kw_report_error("Unknown command '%s'. Run `keyway-cli help` to list the commands.", name);
     return NULL;
 }
 
 static int help(const char *name) {
     if (name == NULL) {
-        usage_print(stdout);
-        (void)puts(
-            "\nAt a proxy it logs in with KEYWAY_REQUIREPASS, or as KEYWAY_PROXY_USER with KEYWAY_PROXY_PASSWORD.");
-        kw_cli_tls_help();
+        overview_print();
         return KW_EXIT_OK;
     }
     const struct kw_cli_command *command = command_find(name);
@@ -101,7 +130,8 @@ int main(int argc, char **argv) {
     if (command == NULL) return KW_EXIT_USAGE;
     bool local = command->run == kw_cli_command_local;
     if (local && argc < given) {
-        kw_report_error("a local cluster is on loopback and speaks no TLS; see docs/security/tls.md");
+        kw_report_error("Local clusters do not support TLS. Remove the TLS options, or see docs/security/tls.md to set "
+                        "up a cluster with TLS.");
         return KW_EXIT_USAGE;
     }
     if (!local && !kw_cli_tls_start()) return KW_EXIT_USAGE;

@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/report.h"
 
 /* By default longer than a node that is added may take to come (raft/store: 30 s), so that its own answer is heard. */
@@ -20,48 +21,34 @@ enum { ON_LIST = 1, ON_CHANGE = 2, ON_BACKUP = 4 };
 
 static const struct kw_cli_option options_table[] = {
     KW_CLI_META_OPTIONS,
-    {"timeout", "N", "seconds until it gives up (default 45)", OPT_TIMEOUT, 0},
-    {"force", NULL, "overwrite the file (backup)", OPT_FORCE, ON_BACKUP},
-    {"json", NULL, "for programs (list)", OPT_JSON, ON_LIST},
+    {"timeout", "SECONDS", "Fail if the action takes longer than this (default: 45)", OPT_TIMEOUT, 0},
+    {"force", NULL, "Overwrite FILE if it exists", OPT_FORCE, ON_BACKUP},
+    {"json", NULL, "Print output as JSON", OPT_JSON, ON_LIST},
 };
 
 static const struct action {
     const char *name; /* first: kw_cli_args_nearest */
     const char *words;
-    const char *help;
     unsigned mask;
     unsigned words_min, words_max;
     int (*run)(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options);
 } actions[] = {
-    {"list", "", "the members, their leader, how far each is", ON_LIST, 0, 0, kw_cli_meta_list},
-    {"add", "ID HOST:PORT[:RAFTPORT]",
-     "make a voter of a node that was started with `join yes`;\na new or wiped data folder takes an ID never used "
-     "before",
-     ON_CHANGE, 2, 2, kw_cli_meta_add},
-    {"remove", "ID", "take a member out; its ID is never used again", ON_CHANGE, 1, 1, kw_cli_meta_remove},
-    {"transfer", "[ID]", "have another member lead (this one, or any)", ON_CHANGE, 0, 1, kw_cli_meta_transfer},
-    {"backup", "FILE", "write all that the service holds to FILE", ON_BACKUP, 1, 1, kw_cli_meta_backup},
-    {"restore", "FILE", "give a new, empty service what a backup holds", ON_CHANGE, 1, 1, kw_cli_meta_restore},
+    {"list", "", ON_LIST, 0, 0, kw_cli_meta_list},
+    {"add", "ID HOST:PORT[:RAFTPORT]", ON_CHANGE, 2, 2, kw_cli_meta_add},
+    {"remove", "ID", ON_CHANGE, 1, 1, kw_cli_meta_remove},
+    {"transfer", "[ID]", ON_CHANGE, 0, 1, kw_cli_meta_transfer},
+    {"backup", "FILE", ON_BACKUP, 1, 1, kw_cli_meta_backup},
+    {"restore", "FILE", ON_CHANGE, 1, 1, kw_cli_meta_restore},
 };
 
 static void usage_print(FILE *out) {
-    (void)fputs("usage: keyway-cli meta SUBCOMMAND [ARGUMENT ...] [OPTION ...]\n\n", out);
-    for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
-        const char *help = actions[i].help;
-        char left[48];
-        (void)snprintf(left, sizeof(left), "%s %s", actions[i].name, actions[i].words);
-        for (int len; *help != '\0'; help += len + (help[len] == '\n')) {
-            len = (int)strcspn(help, "\n");
-            (void)fprintf(out, "  %-29s %.*s\n", left, len, help);
-            left[0] = '\0';
-        }
-    }
-    (void)fputc('\n', out);
+    struct kw_cli_args args = {
+        .command = "meta", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
+    kw_cli_help_print(out, &args);
 }
 
 static int help(void) {
     usage_print(stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
     return KW_EXIT_OK;
 }
 
@@ -97,7 +84,7 @@ static int parse(struct kw_cli_meta_options *options, const struct action *actio
     int id;
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == KW_CLI_ARGS_WORD) {
             if (options->word_count == action->words_max) return words_wrong(action);
             options->words[options->word_count++] = args.value;

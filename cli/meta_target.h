@@ -29,13 +29,13 @@ enum { KW_CLI_META_OPT_META = KW_CLI_ARGS_LAST + 1, KW_CLI_META_OPT_SECRET, KW_C
 /* Rows for the table of a command that talks to metadata nodes. */
 #define KW_CLI_META_OPTIONS                                                                                            \
     {"meta", "HOST:PORT,...",                                                                                          \
-     "metadata nodes; one that answers is enough (default: those of\n"                                                 \
-     "the local cluster in this folder, else 127.0.0.1:7380)",                                                         \
+     "Connect to these metadata nodes; one is enough (default: the local cluster in the current directory, or "        \
+     "127.0.0.1:7380)",                                                                                                \
      KW_CLI_META_OPT_META, 0},                                                                                         \
-        {"secret-file", "FILE", "file with their secret (or the environment: KEYWAY_SECRET)", KW_CLI_META_OPT_SECRET,  \
+        {"secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_SECRET", KW_CLI_META_OPT_SECRET, \
          0},                                                                                                           \
     {                                                                                                                  \
-        "dir", "D", "folder of a local cluster: take its nodes and its secret", KW_CLI_META_OPT_DIR, 0                 \
+        "dir", "DIR", "Use the metadata nodes and secret of the local cluster in DIR", KW_CLI_META_OPT_DIR, 0          \
     }
 
 /* Takes one of these options. False when `id` is none of them. */

@@ -32,16 +32,18 @@ enum {
     KW_CLI_MOVES_OPT_LAST
 };
 
+/* The help text of --large. */
+#define KW_CLI_MOVES_LARGE_HELP                                                                                        \
+    "Also migrate slots that may delay clients: those with a large numbered database, or with a key that would block " \
+    "a node for longer than 'move-max-block-ms'"
+
 /* Rows for the table of options of such a command. */
 #define KW_CLI_MOVES_OPTIONS                                                                                           \
-    {"dry-run", NULL, "only show which slots would move", KW_CLI_MOVES_OPT_DRY_RUN, 0},                                \
-        {"large", NULL,                                                                                                \
-         "also what clients notice: slots of numbered databases, and\nkeys that block a node for longer than "         \
-         "move-max-block-ms",                                                                                          \
-         KW_CLI_MOVES_OPT_LARGE, 0},                                                                                   \
-        {"yes", NULL, "do not ask on a terminal whether the plan is right", KW_CLI_MOVES_OPT_YES, 0},                  \
-        {"no-watch", NULL, "do not wait for the end", KW_CLI_MOVES_OPT_NO_WATCH, 0}, {                                 \
-        "json", NULL, "for programs", KW_CLI_MOVES_OPT_JSON, 0                                                         \
+    {"dry-run", NULL, "Print the plan without migrating any slots", KW_CLI_MOVES_OPT_DRY_RUN, 0},                      \
+        {"large", NULL, KW_CLI_MOVES_LARGE_HELP, KW_CLI_MOVES_OPT_LARGE, 0},                                           \
+        {"yes", NULL, "Skip the confirmation prompt", KW_CLI_MOVES_OPT_YES, 0},                                        \
+        {"no-watch", NULL, "Exit as soon as the migration has started", KW_CLI_MOVES_OPT_NO_WATCH, 0}, {               \
+        "json", NULL, "Print output as JSON, and skip the confirmation prompt", KW_CLI_MOVES_OPT_JSON, 0               \
     }
 
 /* Takes one of these options. False when `id` is none of them. */

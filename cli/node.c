@@ -7,6 +7,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/meta.h"
 #include "cli/process.h"
 #include "cli/report.h"
@@ -16,9 +17,9 @@ enum { OPT_REPLICA_OF = KW_CLI_META_OPT_LAST + 1, OPT_USER, OPT_TIMEOUT, OPT_YES
 enum { ON_ADD = 1, ON_REMOVE = 2 };
 
 static const struct kw_cli_option options_table[] = {
-    {"replica-of", "NODE", "any node of the shard (add)", OPT_REPLICA_OF, ON_ADD},
-    {"yes", NULL, "also the last replica of a shard (remove)", OPT_YES, ON_REMOVE},
-    {"timeout", "N", "seconds until it stops waiting (default 600)", OPT_TIMEOUT, 0},
+    {"replica-of", "NODE", "Replicate the shard that NODE belongs to (required)", OPT_REPLICA_OF, ON_ADD},
+    {"yes", NULL, "Remove the node even if it is the shard's last replica", OPT_YES, ON_REMOVE},
+    {"timeout", "SECONDS", "Stop waiting after this long (default: 600)", OPT_TIMEOUT, 0},
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
 };
@@ -34,21 +35,13 @@ static const struct action {
 };
 
 static void usage_print(FILE *out) {
-    (void)fputs(
-        "usage: keyway-cli node add HOST:PORT --replica-of NODE [OPTION ...]\n"
-        "       keyway-cli node remove HOST:PORT [OPTION ...]\n"
-        "\n"
-        "add makes a new, empty Redis node (`cluster-enabled yes`) a replica of a shard, and waits until it has\n"
-        "all data. remove takes a replica out of the cluster; it is empty afterwards. Either can be interrupted:\n"
-        "the same command goes on where it was. Nodes are named by address, by id, or a shard by its number in\n"
-        "`keyway-cli status`.\n"
-        "\n",
-        out);
+    struct kw_cli_args args = {
+        .command = "node", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
+    kw_cli_help_print(out, &args);
 }
 
 static int help(void) {
     usage_print(stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
     return KW_EXIT_OK;
 }
 
@@ -81,7 +74,7 @@ static int parse(struct kw_cli_node_options *options, const struct action *actio
     unsigned words = 0;
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == KW_CLI_ARGS_WORD) {
             options->address = args.value;
             words++;

@@ -6,6 +6,7 @@
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/meta.h"
 #include "cli/moves.h"
@@ -15,7 +16,7 @@
 enum { OPT_JSON = KW_CLI_META_OPT_LAST + 1 };
 
 static const struct kw_cli_option options_table[] = {
-    {"json", NULL, "for programs", OPT_JSON, 0},
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
     KW_CLI_META_OPTIONS,
 };
 
@@ -100,18 +101,6 @@ static const struct action {
     int (*run)(struct kw_cli_meta_link *link, const struct request *request);
 } actions[] = {{"list", list}, {"watch", watch}, {"pause", halt}, {"resume", go_on}, {"cancel", cancel}};
 
-static int help(void) {
-    (void)fputs("usage: keyway-cli ops [list|watch|pause|resume|cancel] [OPTION ...]\n"
-                "\n"
-                "list shows what runs: failovers, and slots that move. watch follows slots that move until they have.\n"
-                "pause halts them until resume, such as over the busy hours. cancel ends the move; slots that\n"
-                "have moved stay where they are now.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    return KW_EXIT_OK;
-}
-
 static const struct action *action_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
         if (strcmp(actions[i].name, name) == 0) return &actions[i];
@@ -123,6 +112,7 @@ static const struct action *action_find(const char *name) {
 int kw_cli_command_ops(int argc, char **argv) {
     struct request request = {0};
     const struct action *action = &actions[0];
+    const char *named = NULL;
     struct kw_cli_args args = {.argc = argc,
                                .argv = argv,
                                .command = "ops",
@@ -130,9 +120,10 @@ int kw_cli_command_ops(int argc, char **argv) {
                                .option_count = KW_ARRAY_LEN(options_table)};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help_action(&args, named);
         if (id == KW_CLI_ARGS_WORD) {
-            action = action_find(args.value);
+            named = args.value;
+            action = action_find(named);
             if (action == NULL) return KW_EXIT_USAGE;
         } else if (id == OPT_JSON) {
             request.json = true;

@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "cli/args.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/link.h"
 #include "cli/report.h"
@@ -16,10 +17,13 @@ enum { TIMEOUT_MS = 5000, DEFAULT_PORT = 7379 };
 enum { OPT_PORT = KW_CLI_ARGS_LAST + 1, OPT_HOST, OPT_PASSWORD, OPT_JSON };
 
 static const struct kw_cli_option options[] = {
-    {"host", "HOST", "of the proxy (default: 127.0.0.1)", OPT_HOST, 0},
-    {"port", "PORT", "of the proxy (default: 7379)", OPT_PORT, 0},
-    {"password", "PASSWORD", "requirepass of the proxy (default: KEYWAY_REQUIREPASS)", OPT_PASSWORD, 0},
-    {"json", NULL, "print JSON, for programs", OPT_JSON, 0},
+    {"host", "HOST", "Connect to the proxy on this host (default: 127.0.0.1)", OPT_HOST, 0},
+    {"port", "PORT", "Connect to the proxy on this port (default: 7379)", OPT_PORT, 0},
+    {"password", "PASSWORD",
+     "Log in to the proxy with this password. Other users can see it in the process list, so prefer "
+     "KEYWAY_REQUIREPASS.",
+     OPT_PASSWORD, 0},
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
 };
 
 struct proxy {
@@ -27,12 +31,6 @@ struct proxy {
     uint64_t port;
     bool json;
 };
-
-static int help(const struct kw_cli_proxy_list *command) {
-    printf("usage: keyway-cli %s [OPTION ...]\n\n%s\n", command->name, command->help);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 static int ask(const struct kw_cli_proxy_list *command, const struct proxy *proxy) {
     char error[256];
@@ -70,7 +68,7 @@ int kw_cli_proxy_list(const struct kw_cli_proxy_list *command, int argc, char **
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help(command);
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case OPT_JSON: proxy.json = true; break;
         case OPT_HOST: proxy.host = args.value; break;
         case OPT_PASSWORD: proxy.password = args.value; break;

@@ -6,7 +6,6 @@
 
 struct kw_cli_proxy_list {
     const char *name; /* of the command, and of the subcommand of KEYWAY */
-    const char *help; /* whole lines */
     void (*print)(const redisReply *list);
 };
 

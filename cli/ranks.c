@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/hot.h"
 #include "cli/info.h"
 #include "cli/json.h"
@@ -27,11 +28,13 @@ enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE, OPT_SAMPLE, OPT_REPLICAS,
 enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
 
 static const struct kw_cli_option options[] = {
-    {"top", "N", "how many keys to show (default 20)", OPT_TOP, 0},
-    {"share", "P", "percent of a node's time that this may take (default 10)", OPT_SHARE, 0},
-    {"sample", "N", "look at so many keys of each shard (default: all)", OPT_SAMPLE, 0},
-    {"replicas", NULL, "ask replicas: where proxies read from them (hotkeys)", OPT_REPLICAS, HOT},
-    {"lfu", NULL, "ask the nodes, whatever the proxies know (hotkeys)", OPT_LFU, HOT},
+    {"top", "N", "Show N keys (default: 20)", OPT_TOP, 0},
+    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", OPT_SHARE, 0},
+    {"sample", "N", "Scan only about N keys per shard (default: all keys)", OPT_SAMPLE, 0},
+    {"replicas", NULL,
+     "Read the LFU counters of replicas instead of primaries. Use this if the proxies read from replicas.",
+     OPT_REPLICAS, HOT},
+    {"lfu", NULL, "Use the LFU counters even if the proxies have samples", OPT_LFU, HOT},
     KW_CLI_PROXY_OPTION(OPT_PROXY, HOT),
     KW_CLI_FLEET_OPTIONS,
 };
@@ -57,27 +60,6 @@ struct ranks {
     uint64_t begun_ms, told_ms;
     bool terminal;
 };
-
-static int help(unsigned which) {
-    (void)fputs(
-        which == BIG
-            ? "usage: keyway-cli bigkeys [HOST:PORT] [OPTION ...]\n"
-              "\n"
-              "Shows the keys that take most memory. It goes over all of them, slowly enough for clients not to\n"
-              "notice, and at a replica where the shard has one. Ctrl-C shows what was found so far. HOST:PORT is\n"
-              "any Redis node, for when there is no metadata service.\n"
-              "\n"
-            : "usage: keyway-cli hotkeys [HOST:PORT] [OPTION ...]\n"
-              "\n"
-              "Shows the keys that were used most in the last minute, by the samples that the proxies take. Where\n"
-              "they have none it goes over the counters that the Redis nodes keep under a policy such as\n"
-              "`maxmemory-policy allkeys-lfu`; USE is a logarithm then, from 0 to 255. HOST:PORT is any Redis node,\n"
-              "for when there is no metadata service.\n"
-              "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- going over the keys */
 
@@ -346,7 +328,7 @@ static int run(unsigned which, int argc, char **argv) {
                                .mask = which};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help(which);
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (!option_take(&ranks, &target, id, args.value)) return KW_EXIT_USAGE;
     }
     int code = kw_cli_fleet_open(&ranks.fleet, &target, name) ? look(&ranks) : KW_EXIT_FAILED;

@@ -11,6 +11,7 @@
 #include "cli/command.h"
 #include "cli/fleet.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/meta.h"
 #include "cli/moves.h"
 #include "cli/reply.h"
@@ -22,9 +23,9 @@ enum { OPT_BY = KW_CLI_MOVES_OPT_LAST + 1, OPT_WEIGHTS, OPT_USER };
 enum { WEIGHTS_MAX = 256, LEG_WORDS = 6 };
 
 static const struct kw_cli_option options_table[] = {
-    {"by", "WHAT", "what is to be even: slots (default), keys, bytes or load", OPT_BY, 0},
-    {"weights", "SHARD=N,...", "shares that are not even: a shard with 2 gets twice as much as\none that is not named",
-     OPT_WEIGHTS, 0},
+    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", OPT_BY, 0},
+    {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)", OPT_WEIGHTS,
+     0},
     KW_CLI_MOVES_OPTIONS,
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
@@ -54,18 +55,6 @@ struct request {
     struct weight weights[WEIGHTS_MAX];
     unsigned weight_count;
 };
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli rebalance [--by slots|keys|bytes|load] [--weights SHARD=N,...] [OPTION ...]\n"
-                "\n"
-                "Gives every shard as much as the others, with as few moves as possible. Clients are served\n"
-                "meanwhile. Bytes are estimated from ten keys of each slot; load is the processor time of the next\n"
-                "three seconds. A shard is named by its number in `keyway-cli status`, or by any of its nodes.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    return KW_EXIT_OK;
-}
 
 /* ---- the command line */
 
@@ -107,7 +96,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     int id;
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == KW_CLI_ARGS_WORD) kw_report_error("'%s' is one word too many", args.value);
         bool good = id == OPT_BY        ? by_take(request, args.value)
                     : id == OPT_WEIGHTS ? weights_take(request, args.value)

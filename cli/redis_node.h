@@ -18,7 +18,7 @@
 
 /* A row for the table of options of a command that talks to Redis nodes. */
 #define KW_CLI_LOGIN_OPTION(id)                                                                                        \
-    { "username", "U", "user at the Redis nodes (its password: " KW_CLI_PASSWORD_ENV "\nin the environment)", id, 0 }
+    { "username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)", id, 0 }
 
 struct kw_cli_login {
     const char *user;     /* borrowed; NULL: the default one */

@@ -4,6 +4,7 @@
 #include "base/base.h"
 #include "cli/cluster.h"
 #include "cli/command.h"
+#include "cli/help.h"
 #include "cli/meta.h"
 #include "cli/moves.h"
 #include "cli/reply.h"
@@ -12,10 +13,10 @@
 enum { OPT_SLOTS = KW_CLI_MOVES_OPT_LAST + 1, OPT_ONLY, OPT_FROM, OPT_TO };
 
 static const struct kw_cli_option options_table[] = {
-    {"slots", "N", "how many slots", OPT_SLOTS, 0},
-    {"only", "RANGES", "just these slots, such as 0-99,200, in place of --slots", OPT_ONLY, 0},
-    {"from", "NODE", "any node of the shard that has them", OPT_FROM, 0},
-    {"to", "NODE", "any node of the shard that gets them", OPT_TO, 0},
+    {"slots", "N", "Migrate N slots", OPT_SLOTS, 0},
+    {"only", "RANGES", "Migrate exactly these slots, such as 0-99,200", OPT_ONLY, 0},
+    {"from", "NODE", "Take the slots from this node's shard (required)", OPT_FROM, 0},
+    {"to", "NODE", "Give the slots to this node's shard (required)", OPT_TO, 0},
     KW_CLI_MOVES_OPTIONS,
     KW_CLI_META_OPTIONS,
 };
@@ -25,18 +26,6 @@ struct request {
     struct kw_cli_moves_order order;
     const char *slots, *only, *from, *to; /* borrowed from argv */
 };
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli reshard --slots N --from NODE --to NODE [OPTION ...]\n"
-                "       keyway-cli reshard --only RANGES --from NODE --to NODE [OPTION ...]\n"
-                "\n"
-                "Moves slots with their keys from one shard to another while both serve their clients. Nodes are\n"
-                "named by address, by id, or a shard by its number in `keyway-cli status`.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    return KW_EXIT_OK;
-}
 
 static bool option_take(struct request *request, int id, const char *value) {
     if (kw_cli_meta_target_option(&request->target, id, value) || kw_cli_moves_option(&request->order, id)) return true;
@@ -59,7 +48,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     uint64_t slots;
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == KW_CLI_ARGS_WORD) kw_report_error("'%s' is one word too many", args.value);
         if (!option_take(request, id, args.value)) return KW_EXIT_USAGE;
     }

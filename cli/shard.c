@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/meta.h"
 #include "cli/moves.h"
@@ -22,15 +23,13 @@ enum { OPT_REPLICA = KW_CLI_MOVES_OPT_LAST + 1, OPT_USER, OPT_EMPTY };
 enum { ON_ADD = 1, ON_REMOVE = 2, ON_LIST = 4 };
 
 static const struct kw_cli_option options_table[] = {
-    {"replica", "HOST:PORT", "a further new node, to replicate it; may be repeated", OPT_REPLICA, ON_ADD},
-    {"empty", NULL, "give it no slots yet; `keyway-cli rebalance` does that", OPT_EMPTY, ON_ADD},
-    {"large", NULL,
-     "also what clients notice: slots of numbered databases, and\nkeys that block a node for longer than "
-     "move-max-block-ms",
-     KW_CLI_MOVES_OPT_LARGE, ON_ADD | ON_REMOVE},
-    {"dry-run", NULL, "remove: only show where its slots would go", KW_CLI_MOVES_OPT_DRY_RUN, ON_REMOVE},
-    {"yes", NULL, "do not ask on a terminal whether the plan is right", KW_CLI_MOVES_OPT_YES, ON_ADD | ON_REMOVE},
-    {"json", NULL, "for programs", KW_CLI_MOVES_OPT_JSON, 0},
+    {"replica", "HOST:PORT", "Add this empty node as a replica of the new shard. Can be repeated up to 8 times.",
+     OPT_REPLICA, ON_ADD},
+    {"empty", NULL, "Add the shard without migrating slots to it", OPT_EMPTY, ON_ADD},
+    {"large", NULL, KW_CLI_MOVES_LARGE_HELP, KW_CLI_MOVES_OPT_LARGE, ON_ADD | ON_REMOVE},
+    {"dry-run", NULL, "Print the plan without changing anything", KW_CLI_MOVES_OPT_DRY_RUN, ON_REMOVE},
+    {"yes", NULL, "Skip the confirmation prompt", KW_CLI_MOVES_OPT_YES, ON_ADD | ON_REMOVE},
+    {"json", NULL, "Print output as JSON", KW_CLI_MOVES_OPT_JSON, 0},
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
 };
@@ -45,19 +44,9 @@ struct request {
 };
 
 static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli shard add HOST:PORT [--replica HOST:PORT] ... [OPTION ...]\n"
-        "       keyway-cli shard remove NODE [OPTION ...]\n"
-        "       keyway-cli shard list [OPTION ...]\n"
-        "\n"
-        "add makes a shard of new, empty Redis nodes (`cluster-enabled yes`), and gives it as many slots as the\n"
-        "others have. remove gives a shard's slots to the others, and takes its nodes out of the cluster; they\n"
-        "are empty afterwards. Clients are served meanwhile. Either can be interrupted: the same command goes\n"
-        "on where it was.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options_table, KW_ARRAY_LEN(options_table));
-    return KW_EXIT_OK;
+    struct kw_cli_args args = {
+        .command = "shard", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
+    return kw_cli_help(&args);
 }
 
 /* ---- moving slots */
@@ -188,7 +177,7 @@ static int parse(struct request *request, const struct action *action, int argc,
     unsigned words = 0;
     *done = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == KW_CLI_ARGS_WORD) {
             request->name = args.value;
             words++;

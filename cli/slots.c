@@ -14,6 +14,7 @@
 #include "cli/command.h"
 #include "cli/fleet.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/hot.h"
 #include "cli/info.h"
 #include "cli/json.h"
@@ -30,7 +31,7 @@ enum {
 };
 
 static const struct kw_cli_option options[] = {
-    {"top", "N", "how many of the fullest slots (default 10)", OPT_TOP, 0},
+    {"top", "N", "Show the N largest slots (default: 10)", OPT_TOP, 0},
     KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
     KW_CLI_FLEET_OPTIONS,
 };
@@ -57,20 +58,6 @@ struct map {
     struct kw_cli_hot hot;
     bool counts; /* some server does */
 };
-
-static int help(void) {
-    (void)fputs("usage: keyway-cli slots [HOST:PORT] [OPTION ...]\n"
-                "\n"
-                "Shows which shard has which slots, with its share of the keys and of the memory, and the slots that\n"
-                "have most keys, each with one of them. A slot cannot be divided: its keys share a hash tag, most\n"
-                "likely. On Valkey 8 with `cluster-slot-stats-enabled yes` also the slots that take most time.\n"
-                "The slots that are used most are known from the samples that the proxies take.\n"
-                "HOST:PORT is any Redis node, for when there is no metadata service.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- counting */
 
@@ -371,7 +358,7 @@ int kw_cli_command_slots(int argc, char **argv) {
         .argc = argc, .argv = argv, .command = "slots", .options = options, .option_count = KW_ARRAY_LEN(options)};
     int id;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return help();
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
         if (id == OPT_PROXY) {
             map.proxy = args.value;
             continue;

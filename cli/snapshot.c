@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/info.h"
 #include "cli/json.h"
 #include "cli/link.h"
@@ -25,7 +26,7 @@ enum { PAUSE_MS = 3000, TIMEOUT_S = 3600 };
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_JSON };
 
 static const struct kw_cli_option options[] = {
-    {"json", NULL, "for programs", OPT_JSON, 0},
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
     KW_CLI_LOGIN_OPTION(OPT_USER),
     KW_CLI_META_OPTIONS,
 };
@@ -47,19 +48,6 @@ struct snapshot {
     bool json;
     uint64_t held_ms, deadline_ms;
 };
-
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli snapshot [OPTION ...]\n"
-        "\n"
-        "Every shard saves its data to the disk of its primary, as it is at one moment: writes wait for the\n"
-        "milliseconds in which the nodes fork. Says which files to copy away. `keyway-cli meta backup` saves what\n"
-        "the metadata service holds.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- before */
 
@@ -223,7 +211,7 @@ static int parse(struct snapshot *snapshot, int argc, char **argv, bool *leave) 
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (kw_cli_meta_target_option(&snapshot->target, id, args.value)) continue;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case OPT_JSON: snapshot->json = true; break;
         case OPT_USER: snapshot->login.user = args.value; break;
         case KW_CLI_ARGS_WORD: kw_report_error("'%s' is one word too many", args.value); return KW_EXIT_USAGE;

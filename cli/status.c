@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/report.h"
 #include "cli/screen.h"
 
@@ -19,21 +20,9 @@ enum { OPT_WATCH = KW_CLI_META_OPT_LAST + 1, OPT_JSON, WATCH_MS = 1000 };
 
 static const struct kw_cli_option options[] = {
     KW_CLI_META_OPTIONS,
-    {"watch", NULL, "look again every second, until Ctrl-C", OPT_WATCH, 0},
-    {"json", NULL, "for programs; with --watch a line each second", OPT_JSON, 0},
+    {"watch", NULL, "Refresh every second until you press Ctrl-C", OPT_WATCH, 0},
+    {"json", NULL, "Print output as JSON, one line per refresh", OPT_JSON, 0},
 };
-
-static void usage_print(void) {
-    (void)fputs("usage: keyway-cli status [OPTION ...]\n"
-                "\n"
-                "Shows what the metadata service knows: shards, nodes, their roles, offsets and slots, the metadata\n"
-                "nodes and their leader, proxies, operations that run.\n"
-                "\n",
-                stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    (void)fputs("\nExit code: 0 healthy, 3 degraded (the reasons stand at the top), 1 nobody can be reached.\n",
-                stdout);
-}
 
 static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json, bool watch) {
     struct kw_cli_status status;
@@ -80,10 +69,7 @@ static bool options_parse(struct kw_cli_args *args, struct kw_cli_meta_target *t
         switch (id) {
         case OPT_WATCH: *watch = true; break;
         case OPT_JSON: *json = true; break;
-        case KW_CLI_ARGS_HELP:
-            usage_print();
-            *code = KW_EXIT_OK;
-            return false;
+        case KW_CLI_ARGS_HELP: *code = kw_cli_help(args); return false;
         case KW_CLI_ARGS_WORD:
             kw_report_error("'%s' is one word too many; see `keyway-cli status --help`", args->value);
             return false;

@@ -16,7 +16,7 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/net/relay.h"
-#include "cli/args.h"
+#include "cli/help.h"
 #include "cli/report.h"
 
 enum option { TLS, TLS_FOR, CACERT, CACERTDIR, CERT, KEY, SNI, VERIFY_HOST, INSECURE, CIPHERS, CIPHERSUITES, OPTIONS };
@@ -24,17 +24,19 @@ enum option { TLS, TLS_FOR, CACERT, CACERTDIR, CERT, KEY, SNI, VERIFY_HOST, INSE
 static const struct {
     const char *name, *value, *variable, *help;
 } options[OPTIONS] = {
-    [TLS] = {"tls", NULL, "KEYWAY_TLS", "connect by TLS"},
-    [TLS_FOR] = {"tls-for", "LIST", "KEYWAY_TLS_FOR", "only to these of proxy,meta,redis"},
-    [CACERT] = {"cacert", "FILE", "KEYWAY_TLS_CACERT", "authorities to trust, else the system's"},
-    [CACERTDIR] = {"cacertdir", "DIR", "KEYWAY_TLS_CACERTDIR", "a folder of them"},
-    [CERT] = {"cert", "FILE", "KEYWAY_TLS_CERT", "certificate to show"},
-    [KEY] = {"key", "FILE", "KEYWAY_TLS_KEY", "its private key"},
-    [SNI] = {"sni", "NAME", "KEYWAY_TLS_SNI", "name to ask for, else the host"},
-    [VERIFY_HOST] = {"verify-host", NULL, "KEYWAY_TLS_VERIFY_HOST", "certificates must have that name"},
-    [INSECURE] = {"insecure", NULL, "KEYWAY_TLS_INSECURE", "accept any certificate"},
-    [CIPHERS] = {"tls-ciphers", "LIST", "KEYWAY_TLS_CIPHERS", "ciphers of TLS 1.2"},
-    [CIPHERSUITES] = {"tls-ciphersuites", "LIST", "KEYWAY_TLS_CIPHERSUITES", "cipher suites of TLS 1.3"},
+    [TLS] = {"tls", NULL, "KEYWAY_TLS", "Connect with TLS"},
+    [TLS_FOR] = {"tls-for", "LIST", "KEYWAY_TLS_FOR",
+                 "Use TLS only for these servers: a comma-separated list of proxy, meta and redis"},
+    [CACERT] = {"cacert", "FILE", "KEYWAY_TLS_CACERT", "Trust the CA certificates in FILE instead of the system's"},
+    [CACERTDIR] = {"cacertdir", "DIR", "KEYWAY_TLS_CACERTDIR", "Trust the CA certificates in DIR"},
+    [CERT] = {"cert", "FILE", "KEYWAY_TLS_CERT", "Present this client certificate"},
+    [KEY] = {"key", "FILE", "KEYWAY_TLS_KEY", "Use this private key for the client certificate"},
+    [SNI] = {"sni", "NAME", "KEYWAY_TLS_SNI", "Send this server name instead of the host name"},
+    [VERIFY_HOST] = {"verify-host", NULL, "KEYWAY_TLS_VERIFY_HOST",
+                     "Require the server certificate to match the server name"},
+    [INSECURE] = {"insecure", NULL, "KEYWAY_TLS_INSECURE", "Skip verification of the server certificate"},
+    [CIPHERS] = {"tls-ciphers", "LIST", "KEYWAY_TLS_CIPHERS", "Allow only these TLS 1.2 ciphers"},
+    [CIPHERSUITES] = {"tls-ciphersuites", "LIST", "KEYWAY_TLS_CIPHERSUITES", "Allow only these TLS 1.3 cipher suites"},
 };
 
 static const struct {
@@ -94,7 +96,7 @@ static bool relays_start(void) {
     if (err == 0) err = uv_sem_init(&relays.done, 0);
     if (err == 0) err = uv_mutex_init(&relays.lock);
     if (err == 0) err = uv_thread_create(&thread, relays_run, NULL);
-    if (err != 0) kw_report_error("TLS: %s", uv_strerror(err));
+    if (err != 0) kw_report_error("Cannot start the TLS thread: %s.", uv_strerror(err));
     return err == 0;
 }
 
@@ -132,7 +134,7 @@ int kw_cli_tls_take_options(int argc, char **argv) {
         } else if (at + 1 < argc) {
             given[option] = argv[++at];
         } else {
-            kw_report_error("%s takes a value: %s %s", argv[at], argv[at], options[option].value);
+            kw_report_error("Option %s requires a value: %s %s.", argv[at], argv[at], options[option].value);
             return -1;
         }
     }
@@ -145,11 +147,12 @@ static bool options_check(bool wanted) {
     for (enum option option = TLS; option < OPTIONS; option++) {
         const char *value = value_of(option), *name = options[option].name;
         if (options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0) {
-            kw_report_error("--%s (%s) is yes or no, not '%s'", name, options[option].variable, value);
+            kw_report_error("Invalid value '%s' for --%s (%s). Use 'yes' or 'no'.", value, name,
+                            options[option].variable);
             return false;
         }
         if (!wanted && option != TLS && given[option] != NULL) {
-            kw_report_error("--%s goes with --tls", name);
+            kw_report_error("Option --%s requires --tls.", name);
             return false;
         }
     }
@@ -162,7 +165,8 @@ static bool peers_parse(struct kw_tls_uses *uses, const char *list) {
         size_t i = 0;
         while (i < KW_ARRAY_LEN(peers) && !kw_arg_is(&word, peers[i].name)) i++;
         if (i == KW_ARRAY_LEN(peers)) {
-            kw_report_error("--tls-for takes proxy, meta and redis, not '%.*s'", (int)word.len, word.data);
+            kw_report_error("Invalid value '%.*s' for --tls-for. Use a comma-separated list of proxy, meta and redis.",
+                            (int)word.len, word.data);
             return false;
         }
         uses->dials[peers[i].peer] = true;
@@ -189,18 +193,20 @@ bool kw_cli_tls_start(void) {
         .handshake_timeout_ms = INT_MAX, /* each link has its own deadline */
     };
     if (kw_tls_start(&settings, &uses, why, sizeof(why)) == 0) return relays_start();
-    kw_report_error("TLS: %s", why);
+    kw_report_error("Cannot set up TLS: %s", why);
     return false;
 }
 
 void kw_cli_tls_help(void) {
-    (void)puts("\nTLS, for every command but `local`; also by the environment, with yes for a switch:\n");
+    (void)puts("\nTLS options (for every command except 'local'):");
     for (enum option option = TLS; option < OPTIONS; option++) {
-        char help[128];
-        (void)snprintf(help, sizeof(help), "%-41s%s", options[option].help, options[option].variable);
-        kw_cli_args_option_print(options[option].name, options[option].value, help);
+        char help[160];
+        (void)snprintf(help, sizeof(help), "%s (%s)", options[option].help, options[option].variable);
+        kw_cli_help_option(stdout, options[option].name, options[option].value, help);
     }
-    (void)puts("\nThe passphrase of the key, if it has one: KEYWAY_TLS_KEY_PASS.");
+    (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
+               "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
+               "passphrase, set KEYWAY_TLS_KEY_PASS.");
 }
 
 /* ---- connections ---- */

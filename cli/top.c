@@ -14,6 +14,7 @@
 #include "base/base.h"
 #include "cli/command.h"
 #include "cli/grid.h"
+#include "cli/help.h"
 #include "cli/json.h"
 #include "cli/paragraph.h"
 #include "cli/report.h"
@@ -22,25 +23,11 @@
 enum { OPT_ONCE = KW_CLI_FLEET_OPT_LAST + 1, OPT_INTERVAL, OPT_PROXY, DEFAULT_INTERVAL_S = 1, COMMANDS_SHOWN = 15 };
 
 static const struct kw_cli_option options[] = {
-    {"once", NULL, "one look, then end", OPT_ONCE, 0},
-    {"interval", "N", "seconds from one look to the next (default 1)", OPT_INTERVAL, 0},
+    {"once", NULL, "Print one measurement and exit", OPT_ONCE, 0},
+    {"interval", "SECONDS", "Measure and refresh at this interval (default: 1)", OPT_INTERVAL, 0},
     KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
     KW_CLI_FLEET_OPTIONS,
 };
-
-static int help(void) {
-    (void)fputs(
-        "usage: keyway-cli top [HOST:PORT] [OPTION ...]\n"
-        "\n"
-        "Shows what the cluster does just now: commands a second and how long they take, for each proxy, shard\n"
-        "and command. AVERAGE is measured at the proxies, and is what clients wait for; P50 and P99 at the\n"
-        "nodes: so many percent of the commands ran no longer than that. HOST:PORT is any Redis node, for when\n"
-        "there is no metadata service. Where standard output is no terminal the looks follow one another.\n"
-        "\n",
-        stdout);
-    kw_cli_args_options_print(options, KW_ARRAY_LEN(options));
-    return KW_EXIT_OK;
-}
 
 /* ---- sums */
 
@@ -298,7 +285,7 @@ int kw_cli_command_top(int argc, char **argv) {
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         bool good = true;
         switch (id) {
-        case KW_CLI_ARGS_HELP: return help();
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case OPT_ONCE: once = true; break;
         case OPT_PROXY: top.proxy = args.value; break;
         case OPT_INTERVAL: good = kw_cli_args_number("--interval", args.value, 1, 3600, &interval_s); break;

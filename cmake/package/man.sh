@@ -56,9 +56,13 @@ page() {
             echo '.SH DESCRIPTION'
             cli_help
             echo '.SH COMMANDS'
-            for command in $("$program" --help | awk '/^  [a-z]/ && $1 != "help" && $1 != "completion" { print $1 }'); do
+            for command in $("$program" --help | awk '/^  [a-z][a-z]*  / && $1 != "help" { print $1 }'); do
                 echo ".SS $command"
                 cli_help "$command"
+                for action in $("$program" "$command" --help | sed -n '/^Actions:$/,/^$/s/^  \([a-z][a-z]*\) .*/\1/p'); do
+                    echo ".SS $command $action"
+                    cli_help "$command" "$action"
+                done
             done
             printf '.SH SEE ALSO\n.BR keyway\\-meta (8),\n.BR keyway\\-proxy (8)\n'
             ;;

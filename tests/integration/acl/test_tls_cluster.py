@@ -88,8 +88,8 @@ class TlsEverywhere(harness.ProxyTest):
             (["--tls", "--cacert", CA.cert], "certificate required"),
             (STRANGER.flags(), "certificate verify failed"),
             (ADMIN.flags() + ["--verify-host", "--sni", "elsewhere"], "hostname mismatch"),
-            (ADMIN.flags()[1:], "goes with --tls"),
-            (["--tls=true"], "yes or no"),
+            (ADMIN.flags()[1:], "requires --tls"),
+            (["--tls=true"], "Use 'yes' or 'no'"),
             (["--tls-for", "all"], "proxy, meta and redis"),
         ):
             self.assertIn(said, self.cli(*command, *flags, good=False))

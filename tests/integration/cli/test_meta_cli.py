@@ -421,7 +421,7 @@ class Tools(AttachedTest):
         args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
         with source.client() as c:
             c.ok("SET", "flushed away", 1)
-            self.good(self.cli(*args, "--no-follow", meta=False), "All keys are there")
+            self.good(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
             self.assertEqual(proxy.client()("GET", "flushed away"), b"1")
             c.ok("FLUSHALL")
             for i in range(3000):
@@ -441,7 +441,7 @@ class Tools(AttachedTest):
             killed.kill()
             killed.wait()
         done = self.cli(*args, "--switch", meta=False)
-        self.good(done, "refuses writes now", "To go back: redis-cli")
+        self.good(done, "is now read-only", "To undo this, run: redis-cli")
         self.assertGreater(writer.finish(), 0)
         self.assertFalse(os.path.exists(state))
 
@@ -454,7 +454,7 @@ class Tools(AttachedTest):
                 self.assertEqual(old("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
                 self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), there("DEBUG", "DIGEST-VALUE", name), name)
             self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
-        self.gives(self.cli(*args, meta=False), FAILED, "an import needs one that is empty")
+        self.gives(self.cli(*args, meta=False), FAILED, "because it is not empty")
         self.gives(self.cli("import", self.first.addr, meta=False), FAILED, "keyway-cli attach")
 
     def test_import_of_a_redis_cluster(self):
@@ -470,11 +470,11 @@ class Tools(AttachedTest):
             c.ok("XADD", "stream", "1-1", "a", 1)
             c.ok("XGROUP", "CREATE", "stream", "group", 0)
         writer = harness.Worker(self.write_until_refused, before)
-        self.good(self.cli(*args, "--no-follow", meta=False), "All keys are there")
+        self.good(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
         slot = harness.slot_of("key:77")
         source.migrate_slot(slot, next(node for node in source.nodes if node is not source.owner(slot)))
         done = self.cli(*args, "--switch", meta=False)
-        self.good(done, "Point the clients to the proxies", *["%s refuses writes now" % node.addr for node in source.nodes])
+        self.good(done, "Point your clients at a proxy", *["%s is now read-only" % node.addr for node in source.nodes])
         self.assertGreater(writer.finish(), 0)
         old = {name: node for node in source.nodes for name in node("KEYS", "*")}
         with proxy.client() as new:
@@ -533,12 +533,12 @@ class Door(CliTest):
     def test_words(self):
         for args, text in (
             (["status", "word"], "one word too many"),
-            (["status", "--wacth"], "did you mean '--watch'?"),
-            (["status", "-w"], "no option '-w'"),
+            (["status", "--wacth"], "Did you mean '--watch'?"),
+            (["status", "-w"], "Unknown option '-w'"),
             (["status", "--json=yes"], "takes no value"),
             (["status", "--secret-file"], "--secret-file"),
-            (["meta"], "usage"),
-            (["meta", "lost"], "did you mean `meta list`?"),
+            (["meta"], "Usage:"),
+            (["meta", "lost"], "Did you mean `meta list`?"),
             (["meta", "list", "word"], "keyway-cli meta list"),
             (["meta", "add", "4"], "ID HOST:PORT"),
             (["meta", "add", "x", "127.0.0.1:1"], "ID takes a number"),
@@ -546,7 +546,7 @@ class Door(CliTest):
             (["meta", "add", "4", "127.0.0.1"], "no address"),
             (["meta", "add", "4", "127.0.0.1:1:0"], "RAFTPORT"),
             (["meta", "add", "4", "127.0.0.1:1:2:3"], "RAFTPORT"),
-            (["meta", "remove", "-1"], "no option '-1'"),
+            (["meta", "remove", "-1"], "Unknown option '-1'"),
             (["meta", "remove"], "keyway-cli meta remove ID"),
             (["meta", "backup"], "meta backup FILE"),
             (["meta", "list", "--force"], "no option --force"),
@@ -554,20 +554,20 @@ class Door(CliTest):
             (["attach"], "which cluster?"),
             (["attach", "127.0.0.1:1", "--username", "u"], "KEYWAY_CLUSTER_PASSWORD"),
             (["detach", "word"], "one word too many"),
-            (["statsu"], "did you mean 'status'?"),
-            (["help", "nothing"], "no command 'nothing'"),
+            (["statsu"], "Did you mean 'status'?"),
+            (["help", "nothing"], "Unknown command 'nothing'"),
         ):
             self.gives(self.cli(*args, meta=False), USAGE, text)
 
     def test_help(self):
         top = self.cli("help", meta=False)
         self.good(top)
-        commands = re.findall(r"^  (\w+) ", top.stdout, re.M)
-        self.assertEqual((commands[0], commands[-1]), ("local", "help"))
+        commands = re.findall(r"^  ([a-z]+) ", top.stdout, re.M)
+        self.assertEqual((commands[0], commands[-1]), ("status", "help"))
         self.assertLessEqual({"status", "attach", "detach", "failover", "node", "lock", "meta"}, set(commands))
         for command in commands[:-1]:
             one = self.cli(command, "--help", meta=False)
-            self.good(one, "usage: keyway-cli %s" % command, "--help")
+            self.good(one, "Usage:\n  keyway-cli %s" % command, "--help")
             self.assertEqual(one.stdout, self.cli("help", command, meta=False).stdout)
             self.assertNotIn("\\n", one.stdout)
             self.assertEqual([line for line in one.stdout.split("\n") if len(line) > 110], [])
@@ -582,11 +582,12 @@ class Door(CliTest):
 
         self.assertEqual(complete("st"), ["status"])
         self.assertEqual(complete("status", "--w"), ["--watch"])
+        self.assertEqual(complete("local", "down", "--"), ["--dir", "--wipe", "--help"])
         commands = complete("")
-        self.assertEqual(commands, re.findall(r"^  (\w+) ", self.cli("help", meta=False).stdout, re.M))
+        self.assertEqual(commands, re.findall(r"^  ([a-z]+) ", self.cli("help", meta=False).stdout, re.M))
         for command in commands:
             for word in complete(command, "") if command != "help" else []:
-                self.good(self.cli(command, word, "--help", meta=False), "usage: keyway-cli %s" % command)
+                self.good(self.cli(command, word, "--help", meta=False), "Usage:\n  keyway-cli %s %s" % (command, word))
         self.gives(self.cli("completion", "fish", meta=False), USAGE, "completion bash")
 
 

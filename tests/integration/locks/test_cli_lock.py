@@ -68,4 +68,4 @@ class LockCommand(CliTest):
 
     def test_mistakes(self):
         self.gives(self.cli("lock", "info"), USAGE, "lock info NAME")
-        self.gives(self.cli("lock", "lsit"), USAGE, "did you mean `lock list`")
+        self.gives(self.cli("lock", "lsit"), USAGE, "Did you mean `lock list`")

@@ -1,0 +1,601 @@
+/*
+ * The text of every --help page. Options are described in the option table of each command. After changing either, run
+ * `./dev docs` to regenerate docs/reference/cli.md.
+ */
+#include "cli/help.h"
+
+#define WITHOUT_META "If you do not run the metadata service, pass the address of any Redis node as HOST:PORT."
+#define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard number from `keyway-cli status`."
+#define MIGRATION                                                                                                      \
+    "The command prints its plan and, on a terminal, asks for confirmation. Ctrl-C stops the progress display, but "   \
+    "the migration continues. Use `keyway-cli ops` to watch, pause or cancel it."
+#define MIGRATION_EXIT_CODES                                                                                           \
+    "0    The command succeeded\n"                                                                                     \
+    "1    The command failed, or some slots were not migrated\n"                                                       \
+    "130  You pressed Ctrl-C, and the migration is still running"
+
+const struct kw_cli_help_page kw_cli_help_pages[] = {
+    /* ---- inspect */
+    {
+        .name = "status",
+        .summary = "Show the health of shards, proxies and metadata nodes",
+        .usage = "[options]",
+        .description = "Queries the metadata service and lists the Redis nodes with their roles, replication "
+                       "offsets and slots, the metadata nodes and their leader, the proxies, and any running "
+                       "operations. Problems are listed first.",
+        .examples = "# Check the cluster once\n"
+                    "keyway-cli status --meta 10.0.0.1:7380\n\n"
+                    "# Refresh the display every second\n"
+                    "keyway-cli status --meta 10.0.0.1:7380 --watch",
+        .exit_codes = "0  The cluster is healthy, possibly with warnings\n"
+                      "1  The metadata service is unreachable\n"
+                      "3  The cluster is degraded",
+    },
+    {
+        .name = "doctor",
+        .summary = "Diagnose problems and suggest fixes",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Checks the Redis nodes, shards, slots, proxies, metadata nodes and a sample of the keys. "
+                       "Each finding explains the impact and how to fix it. The check takes a few seconds and "
+                       "changes nothing.\n\n"
+                       "If you apply a suggested CONFIG SET, also run CONFIG REWRITE or edit the node's "
+                       "configuration file. Otherwise a restart undoes the change.\n\n" WITHOUT_META,
+        .examples = "# Check a cluster that is attached to the metadata service\n"
+                    "keyway-cli doctor --meta 10.0.0.1:7380\n\n"
+                    "# Check a cluster through one of its Redis nodes\n"
+                    "keyway-cli doctor 10.0.0.11:6379",
+        .exit_codes = "0  No problems were found, although there may be recommendations\n"
+                      "1  The cluster is unreachable\n"
+                      "3  At least one problem needs to be fixed",
+    },
+    {
+        .name = "top",
+        .summary = "Show live throughput and latency",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Shows commands per second and latency for each proxy, shard and command. AVERAGE is "
+                       "measured on the proxies and includes the round trip to Redis. P50 and P99 are percentiles "
+                       "of the execution time on the Redis nodes. If the output is not a terminal, each refresh "
+                       "is appended to the previous one.\n\n" WITHOUT_META,
+        .examples = "# Watch the cluster until you press Ctrl-C\n"
+                    "keyway-cli top --meta 10.0.0.1:7380\n\n"
+                    "# Measure for 10 seconds and print the result as JSON\n"
+                    "keyway-cli top --once --interval 10 --json",
+    },
+    {
+        .name = "slots",
+        .summary = "Show how slots, keys and memory are distributed",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Lists each shard's slots and its share of the keys and memory. Also lists the slots with "
+                       "the most keys, with an example key for each, and the busiest slots according to the "
+                       "proxies' samples. On Valkey with 'cluster-slot-stats-enabled yes', it also shows the "
+                       "slots that use the most CPU.\n\n"
+                       "A slot cannot be split across shards. An oversized slot usually means that many keys have "
+                       "the same hash tag.\n\n" WITHOUT_META,
+        .examples = "# Show the distribution and the 5 largest slots\n"
+                    "keyway-cli slots --top 5",
+    },
+    {
+        .name = "bigkeys",
+        .summary = "Find the keys that use the most memory",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Scans every shard at a limited rate, using a replica if the shard has one in sync. Press "
+                       "Ctrl-C to stop early and see the results so far.\n\n" WITHOUT_META,
+        .examples = "# List the 10 largest keys\n"
+                    "keyway-cli bigkeys --top 10\n\n"
+                    "# Check only 100,000 keys per shard\n"
+                    "keyway-cli bigkeys --sample 100000",
+    },
+    {
+        .name = "hotkeys",
+        .summary = "Find the most frequently used keys",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Lists the keys that were used most in the last minute, according to the proxies' samples. "
+                       "If the proxies have no samples, it scans the LFU counters on the Redis nodes instead. "
+                       "That requires an LFU policy such as 'maxmemory-policy allkeys-lfu', and the USE column "
+                       "then shows a logarithmic counter from 0 to 255.\n\n" WITHOUT_META,
+        .examples = "# List the 10 hottest keys\n"
+                    "keyway-cli hotkeys --top 10\n\n"
+                    "# Use the LFU counters of the Redis nodes\n"
+                    "keyway-cli hotkeys --lfu",
+    },
+    {
+        .name = "databases",
+        .summary = "Show the size and location of each database",
+        .usage = "[options]",
+        .description = "Lists database 0 and every other database that has keys. Shows its key count, its shard, "
+                       "its share of that shard's keys, and the number of commands that this proxy has served for "
+                       "it.",
+        .examples = "# Query the proxy on 10.0.0.1\n"
+                    "keyway-cli databases --host 10.0.0.1",
+    },
+    {
+        .name = "advice",
+        .summary = "Find frequent cross-slot operations and how to avoid them",
+        .usage = "[options]",
+        .description = "Lists the key patterns that appear together in cross-slot commands on one proxy, and how "
+                       "long those commands take. For each group, it suggests a key family or numbered database "
+                       "that would put the keys in one slot.",
+        .examples = "# Query the proxy on 10.0.0.1\n"
+                    "keyway-cli advice --host 10.0.0.1",
+    },
+
+    /* ---- manage the cluster */
+    {
+        .name = "create",
+        .summary = "Create a cluster from empty Redis nodes",
+        .usage = "HOST:PORT [HOST:PORT ...] [options]",
+        .description = "Makes each node the primary of a new shard, divides the slots evenly, and attaches the "
+                       "cluster to the metadata service. The nodes must be empty and have 'cluster-enabled yes'. "
+                       "If the command is interrupted, run it again to resume.\n\n"
+                       "Afterward, add replicas with `keyway-cli node add`. For an existing cluster, use "
+                       "`keyway-cli attach` instead.",
+        .examples = "# Create a cluster with three shards\n"
+                    "keyway-cli create 10.0.0.11:6379 10.0.0.12:6379 10.0.0.13:6379 \\\n"
+                    "    --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "attach",
+        .summary = "Start managing an existing Redis Cluster",
+        .usage = "HOST:PORT [HOST:PORT ...] [options]",
+        .description = "Reads the cluster's nodes and slot map from the first address that responds, and stores "
+                       "them in the metadata service.\n\n"
+                       "Attaching disables Redis Cluster's built-in failover, unless the metadata nodes have "
+                       "'failover no'. From then on, a failed primary is replaced only while a majority of the "
+                       "metadata nodes are running and can log in to Redis with their own 'cluster-username' and "
+                       "'cluster-password' settings. To undo this, run `keyway-cli detach`.",
+        .examples = "# Attach the cluster that 10.0.0.11:6379 belongs to\n"
+                    "keyway-cli attach 10.0.0.11:6379 --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "detach",
+        .summary = "Stop managing the cluster and restore Redis's own failover",
+        .usage = "[options]\n"
+                 "--nodes HOST:PORT [options]",
+        .description = "Removes the cluster from the metadata service, after asking for confirmation. The Redis "
+                       "nodes keep running, keep their data, and elect their own primaries again. Proxies "
+                       "continue with the nodes that they already know and those in their 'cluster-nodes' "
+                       "setting. You cannot detach during a slot migration.",
+        .examples = "# Detach the cluster\n"
+                    "keyway-cli detach --meta 10.0.0.1:7380\n\n"
+                    "# Restore Redis's own failover after permanently losing the metadata service\n"
+                    "keyway-cli detach --nodes 10.0.0.11:6379",
+    },
+    {
+        .name = "failover",
+        .summary = "Promote a replica to primary",
+        .usage = "NODE [options]",
+        .description = "Performs a planned failover of the shard that NODE belongs to. Writes pause briefly while "
+                       "the replica catches up, so no data is lost and clients see no errors. If NODE is a "
+                       "replica, that replica is promoted.\n\n"
+                       "You do not need this command when a primary fails. The metadata service replaces a failed "
+                       "primary automatically.\n\n" NODE_NAMES,
+        .examples = "# Promote the most up-to-date replica of shard 2\n"
+                    "keyway-cli failover 2\n\n"
+                    "# Promote a specific replica\n"
+                    "keyway-cli failover 10.0.0.11:6379 --to 10.0.0.14:6379",
+    },
+    {
+        .name = "node",
+        .summary = "Add or remove a replica",
+        .description = "Changes the replicas of an existing shard. To add or remove an entire shard, use "
+                       "`keyway-cli shard`.",
+    },
+    {
+        .name = "node add",
+        .summary = "Add an empty Redis node to a shard as a replica",
+        .usage = "HOST:PORT --replica-of NODE [options]",
+        .description = "Joins the node at HOST:PORT to the cluster and waits until it has copied the shard's "
+                       "data. The node must be empty and have 'cluster-enabled yes'. If the command is "
+                       "interrupted, run it again to resume.\n\n" NODE_NAMES,
+        .examples = "# Add a replica to shard 2\n"
+                    "keyway-cli node add 10.0.0.17:6379 --replica-of 2",
+    },
+    {
+        .name = "node remove",
+        .summary = "Remove a replica from the cluster and erase its data",
+        .usage = "HOST:PORT [--yes] [options]",
+        .description = "Removes the replica and resets it, after which you can stop its process. If the node is "
+                       "unreachable, empty its data directory before you start it again. To remove a primary, "
+                       "first run `keyway-cli failover`. If the command is interrupted, run it again to resume.",
+        .examples = "# Remove a replica\n"
+                    "keyway-cli node remove 10.0.0.14:6379",
+    },
+    {
+        .name = "shard",
+        .summary = "Add, remove or list shards",
+        .description = "Scales the cluster out or in. Clients are served while slots migrate.",
+    },
+    {
+        .name = "shard add",
+        .summary = "Add a shard and migrate slots to it",
+        .usage = "HOST:PORT [--replica HOST:PORT ...] [--empty]\n"
+                 "  [--large] [--yes] [options]",
+        .description = "Joins the node at HOST:PORT to the cluster as a new primary, adds its replicas, and "
+                       "rebalances the slots evenly across all shards. The nodes must be empty and have "
+                       "'cluster-enabled yes'. If the command is interrupted, run it again to resume.\n\n" MIGRATION,
+        .examples = "# Add a shard with one replica\n"
+                    "keyway-cli shard add 10.0.0.21:6379 --replica 10.0.0.22:6379",
+        .exit_codes = MIGRATION_EXIT_CODES,
+    },
+    {
+        .name = "shard remove",
+        .summary = "Migrate a shard's slots away and remove its nodes",
+        .usage = "NODE [--dry-run] [--large] [--yes] [options]",
+        .description = "Migrates the slots of NODE's shard to the other shards, then removes its primary and "
+                       "replicas from the cluster and resets them. If the command is interrupted, run it again to "
+                       "finish.\n\n" MIGRATION "\n\n" NODE_NAMES,
+        .examples = "# Remove the shard that 10.0.0.21:6379 belongs to\n"
+                    "keyway-cli shard remove 10.0.0.21:6379\n\n"
+                    "# Preview where its slots would go\n"
+                    "keyway-cli shard remove 10.0.0.21:6379 --dry-run",
+        .exit_codes = MIGRATION_EXIT_CODES,
+    },
+    {
+        .name = "shard list",
+        .summary = "List the shards with their nodes and slots",
+        .usage = "[options]",
+        .description = "Prints the shard table from `keyway-cli status`.",
+        .examples = "# List the shards\n"
+                    "keyway-cli shard list --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "reshard",
+        .summary = "Migrate slots from one shard to another",
+        .usage = "--slots N --from NODE --to NODE [options]\n"
+                 "--only RANGES --from NODE --to NODE [options]",
+        .description =
+            "Migrates slots and their keys while both shards keep serving clients.\n\n" MIGRATION "\n\n" NODE_NAMES,
+        .examples = "# Migrate 500 slots from shard 1 to shard 2\n"
+                    "keyway-cli reshard --slots 500 --from 1 --to 2\n\n"
+                    "# Migrate specific slots\n"
+                    "keyway-cli reshard --only 5461-5500,9021 --from 2 --to 3",
+        .exit_codes = MIGRATION_EXIT_CODES,
+    },
+    {
+        .name = "rebalance",
+        .summary = "Distribute slots evenly across the shards",
+        .usage = "[--by METRIC] [--weights NODE=N,...] [options]",
+        .description = "Migrates slots until every shard has an equal share of the slots, keys, bytes or load. "
+                       "Clients are served during the migration. Bytes are estimated from 10 keys per slot. Load "
+                       "is the CPU time used during a 3-second measurement.\n\n" MIGRATION "\n\n" NODE_NAMES,
+        .examples = "# Preview the plan\n"
+                    "keyway-cli rebalance --dry-run\n\n"
+                    "# Even out memory use\n"
+                    "keyway-cli rebalance --by bytes\n\n"
+                    "# Give shard 1 a double share and shard 3 a half share\n"
+                    "keyway-cli rebalance --weights 1=2,3=0.5",
+        .exit_codes = MIGRATION_EXIT_CODES,
+    },
+    {
+        .name = "ops",
+        .summary = "Monitor and control running operations",
+        .description = "An operation is a failover or slot migration that the metadata service is running. The "
+                       "default action is 'list'.",
+    },
+    {
+        .name = "ops list",
+        .summary = "List running failovers and slot migrations",
+        .usage = "[options]",
+        .description = "Shows the current step and progress of each operation.",
+        .examples = "# List running operations\n"
+                    "keyway-cli ops list",
+    },
+    {
+        .name = "ops watch",
+        .summary = "Follow a slot migration until it finishes",
+        .usage = "[options]",
+        .description = "Shows the progress of the running slot migration. Ctrl-C stops watching, but the "
+                       "migration continues.",
+        .examples = "# Wait for the slot migration to finish\n"
+                    "keyway-cli ops watch",
+        .exit_codes = MIGRATION_EXIT_CODES,
+    },
+    {
+        .name = "ops pause",
+        .summary = "Pause the slot migration",
+        .usage = "[options]",
+        .description = "No further slots migrate until you run `keyway-cli ops resume`.",
+        .examples = "# Pause during peak hours\n"
+                    "keyway-cli ops pause",
+    },
+    {
+        .name = "ops resume",
+        .summary = "Resume a paused slot migration",
+        .usage = "[options]",
+        .description = "Continues the migration from where `keyway-cli ops pause` stopped it.",
+        .examples = "# Resume the migration\n"
+                    "keyway-cli ops resume",
+    },
+    {
+        .name = "ops cancel",
+        .summary = "Cancel the slot migration",
+        .usage = "[options]",
+        .description = "Finishes the slots that are partly migrated and skips the rest. Slots that have already "
+                       "migrated stay on their new shard.",
+        .examples = "# Cancel the migration\n"
+                    "keyway-cli ops cancel",
+    },
+    {
+        .name = "meta",
+        .summary = "Manage, back up and restore the metadata service",
+        .description = "Manages the nodes of the metadata service (keyway-meta) and the state that they store. "
+                       "Make one membership change at a time.",
+    },
+    {
+        .name = "meta list",
+        .summary = "List the metadata nodes",
+        .usage = "[--json] [options]",
+        .description = "Shows each node's ID, address, role and replication progress.",
+        .examples = "# List the nodes and find the leader\n"
+                    "keyway-cli meta list --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "meta add",
+        .summary = "Add a metadata node",
+        .usage = "ID HOST:PORT[:RAFTPORT] [options]",
+        .description = "Adds a voting member. First start the new node with 'join yes', an empty data directory, "
+                       "and an ID that this service has never used. RAFTPORT defaults to PORT + 10000.",
+        .examples = "# Add node 4\n"
+                    "keyway-cli meta add 4 10.0.0.4:7380 --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "meta remove",
+        .summary = "Remove a metadata node",
+        .usage = "ID [options]",
+        .description = "Removes the node permanently. Its ID cannot be reused. If the node is running, it exits.",
+        .examples = "# Remove node 2\n"
+                    "keyway-cli meta remove 2 --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "meta transfer",
+        .summary = "Transfer leadership to another metadata node",
+        .usage = "[ID] [options]",
+        .description = "Makes node ID the leader. Without an ID, the current leader chooses its successor. Run "
+                       "this before you stop the leader for maintenance.",
+        .examples = "# Make node 3 the leader\n"
+                    "keyway-cli meta transfer 3 --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "meta backup",
+        .summary = "Save the metadata service's state to a file",
+        .usage = "FILE [--force] [options]",
+        .description = "Saves the slot map, cluster-wide settings, users, key families, scripts and locks. The "
+                       "file does not contain Redis data. To save that, run `keyway-cli snapshot`.",
+        .examples = "# Back up the metadata\n"
+                    "keyway-cli meta backup meta.backup --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "meta restore",
+        .summary = "Restore a backup into an empty metadata service",
+        .usage = "FILE [options]",
+        .description = "Loads a file written by `keyway-cli meta backup`. The metadata service must be new and "
+                       "empty.",
+        .examples = "# Restore the metadata\n"
+                    "keyway-cli meta restore meta.backup --meta 10.0.0.1:7380",
+    },
+
+    /* ---- manage application features */
+    {
+        .name = "families",
+        .summary = "Manage key families, which keep related keys in one slot",
+        .description = "A key family adds a hash tag to matching key names in database 0, so that multi-key "
+                       "commands work without application changes. The default action is 'list'. The 'check' "
+                       "action connects to the Redis nodes instead of a proxy, and has its own options.",
+    },
+    {
+        .name = "families list",
+        .summary = "List the key families",
+        .usage = "[options]",
+        .description = "Shows the pattern and rules of each family.",
+        .examples = "# List the families\n"
+                    "keyway-cli families list",
+    },
+    {
+        .name = "families set",
+        .summary = "Create or change a key family",
+        .usage = "NAME PATTERN [RULE ...] [--force] [options]\n"
+                 "NAME preset PRESET [prefix TEXT] [RULE ...]\n"
+                 "  [--force] [options]",
+        .description = "Applies the family on all proxies at the same time. Requires the metadata service. The "
+                       "change is rejected if it would make existing keys inaccessible.\n\n"
+                       "PATTERN is the stored key name, with braces around the hash tag. PRESET is bullmq, "
+                       "bullmq-flows, rq, leaderboard, limiter or stream. Add 'prefix TEXT' if your keys do not "
+                       "use the preset's default prefix. RULE is one of:\n\n"
+                       "  tag required      Reject keys without a hash tag instead of adding one\n"
+                       "  tag warn          Count keys without a hash tag instead of adding one\n"
+                       "  stream-maxlen N   Add MAXLEN ~ N to XADD commands that have no limit\n"
+                       "  member-max BYTES  Count sorted set members that are longer than BYTES\n"
+                       "  script-budget MS  Count scripts that take longer than MS milliseconds\n"
+                       "  durable N         Acknowledge writes only after N replicas have them",
+        .examples = "# Keep all keys of each rate limiter in one slot\n"
+                    "keyway-cli families set limiter 'limiter:{*}:*'\n\n"
+                    "# Use the preset for BullMQ\n"
+                    "keyway-cli families set jobs preset bullmq",
+    },
+    {
+        .name = "families del",
+        .summary = "Delete a key family",
+        .usage = "NAME [--force] [options]",
+        .description = "Removes the family from all proxies at the same time. Requires the metadata service. No "
+                       "keys are deleted or renamed, so the change is rejected if it would make existing keys "
+                       "inaccessible.",
+        .examples = "# Delete the family named limiter\n"
+                    "keyway-cli families del limiter",
+    },
+    {
+        .name = "families check",
+        .summary = "Find keys that violate their family's rules",
+        .usage = "[HOST:PORT] [--family DEFINITION ...]\n"
+                 "  [--share PERCENT] [options]",
+        .description =
+            "Scans every shard at a limited rate. Reports keys that lack a required hash tag, keys "
+            "that are inaccessible because they were written before their family existed, and slots "
+            "that a family has overloaded.\n\n" WITHOUT_META " In that case, also pass each family with --family.",
+        .examples = "# Check the existing families\n"
+                    "keyway-cli families check\n\n"
+                    "# Preview the effect of a new family\n"
+                    "keyway-cli families check --family 'limiter limiter:{*}:*'",
+        .exit_codes = "0  No problems were found\n"
+                      "1  At least one shard could not be scanned\n"
+                      "3  Problems were found",
+    },
+    {
+        .name = "lock",
+        .summary = "Inspect and release distributed locks",
+        .description = "Shows the locks that applications hold in the metadata service, and lets you release one "
+                       "that is stuck.",
+    },
+    {
+        .name = "lock list",
+        .summary = "List the locks that have holders or waiters",
+        .usage = "[--json] [options]",
+        .description = "Shows each lock's kind, its holder, and the number of holders and waiters.",
+        .examples = "# List the locks\n"
+                    "keyway-cli lock list",
+    },
+    {
+        .name = "lock info",
+        .summary = "Show a lock's holders, fencing tokens and waiters",
+        .usage = "NAME [--json] [options]",
+        .description = "Reads the current state of the lock from the leader.",
+        .examples = "# Show the lock named nightly-report\n"
+                    "keyway-cli lock info nightly-report",
+    },
+    {
+        .name = "lock release",
+        .summary = "Forcibly release a lock",
+        .usage = "NAME [--owner OWNER] [options]",
+        .description = "Takes the lock from its current holders and grants it to the next waiter.\n\n"
+                       "The previous holder is not notified and may keep writing. Stop it first, unless the "
+                       "protected resource checks fencing tokens. See docs/develop/locks.md.",
+        .examples = "# Release a lock whose holder is stuck\n"
+                    "keyway-cli lock release nightly-report",
+    },
+    {
+        .name = "lock watch",
+        .summary = "Print a line whenever a lock's holder changes",
+        .usage = "NAME [options]",
+        .description = "Polls the lock every 200ms until you press Ctrl-C, so it can miss a holder that releases "
+                       "the lock sooner.",
+        .examples = "# Follow the lock named nightly-report\n"
+                    "keyway-cli lock watch nightly-report",
+    },
+    {
+        .name = "library",
+        .summary = "Load or list Keyway's built-in functions",
+        .description = "Keyway includes a library of Redis functions that applications call with FCALL. See "
+                       "docs/develop/functions.md.",
+    },
+    {
+        .name = "library load",
+        .summary = "Load the library on every shard",
+        .usage = "[options]",
+        .description = "Loads the version that is bundled with this keyway-cli, replacing any version that is "
+                       "already loaded.",
+        .examples = "# Load or upgrade the library through the proxy on 10.0.0.1\n"
+                    "keyway-cli library load --host 10.0.0.1",
+    },
+    {
+        .name = "library list",
+        .summary = "List the loaded functions with their keys and arguments",
+        .usage = "[options]",
+        .description = "Also reports if the loaded library differs from the version that is bundled with this "
+                       "keyway-cli.",
+        .examples = "# List the functions\n"
+                    "keyway-cli library list",
+    },
+    {
+        .name = "library print",
+        .summary = "Print the library's Lua source",
+        .usage = "[options]",
+        .description = "Prints the source in the form that FUNCTION LOAD accepts. Does not connect to a proxy.",
+        .examples = "# Save the source to a file\n"
+                    "keyway-cli library print > keyway.lua",
+    },
+
+    /* ---- migrate and back up */
+    {
+        .name = "import",
+        .summary = "Migrate data from a running Redis server or cluster",
+        .usage = "SOURCE [options]",
+        .description = "Copies every key in one database of SOURCE (HOST:PORT) into Keyway, compares both sides, "
+                       "and then keeps replicating changes until you press Ctrl-C. The source stays online. If "
+                       "the import is interrupted, run the same command in the same directory to resume.",
+        .examples = "# Copy database 0 and keep it in sync\n"
+                    "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
+                    "# Cut over: copy the last changes and make the source read-only\n"
+                    "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch\n\n"
+                    "# Copy an entire Redis Cluster\n"
+                    "keyway-cli import 10.0.0.5:6379 --cluster --proxy 10.0.0.1:7379",
+        .exit_codes = "0  All keys were copied and, with --switch, the source is read-only\n"
+                      "1  The import failed or is incomplete",
+        .redis_role = "the source",
+    },
+    {
+        .name = "snapshot",
+        .summary = "Save a consistent snapshot of all shards",
+        .usage = "[options]",
+        .description = "Pauses writes on all primaries, starts a background save on each, and resumes writes as "
+                       "soon as they have forked. Each primary writes an RDB file to its own disk. The command "
+                       "lists these files, and you must copy them to your backup storage.\n\n"
+                       "To back up the metadata service as well, run `keyway-cli meta backup`.",
+        .examples = "# Take a snapshot and list the files to copy\n"
+                    "keyway-cli snapshot --meta 10.0.0.1:7380",
+    },
+
+    /* ---- development */
+    {
+        .name = "local",
+        .summary = "Run a development cluster on this host",
+        .description = "Runs Redis shards, metadata nodes and a proxy on the loopback interface, without TLS. To "
+                       "run several clusters at once, give each its own --dir and --port.",
+    },
+    {
+        .name = "local up",
+        .summary = "Start a local cluster, or restart an existing one",
+        .usage = "[--shards N] [--replicas N] [--meta N] [--port PORT]\n"
+                 "  [--server PROGRAM] [--timeout SECONDS] [options]",
+        .description = "Starts the Redis nodes, metadata nodes and proxy in the background. If the directory "
+                       "already contains a cluster, restarts it with its data.\n\n"
+                       "With the default proxy port, the metadata nodes listen on port 7380 and up. The port for "
+                       "cluster-aware clients, such as ioredis.Cluster, is the proxy port plus 100. In other "
+                       "cases, or if a port is taken, a free port is chosen. Run `keyway-cli local status` to see "
+                       "the addresses.",
+        .examples = "# Start three shards and a proxy on 127.0.0.1:7379\n"
+                    "keyway-cli local up\n\n"
+                    "# Start a second cluster that uses Valkey\n"
+                    "keyway-cli local up --dir /tmp/valkey --port 8379 --server valkey-server",
+    },
+    {
+        .name = "local down",
+        .summary = "Stop a local cluster",
+        .usage = "[--wipe] [options]",
+        .description = "Stops the processes that `keyway-cli local up` started. Keeps the data unless you pass "
+                       "--wipe.",
+        .examples = "# Stop the cluster\n"
+                    "keyway-cli local down\n\n"
+                    "# Stop the cluster and delete its data\n"
+                    "keyway-cli local down --wipe",
+    },
+    {
+        .name = "local status",
+        .summary = "Show the processes of a local cluster",
+        .usage = "[--json] [options]",
+        .description = "Lists the Redis nodes, metadata nodes and proxy with their addresses and states.",
+        .examples = "# Check whether the cluster is running\n"
+                    "keyway-cli local status",
+        .exit_codes = "0  The cluster is healthy\n"
+                      "1  The cluster is degraded\n"
+                      "3  The cluster is not running",
+    },
+    {
+        .name = "completion",
+        .summary = "Generate a bash completion script",
+        .usage = "bash",
+        .description = "Prints a script that completes the commands, actions and options of keyway-cli. Only bash "
+                       "is supported.",
+        .examples = "# Enable completion in this shell. Add the line to ~/.bashrc to keep it.\n"
+                    "source <(keyway-cli completion bash)",
+    },
+    {.name = NULL},
+};
