@@ -1,11 +1,17 @@
 """
 KEYWAY HELP, of the proxy and of the metadata service: every form that a line promises is accepted. A line is taken apart
 as people read it: [may be left out], (this|or that), <a value>.
+
+Also checks the --help pages of keyway-cli and the reference page that is generated from them.
 """
 
 import itertools
 import re
+import shlex
+import subprocess
 
+import cli_reference
+import docs
 import harness
 import meta_harness
 from harness import ReplyError
@@ -76,3 +82,49 @@ class Help(harness.unittest.TestCase):
     def test_of_the_metadata_service(self):
         """Last what takes the cluster away."""
         self.try_help(self.meta.leader().raw, careful=("DETACH", "RESTORE", "META"))
+
+
+class CliHelp(harness.unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.program = harness.bin_path("keyway-cli")
+        cls.pages = cli_reference.help_pages(cls.program)
+
+    def test_every_page_is_reachable(self):
+        defined = re.findall(r'\.name = "([a-z ]+)"', (docs.REPO / "cli/help_pages.c").read_text())
+        self.assertEqual(sorted(self.pages), sorted(["", *defined]))
+
+    def test_every_page_has_the_same_layout(self):
+        for name, text in self.pages.items():
+            with self.subTest(name):
+                self.assertRegex(text, rf"\A[A-Z].*\.\n\nUsage:\n  keyway-cli {name}")
+                self.assertIn("--help", cli_reference.section(text, "Options"))
+                self.assertEqual([line for line in text.splitlines() if len(line) > 80], [])
+
+    def test_every_page_has_an_example_that_parses(self):
+        """Runs each example with --help at the end, which parses the other arguments without acting on them."""
+        for name, text in self.pages.items():
+            shown = cli_reference.section(text, "Examples").replace("\\\n", "")
+            examples = re.findall(r"^  (?:source <\()?keyway-cli ([^>)\n]*)", shown, re.M)
+            with self.subTest(name):
+                self.assertTrue(examples, "the page has no example")
+                for example in examples:
+                    self.assertTrue(example.startswith(name), example)
+                    done = subprocess.run([self.program, *shlex.split(example), "--help"], capture_output=True, text=True)
+                    self.assertEqual((done.returncode, done.stderr), (0, ""), example)
+
+    def test_usage_of_an_action_shows_the_options_that_only_it_has(self):
+        """The page of a command describes only the shared options, so its usage lines must show the others."""
+        for name, text in self.pages.items():
+            if " " in name and name != "families check":  # has its own option table
+                for option in re.findall(r"^  (--[a-z-]+)", cli_reference.section(text, "Options"), re.M):
+                    self.assertRegex(self.pages[name.split()[0]], option + r"(?![a-z-])", name)
+
+    def test_reference_is_current(self):
+        page = docs.read("reference/cli.md")
+        self.assertEqual(page, cli_reference.render(self.program, page), "Run `./dev docs`.")
+
+    def test_reference_lists_the_variables_of_the_cli(self):
+        head = docs.read("reference/cli.md").split(cli_reference.MARKER)[0]
+        for variable in set(re.findall(r"KEYWAY_[A-Z_]+", "".join(self.pages.values()))):
+            self.assertIn(f"| `{variable}` |", head)
