@@ -47,13 +47,13 @@ local function define(name, keys, args, run, flag)
   local function call(given_keys, given)
     if not params then params, needed = parse(args) end
     if #given_keys ~= key_count or #given < needed or #given > #params and not params.rest then
-      return refuse('wrong number of keys or arguments: ' .. usage)
+      return refuse('Wrong number of keys or arguments. Usage: ' .. usage)
     end
     for i, param in ipairs(params) do
       if param.least and given[i] then
         local value = number(given[i], param.least)
         if not value then
-          return refuse(('%s is a whole number from %.0f to %.0f: %s'):format(param.name, param.least, MOST, usage))
+          return refuse(("Argument '%s' must be an integer from %.0f to %.0f. Usage: %s"):format(param.name, param.least, MOST, usage))
         end
         given[i] = value
       end

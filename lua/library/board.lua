@@ -61,7 +61,7 @@ end)
 define('kw_board_add', 'board', 'member points:any', function(keys, member, points)
   local old = score_of(keys[1], member)
   local score = (old or 0) + points
-  if math.abs(score) > MOST then return refuse(('a score is at most %.0f'):format(MOST)) end
+  if math.abs(score) > MOST then return refuse(('The score would be out of range. It must be from %.0f to %.0f.'):format(-MOST, MOST)) end
   return set(keys[1], member, score, old)
 end)
 

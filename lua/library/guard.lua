@@ -39,7 +39,7 @@ end)
 define('kw_fenced', 'key fence', 'token:1 command ...', function(keys, token, command, ...)
   local highest = tonumber(redis.call('GET', keys[2]) or 0)
   if token < highest then
-    return redis.error_reply(('STALETOKEN %.0f is lower than %.0f, which has written since'):format(token, highest))
+    return redis.error_reply(('STALETOKEN Token %.0f is older than token %.0f. The command did not run.'):format(token, highest))
   end
   local reply = redis.call(command, keys[1], ...)
   if token > highest then redis.call('SET', keys[2], ('%.0f'):format(token)) end

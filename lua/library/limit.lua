@@ -10,7 +10,7 @@ local function denied(remaining, retry_after_ms)
 end
 
 local function never(cost, limit)
-  return cost > limit and refuse(('a cost of %.0f is never allowed: the limit is %.0f'):format(cost, limit))
+  return cost > limit and refuse(('The cost of %.0f exceeds the limit of %.0f. Lower the cost or raise the limit.'):format(cost, limit))
 end
 
 -- Fixed window: a counter that begins with the first request and expires with its window.
@@ -41,7 +41,7 @@ define('kw_limit_bucket', 'key', 'capacity:1 refill:1 period_ms:1 [cost:0]', fun
   local state = redis.call('GET', keys[1])
   if state then
     local tokens, at = state:match('^(%S+) (%d+)$')
-    if not tokens then return refuse('the key is not of a token bucket') end
+    if not tokens then return refuse('The key does not hold a token bucket. Use a separate key for each limiter.') end
     at = tonumber(at)
     now = math.max(now, at) -- the clock of a new primary may be behind
     missing = math.max(0, math.floor(tokens * period_ms + 0.5) - (now - at) * refill)

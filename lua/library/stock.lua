@@ -34,8 +34,8 @@ end
 
 define('kw_stock_add', 'stock holds', 'quantity:any', function(keys, added)
   local free = free_up(keys[1], keys[2], -added, now_ms())
-  if free + added < 0 then return refuse(('only %.0f are free'):format(free)) end
-  if free + added > MOST then return refuse(('a stock is at most %.0f'):format(MOST)) end
+  if free + added < 0 then return refuse(('Cannot remove %.0f from the stock: only %.0f available.'):format(-added, free)) end
+  if free + added > MOST then return refuse(('The stock would exceed the maximum of %.0f.'):format(MOST)) end
   return redis.call('HINCRBY', keys[1], 'free', added)
 end)
 

@@ -5,7 +5,6 @@ Each subject is tried by several clients at once and judged by what must hold wh
 replicas must have the same data as their primaries.
 """
 
-import os
 import random
 import re
 import subprocess
@@ -13,6 +12,7 @@ import time
 
 import pytest
 
+import docs
 import harness
 from harness import ReplyError, Worker, wait_until
 
@@ -106,8 +106,7 @@ class Library(harness.ProxyTest):
     @pytest.mark.core
     def test_page(self):
         """docs/develop/functions.md has each call as the library describes it, and no other."""
-        with open(os.path.join(harness.REPO, "docs", "develop/functions.md")) as page:
-            told = set(re.findall(r"^\| `(FCALL kw_.*?)`", page.read(), re.M))
+        told = set(re.findall(r"^\| `(FCALL kw_.*?)`", docs.read("develop/functions.md"), re.M))
         self.assertEqual(told | {"FCALL kw_help 0"}, {usage.decode() for usage in self.call("kw_help", "")})
 
     def test_keys_of_one_call_share_a_slot(self):
@@ -158,7 +157,7 @@ class Library(harness.ProxyTest):
         self.assertEqual([row[1] for row in rows[:3]], members[:3])
         self.assertEqual([row[2] for row in rows], [2**50] * 6 + [2**50 - 1] * 6)
         self.assertEqual({row[2] for row in self.call("kw_board_top", "{t}most", 20)}, {2**53 - 1})
-        self.assertError(self.c("FCALL", "kw_board_add", 1, "{t}most", "a", 1), "ERR a score is at most")
+        self.assertError(self.c("FCALL", "kw_board_add", 1, "{t}most", "a", 1), "ERR The score would be out of range")
 
     def test_board_of_many_at_once(self):
         keys = ["{%s}shared" % tag for tag in self.tags()]
@@ -191,7 +190,7 @@ class Library(harness.ProxyTest):
                 self.assertTrue(0 < retry_ms <= 600001, retry_ms)
                 self.assertEqual(self.call("kw_limit_" + name, key, 50, *more, 0)[:2], [1, 0])
                 self.assertTrue(0 < self.c.ok("PTTL", key) <= 50 * 600000)
-            self.assertError(self.c("FCALL", "kw_limit_" + name, 1, keys[0], 50, *more, 51), "ERR a cost of 51 is never allowed")
+            self.assertError(self.c("FCALL", "kw_limit_" + name, 1, keys[0], 50, *more, 51), "ERR The cost of 51 exceeds the limit of 50")
 
     def test_limit_holds_in_every_window(self):
         """Times as the client saw them: of any limit + 1 allowed calls the last was answered a window after the first was sent."""
@@ -329,7 +328,7 @@ class Library(harness.ProxyTest):
         for _ in range(2):  # sent again, as after a lost answer
             self.assertEqual(self.call("kw_stock_reserve", key, "a", 3, 60000), [1, 2])
         self.assertEqual(self.call("kw_stock_reserve", key, "b", 3, 60000), [0, 2])
-        self.assertError(self.c("FCALL", "kw_stock_add", 2, *key.split(), -3), "ERR only 2 are free")
+        self.assertError(self.c("FCALL", "kw_stock_add", 2, *key.split(), -3), "ERR Cannot remove 3 from the stock: only 2 available")
         for _ in range(2):
             self.assertEqual(self.call("kw_stock_confirm", key, "a"), 1)
         self.assertEqual(self.call("kw_stock_release", key, "a"), 0)
