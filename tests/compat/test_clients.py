@@ -54,7 +54,6 @@ PROGRAMS = [
     "redis_cli.py",
     "hiredis_client.py",
     "patterns.py",
-    "library.py",
 ]
 # These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
 ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}

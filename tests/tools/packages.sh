@@ -19,8 +19,9 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck strace valgrind
     # Client libraries and frameworks
-    nodejs npm php-cli php-illuminate-cache php-illuminate-redis php-redis php-symfony-lock php-symfony-redis-messenger
-    python3 python3-celery python3-django-redis python3-flask python3-flask-session python3-kombu python3-rq ruby-sidekiq
+    nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
+    php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask
+    python3-flask-session python3-kombu python3-rq ruby-redis ruby-sidekiq
     # Consumers of the metrics and the status page
     chromium prometheus prometheus-redis-exporter python3-prometheus-client
     # Playbooks and their test hosts
