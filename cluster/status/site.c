@@ -74,7 +74,7 @@ static void serve_metrics(const struct visit *visit) {
         .open_metrics = accept->data && memmem(accept->data, accept->len, OPEN_METRICS, strlen(OPEN_METRICS)),
     };
     kw_expose_process(&e, site->source->program, site->started_s);
-    kw_expose_family(&e, "keyway_ready", KW_GAUGE, "1 while /readyz answers 200.");
+    kw_expose_family(&e, "keyway_ready", KW_GAUGE, "1 if /readyz returns 200, otherwise 0.");
     kw_expose_value(&e, site->source->unready(site->ctx) == NULL);
     site->source->metrics(site->ctx, &e);
     kw_expose_end(&e);
@@ -125,10 +125,10 @@ static const char *protection(const struct visit *visit) {
     struct sockaddr_storage peer = kw_http_peer(visit->exchange);
     bool local = kw_address_is_loopback((const struct sockaddr *)&peer);
     if (!local && visit->site->local_only) {
-        return "Without a password only this machine is served. See metrics-port in docs/operate/monitoring.md.";
+        return "Remote access is denied by default. Set a password, or see docs/operate/monitoring.md.";
     }
     if (local && visit->route->content == KW_SITE_PAGE && kw_http_host_is_named(visit->request)) {
-        return "Without a password the page is not served under this name. Use localhost or an address.";
+        return "Access by this host name requires a password. Use localhost or an IP address.";
     }
     return NULL;
 }
@@ -139,7 +139,8 @@ static void log_denied(const struct visit *visit) {
     char address[64];
     kw_address_print((const struct sockaddr *)&peer, address, sizeof(address));
     kw_log_limited(&limit, KW_LOG_WARNING,
-                   "metrics-port: %s gave a wrong user or password. Correct it there, or find out who is guessing",
+                   "metrics-port: Authentication failed for %s (wrong user or password). Update that client's "
+                   "credentials, or block it if you do not recognize it.",
                    address);
 }
 
@@ -168,7 +169,9 @@ static bool admit(const struct visit *visit) {
     if (visit->route->open) return true;
     switch (judge(visit, &proven)) {
     case KW_SITE_ADMITTED: forbidden = proven ? NULL : protection(visit); break;
-    case KW_SITE_NOT_PERMITTED: forbidden = "This user may not see this."; break;
+    case KW_SITE_NOT_PERMITTED:
+        forbidden = "Permission denied. These credentials do not grant access to this path.";
+        break;
     case KW_SITE_UNKNOWN: kw_http_respond_text(visit->exchange, KW_HTTP_UNAUTHORIZED, NULL); return false;
     }
     if (forbidden) kw_http_respond_text(visit->exchange, KW_HTTP_FORBIDDEN, forbidden);
@@ -235,7 +238,7 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
     };
     int err = kw_http_open(&site->http, loop, &http, reason, sizeof(reason));
     if (!err) {
-        kw_log(KW_LOG_NOTICE, "metrics and the status page are on port %u", http.port);
+        kw_log(KW_LOG_NOTICE, "Serving metrics and the status page on port %u.", http.port);
         *out = site;
         return 0;
     }
@@ -244,7 +247,9 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
         snprintf(why, why_size, "metrics-port: %s", reason);
         return err;
     }
-    kw_log(KW_LOG_NOTICE, "no metrics and no status page: the default port %u is not free; metrics-port names another",
+    kw_log(KW_LOG_NOTICE,
+           "Cannot listen on the default metrics port %u. Metrics, health checks and the status page are disabled. Set "
+           "'metrics-port' to a free port.",
            http.port);
     return 0;
 }

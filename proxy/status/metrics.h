@@ -1,4 +1,4 @@
-/* The metrics of a proxy. docs/operate/monitoring.md lists them. Main thread. */
+/* The metrics of a proxy. docs/reference/metrics.md lists them. Main thread. */
 #ifndef KW_PROXY_STATUS_METRICS_H
 #define KW_PROXY_STATUS_METRICS_H
 

@@ -26,7 +26,7 @@ export function ring({ shards, served, hotSlots, operations }) {
       svg("title", {}, `Shard ${number}: ${ranges.slice(0, 20).map((range) => range.join("–")).join(", ")}`));
   const moving = ({ ranges, to }) =>
     svg("path", { class: "moving", d: arcs(ranges, RADIUS.moving), style: { color: to?.shard?.color } },
-      svg("title", {}, `Moving to ${to?.address}`));
+      svg("title", {}, `Migrating to ${to?.address}`));
   const hot = ({ slot, share }) => {
     const [cx, cy] = onRing(slot, RADIUS.hot);
     return svg("circle", { cx, cy, r: 1.5 + 6 * Math.sqrt(share) }, svg("title", {}, `Hot slot ${slot}`));

@@ -55,7 +55,7 @@ async function refresh() {
     model = readModel(status);
     drawAll();
   } else {
-    showVerdict("bad", (response?.ok === false ? response.statusText : "No answer") + (model ? ` since ${clock(model.now)}` : ""));
+    showVerdict("bad", (response?.ok === false ? response.statusText : "Unreachable") + (model ? ` since ${clock(model.now)}` : ""));
   }
 }
 

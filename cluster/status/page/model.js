@@ -72,12 +72,12 @@ function findProblems({ unready, service, nodes, served }) {
   const unlinked = nodes.filter((node) => node.up && node.linked === 0);
   return [
     unready && ["bad", `Not ready: ${unready}.`],
-    nodes.length && served < SLOTS && ["bad", `${counted(SLOTS - served, "slot")} without a working primary.`],
-    down.length && ["warn", `Down: ${named(down)}.`],
-    unlinked.length && ["warn", `Not replicating: ${named(unlinked)}.`],
-    service === null && ["warn", "The metadata service does not answer: no locks, and no failover by Keyway."],
-    service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader."],
-    service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is down."],
+    nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
+    down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
+    unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],
+    service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
+    service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
+    service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is unreachable."],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
   ].filter(Boolean);
 }

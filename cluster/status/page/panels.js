@@ -9,7 +9,7 @@ const PROXY_SILENT_MS = 12000; // proxies register every five seconds
 
 const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
 const noService = (model) =>
-  empty(model.service === null ? "The metadata service does not answer." : "This proxy runs without the metadata service.");
+  empty(model.service === null ? "The metadata service is unreachable." : "This proxy does not use the metadata service.");
 
 // Warnings of the metadata service have `commands` in backquotes.
 export const problems = (model) => model.problems.map(([tone, text]) =>
@@ -32,7 +32,7 @@ export function figures(model) {
 }
 
 export function slots(model) {
-  if (!model.shards.length) return empty("No cluster is known.");
+  if (!model.shards.length) return empty("No cluster topology is available.");
   return [ring(model), table(model.shards,
     ["Shard", "", shardMark],
     ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} down`))],
@@ -46,13 +46,13 @@ export const traffic = (model, chart) => [
 ];
 
 function nodeState(node) {
-  if (!node.up) return state("bad", node.failed ? "failed" : "down");
+  if (!node.up) return state("bad", node.failed ? "failed" : "unreachable");
   if (node.reachable < 0) return state("muted", "unknown");
-  return node.linked === 0 ? state("warn", "no link") : state("good", "up");
+  return node.linked === 0 ? state("warn", "not replicating") : state("good", "up");
 }
 
 export function nodes(model) {
-  if (!model.nodes.length) return empty("No cluster is known.");
+  if (!model.nodes.length) return empty("No cluster topology is available.");
   return table(model.nodes,
     ["Shard", "", (node) => node.role === "primary" && shardMark(node.shard)],
     ["Node", "", (node) => html("span", { class: node.role, title: node.id }, node.address)],
@@ -66,18 +66,18 @@ export function nodes(model) {
 function progress({ kind, step, facts }) {
   if (kind === "failover") {
     const fences = step === "fence";
-    return [`Failover (${facts.reason})`, fences ? 1 / 3 : 2 / 3, fences ? "Proxies leave the old primary" : "A replica is promoted"];
+    return [`Failover (${facts.reason})`, fences ? 1 / 3 : 2 / 3, fences ? "Fencing the old primary" : "Promoting a replica"];
   }
   if (kind !== "move") return [kind, 0, step];
   const [total, moved, left, keys] = [facts.total, facts.moved, facts.left, facts.keys].map(Number);
-  const title = facts.cancelled ? "Slot move, ending" : facts.paused ? "Slot move, paused" : "Moving slots";
+  const title = facts.cancelled ? "Canceling slot migration" : facts.paused ? "Slot migration paused" : "Slot migration";
   const done = `${whole(moved)} of ${counted(total, "slot")}, ${counted(keys + Number(facts.now ?? 0), "key")}`;
-  return [title, (moved + left) / total, left ? `${done}; ${whole(left)} left in place` : done];
+  return [title, (moved + left) / total, left ? `${done}; ${whole(left)} skipped` : done];
 }
 
 export function operations(model) {
   if (!model.service) return noService(model);
-  if (!model.operations.length) return empty("No failover and no slot move is running.");
+  if (!model.operations.length) return empty("No failover or slot migration is in progress.");
   const end = (node) => [node?.shard && swatch(node.shard.color), node?.address ?? "…"];
   return model.operations.map((operation) => {
     const [title, share, text] = progress(operation);
@@ -91,12 +91,12 @@ export function operations(model) {
 }
 
 function hot(rows, name, barClasses) {
-  if (!rows.length) return empty("None stands out.");
+  if (!rows.length) return empty("None detected.");
   return table(rows, name,
     ["Shard", "", (row) => shardMark(row.shard)],
     ["", barClasses, (row) => bar(row.share / rows[0].share, row.shard?.color)],
     ["Share", "number", (row) => percent(row.share)],
-    ["Uses/s", "number", (row) => amount(row.rate)]);
+    ["Accesses/s", "number", (row) => amount(row.rate)]);
 }
 
 export const hotKeys = (model) => hot(model.hotKeys,
@@ -108,23 +108,23 @@ export function slow(model) {
   return table(model.slow,
     ["Command", "fill", (entry) => literal(entry.arguments.join(" "))],
     ["Client", "clip wide", ({ client: [address, name] }) => (name ? literal(name) : address)],
-    ["Took", "number", (entry) => micros(entry.microseconds)],
-    ["At node", "number wide", (entry) => micros(entry["node-microseconds"])],
-    ["Ago", "number", (entry) => duration(model.now - entry.timestamp)]);
+    ["Duration", "number", (entry) => micros(entry.microseconds)],
+    ["Node time", "number wide", (entry) => micros(entry["node-microseconds"])],
+    ["Age", "number", (entry) => duration(model.now - entry.timestamp)]);
 }
 
 export function locks(model) {
   if (!model.service) return noService(model);
   const { count, library_keys: libraryKeys, first } = model.service.locks;
-  if (count + libraryKeys === 0) return empty("No lock is held or waited for.");
+  if (count + libraryKeys === 0) return empty("No active locks.");
   const rows = first.map(([name, kind, holders, waiters, owner]) => ({ name, kind, holders, waiters, owner }));
   return [
     count > 0 && table(rows,
       ["Lock", "fill", (lock) => literal(lock.name)],
-      ["Kind", "wide", (lock) => lock.kind],
+      ["Type", "wide", (lock) => lock.kind],
       ["Held by", "clip", (lock) => [literal(lock.owner ?? "–"), lock.holders > 1 && ` +${lock.holders - 1}`]],
-      ["Waiting", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, whole(lock.waiters)) : 0)]),
-    note(`${counted(count, "lock")} in all`, libraryKeys > 0 && `, and ${counted(libraryKeys, "key")} of lock libraries`),
+      ["Waiters", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, whole(lock.waiters)) : 0)]),
+    note(`${counted(count, "lock")} in total`, libraryKeys > 0 && `, plus ${counted(libraryKeys, "key")} used by lock libraries`),
   ];
 }
 
@@ -132,13 +132,13 @@ export function proxies(model) {
   const rows = (model.service?.proxies ?? model.reports)
     .map((proxy) => ({ ...proxy, report: model.reports.find(({ id }) => id === proxy.id) }))
     .sort(byAddress);
-  if (!rows.length) return empty("No proxy is registered.");
+  if (!rows.length) return empty("No proxies are registered.");
   const health = ({ report, idle_ms: idle }) => {
-    if (idle > PROXY_SILENT_MS) return state("bad", "silent");
+    if (idle > PROXY_SILENT_MS) return state("bad", "unreachable");
     return report || idle >= 0 ? state("good", "up") : state("muted", "unknown");
   };
   return table(rows,
-    ["Address", "fill", (row) => [row.address, model.atProxy && row.report && html("small", {}, " this one")]],
+    ["Address", "fill", (row) => [row.address, model.atProxy && row.report && html("small", {}, " (this proxy)")]],
     ["State", "", health],
     ["Version", "wide", (row) => row.version],
     ["Workers", "number wide", (row) => row.workers],
@@ -152,16 +152,16 @@ export function service(model) {
   const leads = status.role === "leader";
   const role = (member) => {
     if (member.id === status.leader) return state("good", "leader");
-    if (isAbsent(member, status)) return state("bad", "down");
+    if (isAbsent(member, status)) return state("bad", "unreachable");
     return state(leads || member.id === status.id ? "good" : "", member.voter ? "follower" : "joining");
   };
   const behind = (member) => member.id !== status.id && whole(Math.max(status.applied_index - member.match_index, 0));
   return [
     table(status.members,
-      ["Id", "", (member) => member.id],
+      ["ID", "", (member) => member.id],
       ["Address", "fill", (member) => member.address],
       ["Role", "", role],
-      leads && ["Behind", "number", behind]),
-    note(`Term ${status.term}, entry ${whole(status.applied_index)}, as node ${status.id} sees it`),
+      leads && ["Entries behind", "number", behind]),
+    note(`Term ${status.term}, applied index ${whole(status.applied_index)}, reported by node ${status.id}`),
   ];
 }

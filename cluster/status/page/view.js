@@ -48,7 +48,7 @@ export const amount = scaled(1000, ["", "k", "M", "G"]);
 export const micros = scaled(1000, [" µs", " ms", " s"]);
 export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
 export const whole = (value) => (value >= 0 ? value.toLocaleString("en") : UNKNOWN);
-export const percent = (share) => `${(100 * share).toFixed(share < 0.1 ? 1 : 0)} %`;
+export const percent = (share) => `${(100 * share).toFixed(share < 0.1 ? 1 : 0)}%`;
 export const counted = (count, noun) => `${whole(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const clock = (seconds) => new Date(1000 * seconds).toTimeString().slice(0, 8);
 

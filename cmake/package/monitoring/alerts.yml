@@ -1,4 +1,5 @@
 # Prometheus alert rules. List this file under rule_files. The rules treat each `job` as one cluster.
+# docs/operate/alerts.md has a runbook for each alert.
 groups:
   - name: keyway
     rules:
@@ -7,16 +8,20 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot be scraped"
-          description: "The process exited, is unreachable, or rejected the scrape password. Check its log."
+          summary: "Prometheus cannot scrape the Keyway process at {{ $labels.instance }}"
+          description: >-
+            If the process is down, it is not serving clients. Its other alerts cannot fire. Check that it is running
+            and reachable, and that the scrape password is correct.
 
       - alert: KeywayCertificateExpiring
         expr: keyway_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace the certificate and reload the service. Clients stay connected."
+          summary: "A TLS certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: >-
+            New TLS connections will fail after it expires. Replace the certificate and key files, then reload the
+            service.
 
   - name: keyway-proxy
     rules:
@@ -25,8 +30,10 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} serves only {{ $value }} of 16384 slots"
-          description: "A shard has no working primary. Run keyway-cli doctor."
+          summary: "Proxy {{ $labels.instance }} can serve only {{ $value }} of 16384 slots"
+          description: >-
+            Commands on keys in the other slots fail. Run `keyway-cli doctor` to find the shard without a working
+            primary, then restart its nodes.
 
       - alert: KeywayRequestsFailing
         expr: sum by (job, instance) (rate(keyway_errors_total{code=~"CLUSTERDOWN|INDOUBT|NOREPLICAS|OOM|TIMEOUT"}[5m]))
@@ -34,40 +41,49 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of commands on {{ $labels.instance }} are failing"
-          description: "These errors come from the cluster, not from applications. Check the proxy's log to find the node."
+          summary: "{{ $value | humanizePercentage }} of commands on proxy {{ $labels.instance }} fail with cluster errors"
+          description: >-
+            Applications are receiving CLUSTERDOWN, INDOUBT, NOREPLICAS, OOM or TIMEOUT errors. Check the proxy's log to
+            find the Redis node, and run `keyway-cli doctor`.
 
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Redis node {{ $labels.node }} is down for at least one proxy"
-          description: "Restart the node, or remove it from the cluster."
+          summary: "Redis node {{ $labels.node }} has failed or is unreachable from at least one proxy"
+          description: >-
+            Its shard has reduced redundancy, or is unavailable if the node is still the primary. Restart the node or
+            replace it.
 
       - alert: KeywayReplicationBroken
         expr: max by (job, node) (keyway_node_replication_up) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Replica {{ $labels.node }} has no link to its primary"
-          description: "A failover to this replica would lose data. Check its log."
+          summary: "The replication link of replica {{ $labels.node }} is down"
+          description: >-
+            New writes are not reaching this replica, so it cannot protect them if the primary fails. Check the
+            replica's log for connection or authentication errors.
 
       - alert: KeywayReplicaBehind
         expr: min by (job, node) (keyway_node_replication_lag_bytes) > 16 * 1024 * 1024
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Replica {{ $labels.node }} is {{ $value | humanize1024 }}B behind"
-          description: "A failover would lose the unreplicated writes. Check the replica's network and CPU."
+          summary: "Replica {{ $labels.node }} is {{ $value | humanize1024 }}B behind its primary"
+          description: >-
+            A failover to this replica would lose the unreplicated writes. Check the replica's CPU, disk and network.
 
       - alert: KeywayNodeMemoryHigh
         expr: max by (job, node) (keyway_node_memory_bytes / (keyway_node_max_memory_bytes > 0)) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} uses {{ $value | humanizePercentage }} of its maxmemory"
-          description: "This is normal for a cache with eviction enabled. Otherwise run keyway-cli bigkeys, or add a shard."
+          summary: "Redis node {{ $labels.node }} is using {{ $value | humanizePercentage }} of its maxmemory"
+          description: >-
+            At the limit, Redis evicts keys or rejects writes. Unless the node is a cache, run `keyway-cli bigkeys`,
+            then delete data, raise maxmemory or add a shard.
 
       - alert: KeywayShardSlow
         expr: histogram_quantile(0.99, sum by (job, shard, le) (rate(keyway_node_request_duration_seconds_bucket[5m]))) > 0.05
@@ -75,39 +91,49 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The p99 latency of shard {{ $labels.shard }} is {{ $value | humanizeDuration }}"
-          description: "See the slow commands and hot keys on the status page."
+          description: >-
+            Commands on this shard's keys are slow and may time out. Check the slow commands and hot keys on the status
+            page.
 
       - alert: KeywayWorkerSaturated
         expr: max by (job, instance) (rate(keyway_worker_cpu_seconds_total[5m])) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A worker on {{ $labels.instance }} is using over 90% of a CPU core"
-          description: "Add workers or proxies."
+          summary: "A worker thread of proxy {{ $labels.instance }} is using over 90% of a CPU core"
+          description: >-
+            Latency will rise for the clients of that worker. Raise 'workers' if the host has idle cores, or add
+            proxies.
 
       - alert: KeywayClientsNearLimit
         expr: keyway_connected_clients / keyway_max_clients > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of maxclients"
-          description: "Check CLIENT LIST, then raise maxclients or set an idle timeout."
+          summary: "Proxy {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of maxclients"
+          description: >-
+            At the limit, the proxy rejects new connections. Check `CLIENT LIST` for leaked connections, then raise
+            'maxclients' or set 'timeout'.
 
       - alert: KeywayAuthFailures
         expr: rate(keyway_auth_failures_total[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Authentication keeps failing on {{ $labels.instance }}"
-          description: "Run ACL LOG to identify the clients."
+          summary: "Clients are repeatedly failing to authenticate to proxy {{ $labels.instance }}"
+          description: >-
+            An application has outdated credentials, or a client is guessing passwords. Run `ACL LOG` to identify the
+            clients, then update or block them.
 
       - alert: KeywayMetadataUnreachable
         expr: keyway_metadata_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot reach the metadata service leader"
-          description: "Data is still served, but locks are unavailable. Run keyway-cli status."
+          summary: "Proxy {{ $labels.instance }} cannot reach the metadata service leader"
+          description: >-
+            The proxy still serves data, but locks are unavailable through it. Run `keyway-cli status`, then check the
+            proxy's log, 'meta-nodes' and 'meta-secret'.
 
   - name: keyway-meta
     rules:
@@ -117,52 +143,65 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The metadata service has no leader"
-          description: "A majority of the metadata nodes must be running and able to reach each other."
+          description: >-
+            Automatic failover, locks and slot migrations are unavailable. Make sure that a majority of the metadata
+            nodes are running and can reach each other.
 
       - alert: KeywayMetaMemberDown
         expr: keyway_meta_members_connected < keyway_meta_members and keyway_meta_is_leader == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The leader reaches only {{ $value }} metadata nodes"
-          description: "Run keyway-cli status to find the unreachable node."
+          summary: "Metadata leader {{ $labels.instance }} cannot reach all members (connected, including itself: {{ $value }})"
+          description: >-
+            Another failure may leave the service without a quorum. Run `keyway-cli meta list` to find the unreachable
+            node, then restart or replace it.
 
       - alert: KeywayMetaElections
         expr: max by (job) (changes(keyway_meta_term[15m])) > 4
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The metadata service keeps electing leaders"
-          description: "Its disks or its network are too slow for election-timeout."
+          summary: "The metadata service is holding frequent leader elections"
+          description: >-
+            Locks and failovers stall during each election. Check the metadata hosts for slow disks, CPU saturation and
+            packet loss, or raise 'election-timeout'.
 
       - alert: KeywayMetaCommitsSlow
         expr: histogram_quantile(0.99, rate(keyway_meta_commit_duration_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          description: "Slow commits delay locks and failovers. Move the data directories to faster disks."
+          summary: "The p99 commit latency of metadata node {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: >-
+            Slow commits delay locks and failovers. Check the disk and network latency of the metadata nodes, and move
+            their data directories to faster disks if needed.
 
       - alert: KeywayMetaDiskLow
         expr: keyway_meta_disk_free_bytes < 1024 * 1024 * 1024
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
-          description: "Free up space on the disk that holds its data directory."
+          summary: "Metadata node {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space"
+          description: >-
+            The node exits when less than 16 MiB is free. Free up space on the file system of its data directory.
 
       - alert: KeywayClusterAtRisk
         expr: max by (job) (keyway_meta_warnings) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The next node failure may cause data loss or an outage"
-          description: "Run keyway-cli status for the cause and the fix."
+          summary: "The metadata service reports unresolved cluster warnings"
+          description: >-
+            The next node failure may cause data loss or an outage. Run `keyway-cli status` to see each warning and its
+            fix.
 
       - alert: KeywaySlotMoveStalled
         expr: max by (job) (keyway_meta_slots_to_move > 0 and changes(keyway_meta_slots_to_move[30m]) == 0)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} slots are waiting to move"
-          description: "Run keyway-cli ops to see whether the migration is paused or blocked."
+          summary: "A slot migration is not making progress (slots remaining: {{ $value }})"
+          description: >-
+            The cluster keeps serving data, but resharding cannot finish. Run `keyway-cli ops` to see whether the
+            migration is paused or blocked, then resume or cancel it.

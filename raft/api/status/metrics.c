@@ -1,4 +1,4 @@
-/* The metrics of a metadata node. docs/operate/monitoring.md lists them. */
+/* The metrics of a metadata node. docs/reference/metrics.md lists them. */
 #include <string.h>
 
 #include "base/resp_cursor.h"
@@ -51,36 +51,36 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     kw_replica_facts(api->replica, &facts);
     /* clang-format off */
     const struct kw_metric rows[] = {
-        {"keyway_meta_is_leader", KW_GAUGE, facts.role == KW_ROLE_LEADER, "1 at the leader."},
-        {"keyway_meta_has_leader", KW_GAUGE, facts.leader_id != 0, "1 while this node knows a leader."},
-        {"keyway_meta_term", KW_GAUGE, facts.term, "The Raft term; it grows with each election."},
-        {"keyway_meta_members", KW_GAUGE, facts.member_count, "Nodes of the service."},
-        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&facts), "Those connected with this node, itself included; only the leader needs all."},
-        {"keyway_meta_commit_index", KW_GAUGE, facts.commit_index, "The last log entry known to be committed."},
-        {"keyway_meta_applied_index", KW_GAUGE, facts.applied_index, "The last log entry applied here."},
-        {"keyway_meta_writes_total", KW_COUNTER, facts.submitted, "Records submitted to the log."},
-        {"keyway_meta_writes_rejected_total", KW_COUNTER, facts.rejected, "Records that were not accepted."},
-        {"keyway_meta_writes_pending", KW_GAUGE, facts.queue_records, "Records not yet committed."},
+        {"keyway_meta_is_leader", KW_GAUGE, facts.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},
+        {"keyway_meta_has_leader", KW_GAUGE, facts.leader_id != 0, "1 if this node knows the current leader, otherwise 0."},
+        {"keyway_meta_term", KW_GAUGE, facts.term, "Current Raft term. Each election increases it."},
+        {"keyway_meta_members", KW_GAUGE, facts.member_count, "Members of the metadata service."},
+        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&facts), "Members connected to this node, including itself. Only the leader needs all of them."},
+        {"keyway_meta_commit_index", KW_GAUGE, facts.commit_index, "Index of the last Raft log entry known to be committed."},
+        {"keyway_meta_applied_index", KW_GAUGE, facts.applied_index, "Index of the last Raft log entry applied on this node."},
+        {"keyway_meta_writes_total", KW_COUNTER, facts.submitted, "Records submitted to the Raft log."},
+        {"keyway_meta_writes_rejected_total", KW_COUNTER, facts.rejected, "Records rejected instead of being written to the Raft log."},
+        {"keyway_meta_writes_pending", KW_GAUGE, facts.queue_records, "Records waiting to be committed."},
         {"keyway_meta_reads_total", KW_COUNTER, facts.reads, "Linearizable reads."},
-        {"keyway_meta_snapshots_total", KW_COUNTER, facts.snapshots, "Snapshots taken."},
+        {"keyway_meta_snapshots_total", KW_COUNTER, facts.snapshots, "Raft snapshots taken."},
         {"keyway_meta_state_bytes", KW_GAUGE, kw_meta_state_bytes(state), "Size of the replicated state."},
-        {"keyway_meta_disk_free_bytes", KW_GAUGE, facts.disk_free_bytes, "Free space for the data folder."},
-        {"keyway_meta_connected_clients", KW_GAUGE, api->session_count, "Clients connected, proxies included."},
+        {"keyway_meta_disk_free_bytes", KW_GAUGE, facts.disk_free_bytes, "Free space on the file system of the data directory."},
+        {"keyway_meta_connected_clients", KW_GAUGE, api->session_count, "Open client connections, including those from proxies."},
         {"keyway_meta_requests_total", KW_COUNTER, api->commands, "Commands received."},
-        {"keyway_meta_error_replies_total", KW_COUNTER, api->errors, "Replies that were errors."},
-        {"keyway_meta_locks", KW_GAUGE, records(api, KW_META_LOCKS), "Locks held or waited for."},
-        {"keyway_meta_lock_claims", KW_GAUGE, records(api, KW_META_CLAIMS), "Holders and waiters of all locks."},
-        {"keyway_meta_proxies", KW_GAUGE, records(api, KW_META_PROXIES), "Proxies registered."},
-        {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the cluster map."},
-        {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the map."},
-        {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that do not answer this node."},
-        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(state), "Failovers and slot moves under way."},
-        {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots that the running move has yet to move."},
-        {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Warnings that keyway-cli status shows."},
+        {"keyway_meta_error_replies_total", KW_COUNTER, api->errors, "Error replies sent to clients."},
+        {"keyway_meta_locks", KW_GAUGE, records(api, KW_META_LOCKS), "Locks that have a holder or a waiter."},
+        {"keyway_meta_lock_claims", KW_GAUGE, records(api, KW_META_CLAIMS), "Holders and waiters across all locks."},
+        {"keyway_meta_proxies", KW_GAUGE, records(api, KW_META_PROXIES), "Registered proxies."},
+        {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the slot map."},
+        {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the cluster."},
+        {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that are unreachable from this metadata node."},
+        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(state), "Failovers and slot migrations in progress."},
+        {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
+        {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Active warnings, as listed by keyway-cli status."},
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
-                     "From the first record of a log entry until a majority has it on disk.");
+                     "Time from submitting the first record of a log entry until a majority has it on disk.");
     kw_expose_histogram(e, &facts.commit_times);
 }

@@ -21,7 +21,7 @@ static const char *unready(void *ctx) {
     if (api->shut || !api->replica) return "stopping";
     kw_replica_facts(api->replica, &facts);
     if (facts.leader_id == 0) return "no leader is known";
-    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up" : NULL;
+    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up with the leader" : NULL;
 }
 
 static void gather(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg) {

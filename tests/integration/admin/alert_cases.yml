@@ -1,4 +1,4 @@
-# For `promtool test rules`: no alert fires in a healthy hour, and each one does when everything has gone wrong.
+# Input for `promtool test rules`. No alert may fire during the first, healthy hour. Every alert must fire afterward.
 rule_files: [../../../cmake/package/monitoring/alerts.yml]
 tests:
   - interval: 1m
@@ -37,3 +37,13 @@ tests:
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
       - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 20}]}
+    alert_rule_test:
+      - eval_time: 140m
+        alertname: KeywaySlotMoveStalled
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "A slot migration is not making progress (slots remaining: 40)"
+              description: >-
+                The cluster keeps serving data, but resharding cannot finish. Run `keyway-cli ops` to see whether the
+                migration is paused or blocked, then resume or cancel it.

@@ -6,6 +6,7 @@ import re
 import subprocess
 import urllib.parse
 
+import docs
 import harness
 import meta_harness
 from harness import free_port, wait_until
@@ -94,14 +95,14 @@ class Installation(harness.ProxyTest):
         leader = self.meta.wait_leader()
         leader.keyway("PUT", "operations", "move", record)
         self.addCleanup(self.client().ok, "KEYWAY", "CANCEL", "move")
-        self.open(port_of(leader)).wait_text("#operations", "25 %", "100 of 400 slots", "%s → %s" % (source.addr, target.addr))
+        self.open(port_of(leader)).wait_text("#operations", "25%", "100 of 400 slots", "%s → %s" % (source.addr, target.addr))
         self.assertEqual(Scrape(port_of(leader), LOGIN)("keyway_meta_slots_to_move"), 300)
 
     def test_page_of_a_proxy_without_anything_says_so_and_notices_its_end(self):
         port = free_port()
         proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
         page = self.open(port)
-        page.wait_text("body", "Degraded", "no shard can be reached", "without the metadata service")
+        page.wait_text("body", "Degraded", "no shard is reachable", "does not use the metadata service")
         proxy.stop()
         page.wait_text("#verdict", " since ")
         self.assertEqual(page.complaints(), [])
@@ -155,17 +156,20 @@ class Installation(harness.ProxyTest):
     # ---- Prometheus
 
     def test_names_follow_the_conventions_and_are_those_of_alerts_and_docs(self):
-        families = set()
+        families, described = set(), set()
         for port in (self.port, port_of(self.meta.nodes[0])):
             text = get(port, "/metrics", LOGIN).text
             self.run_tool("promtool", "check", "metrics", input=text)
             families |= set(re.findall(r"# TYPE (\w+)", text))
+            described |= set(re.findall(r"# HELP (\w+) (.*)\n# TYPE \w+ (\w+)", text))
 
         def named(path):
             return set(re.findall(r"\b((?:keyway|process)_\w+?)(?:_bucket|_count)?\b", read(path)))
 
         self.assertEqual((named(ALERTS) | named(DASHBOARD)) - families, set())
-        self.assertEqual(named(os.path.join(REPO, "docs/operate/monitoring.md")), families)
+        self.assertEqual(named(docs.DOCS / "reference/metrics.md"), families)
+        rows = re.findall(r"^\| `(\w+)` \| (\w+) \|.*\| (.*) \|$", docs.read("reference/metrics.md"), re.M)
+        self.assertEqual({(name, text, kind) for name, kind, text in rows}, described)
 
     def test_alerts_fire_when_they_should(self):
         self.run_tool("promtool", "check", "rules", ALERTS)
