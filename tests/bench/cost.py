@@ -63,9 +63,9 @@ def judge(name, figure, found, baseline, allowed):
     """(failure, note) about what one row costs, each a text or ''. found and baseline are dicts of figures."""
     row = cost_workloads.ROWS[name]
     if figure not in baseline:
-        return "%s: there is no baseline of its %s; ./dev bench cost --rewrite makes it" % (name, figure), ""
+        return "%s: no baseline for %s. Run `./dev bench cost --rewrite` to create it." % (name, figure), ""
     ratio = found[figure] / baseline[figure]
-    text = "%s (%s): %.6g %s a %s, baseline %.6g, ratio %.3f" % (
+    text = "%s (%s): %.6g %s per %s, baseline %.6g, ratio %.3f" % (
         name, row.title, found[figure], figure, row.unit, baseline[figure], ratio)
     if ratio > allowed:
         kinds = ["%s %.6g (%.6g)" % (kind, n, baseline.get(kind, 0)) for kind, n in found.items() if kind != figure]
@@ -112,7 +112,7 @@ def show(names, proxies):
 
 
 def show_profile(name, lines, proxy):
-    print("\ninstructions a %s of %s, by function:" % (cost_workloads.ROWS[name].unit, name))
+    print("\nInstructions per %s for %s, by function:" % (cost_workloads.ROWS[name].unit, name))
     costs = proxy.profile(cost_workloads.ROWS[name])
     total = sum(n for n, _ in costs)
     for n, function in costs[:lines]:
@@ -121,17 +121,17 @@ def show_profile(name, lines, proxy):
 
 def main(words):
     options = argparse.ArgumentParser(prog="./dev bench cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS))
-    options.add_argument("--rewrite", action="store_true")
-    options.add_argument("-n", type=int, default=40, dest="lines")
+    options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS), help="Profile this workload")
+    options.add_argument("--rewrite", action="store_true", help="Save the results as the new baseline")
+    options.add_argument("-n", type=int, default=40, dest="lines", help="Print this many functions (default: %(default)s)")
     options.add_argument("rows", nargs="*", help=", ".join(cost_workloads.ROWS))
     options = options.parse_args(words)
     names = options.rows or ([options.profile] if options.profile else list(cost_workloads.ROWS))
     for name in names:
         if name not in cost_workloads.ROWS:
-            sys.exit("no row '%s'; there are: %s" % (name, ", ".join(cost_workloads.ROWS)))
+            sys.exit("Unknown workload '%s'. Choose from: %s" % (name, ", ".join(cost_workloads.ROWS)))
     if options.rewrite and (options.rows or options.profile):
-        sys.exit("--rewrite takes all rows")
+        sys.exit("--rewrite measures all workloads. Remove the workload names.")
     with running(METERS) as proxies:
         measured = show(names, proxies)
         if options.profile:

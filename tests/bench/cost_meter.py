@@ -79,7 +79,7 @@ class Meter(harness.Proxy):
             return "not installed: %s" % ", ".join(lacking)
         # strace and vgdb both need ptrace, which containers can forbid.
         tried = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True, timeout=60)
-        return "no process may be traced here: %s" % tried.stderr.strip() if tried.returncode else ""
+        return "cannot trace processes on this host: %s" % tried.stderr.strip() if tried.returncode else ""
 
     def __init__(self, cluster, directives=None):
         self.nodes = [node.proc for node in cluster.nodes]

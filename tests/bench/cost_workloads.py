@@ -38,7 +38,7 @@ class Talker:
         for _ in range(self.replies):
             reply = self.client.read()
             if isinstance(reply, harness.ReplyError):
-                raise AssertionError("an error where cost is counted: %r" % reply)
+                raise AssertionError("unexpected error reply during the measurement: %r" % reply)
 
 
 class Setting:
@@ -128,14 +128,14 @@ ROWS = {
     "get": Row("GET 64 B", "request", clients(lambda n: [("GET", key(n))]), 20),
     "set": Row("SET 64 B", "request", clients(lambda n: [("SET", key(n), SMALL)]), 20),
     "get-pipeline": Row("GET 64 B, pipeline 32", "request", clients(several_gets), 4),
-    "mget": Row("MGET of 10 keys over slots", "request", clients(mget), 10),
+    "mget": Row("Cross-slot MGET, 10 keys", "request", clients(mget), 10),
     "mget-many": Row("MGET of 2,000 keys", "request", clients(lambda n: [("MGET", *map(key, range(2000)))], 1), 2),
     "get-16k": Row("GET 16 KiB", "request", clients(lambda n: [("GET", "large:%d" % n)]), 10),
     "evalsha": Row("EVALSHA of a limiter", "request", limiter, 20),
     "leaderboard": Row("ZINCRBY, ZREVRANGE of 10", "request", clients(leaderboard), 10),
     "stream": Row("XADD, XREADGROUP", "request", stream, 10),
     "publish": Row("PUBLISH to %d subscribers" % SUBSCRIBERS, "delivery", fan_out, 20),
-    "slowlog": Row("GET 64 B, all of them slow", "request", slow_gets, 20),
+    "slowlog": Row("GET 64 B, all in the slow log", "request", slow_gets, 20),
 }
 
 # Their system calls follow from how many turns the replies of the nodes are spread over, which is not the proxy's doing:

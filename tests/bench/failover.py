@@ -17,8 +17,8 @@ import measure
 import session
 from failover_load import INTERVAL_S, Load
 
-DESCRIPTION = """Failures of a primary under steady writes, Keyway beside stock Redis Cluster, in turn. Prints a Markdown table with the
-goals and writes the figures of every run as JSON."""
+DESCRIPTION = """Compare the failover time of Keyway and Redis Cluster under a steady write load. Prints a Markdown table with
+the goals and saves every sample as JSON."""
 JSON = os.path.join(harness.REPO, "build", "bench-failover.json")
 CONNECTIONS = 4  # for each shard
 QUIET_S = 1.0  # before the fault, to compare with
@@ -28,17 +28,17 @@ GIVE_UP_S = 60
 
 def parse(words):
     parser = argparse.ArgumentParser("./dev bench failover", description=DESCRIPTION)
-    parser.add_argument("--runs", type=positive, default=5, help="of each fault (%(default)s)")
-    parser.add_argument("--peer-runs", type=int, default=3, help="of each with what Keyway is compared with (%(default)s)")
+    parser.add_argument("--runs", type=positive, default=5, help="Run each fault this many times on Keyway (default: %(default)s)")
+    parser.add_argument("--peer-runs", type=int, default=3, help="Run each fault this many times on the other targets (default: %(default)s)")
     parser.add_argument("--slow-runs", type=int, default=1,
-                        help="of each with Redis's default timeout, which takes 20 s; 0 leaves it out (%(default)s)")
+                        help="Run each fault this many times with Redis's default node timeout, about 20s each; 0 skips it (default: %(default)s)")
     parser.add_argument("--faults", metavar="NAME,...", default="kill,freeze,planned",
-                        help="of: %s (%%(default)s)" % ", ".join(fault.name for fault in failover_targets.FAULTS))
-    parser.add_argument("--targets", metavar="NAME,...", default=",".join(failover_targets.TARGETS), help="of: %(default)s")
-    parser.add_argument("--before", metavar="FOLDER", help="of the programs of an older build, which is target `before`")
-    parser.add_argument("--gigabytes", type=float, default=4, help="that the primary has in fault `big` (%(default)s)")
-    parser.add_argument("--logs", action="store_true", help="show what all logs say from each fault on")
-    parser.add_argument("--json", default=JSON, help="where the figures go (%(default)s)")
+                        help="Inject these faults: %s (default: %%(default)s)" % ", ".join(fault.name for fault in failover_targets.FAULTS))
+    parser.add_argument("--targets", metavar="NAME,...", default=",".join(failover_targets.TARGETS), help="Measure these targets (default: %(default)s)")
+    parser.add_argument("--before", metavar="DIR", help="Also measure the older build in this directory, as target `before`")
+    parser.add_argument("--gigabytes", type=float, default=4, help="Load this many GB into the primary for the `big` fault (default: %(default)s)")
+    parser.add_argument("--logs", action="store_true", help="Print a merged log timeline for each fault")
+    parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     return parser.parse_args(words)
 
 
@@ -53,7 +53,7 @@ def chosen_targets(options):
     wanted = [name for name in options.targets.split(",") if name]
     unknown = set(wanted) - set(failover_targets.TARGETS)
     if unknown or not wanted:
-        raise SystemExit("bench: no target %s; there are: %s" % (", ".join(sorted(unknown)), ", ".join(failover_targets.TARGETS)))
+        raise SystemExit("bench: Unknown target '%s'. Choose from: %s" % (", ".join(sorted(unknown)), ", ".join(failover_targets.TARGETS)))
     failover_targets.Before.folder = options.before
     if options.logs:
         failover_targets.Keyway.loglevel = "verbose"
@@ -66,7 +66,7 @@ def chosen_faults(options):
     for fault in faults:
         fault.title = fault.title.format(options.gigabytes)
     if any(fault.prepare for fault in faults) and available_gigabytes() < 1.5 * options.gigabytes:
-        raise SystemExit("bench: %g GB of free memory are too few for --gigabytes %g" % (available_gigabytes(), options.gigabytes))
+        raise SystemExit("bench: Not enough free memory (%g GB) for --gigabytes %g." % (available_gigabytes(), options.gigabytes))
     return faults
 
 
@@ -167,7 +167,7 @@ def one_sample(run, fault, kind):
 
 
 def show(fault, kind, sample):
-    text = sample.get("refused") or "%(gap_ms).0f ms without a write, %(lost)d of %(acknowledged)d lost, errors: %(errors)s, " \
+    text = sample.get("refused") or "%(gap_ms).0f ms write downtime, %(lost)d of %(acknowledged)d lost, errors: %(errors)s, " \
         "p99 of other shards %(quiet_p99_ms).2f, then %(others_p99_ms).2f ms" % sample
     print("    %-8s %-10s %s" % (fault.name, kind.name, text), file=sys.stderr)
 

@@ -38,21 +38,21 @@ def slower(samples):
 
 
 FIGURES = [
-    Figure("without a write, median ms", over(statistics.median, "gap_ms")),
-    Figure("without a write, worst ms", over(max, "gap_ms")),
+    Figure("write downtime, median ms", over(statistics.median, "gap_ms")),
+    Figure("write downtime, max ms", over(max, "gap_ms")),
     Figure("runs", len),
     Figure("acknowledged writes", over(sum, "acknowledged")),
-    Figure("of them lost", over(sum, "lost")),
+    Figure("acknowledged writes lost", over(sum, "lost")),
     Figure("errors", errors, errors_text),
     Figure("other shards, p99 ms", over(statistics.median, "others_p99_ms"), "{:.2f}".format),
-    Figure("the same before", over(statistics.median, "quiet_p99_ms"), "{:.2f}".format),
-    Figure("during / before", slower, "{:.2f}".format),
-    Figure("other shards, longest answer ms", over(max, "others_max_ms"), "{:.1f}".format),
-    Figure("the same before", over(max, "quiet_max_ms"), "{:.1f}".format),
+    Figure("other shards, p99 before, ms", over(statistics.median, "quiet_p99_ms"), "{:.2f}".format),
+    Figure("other shards, p99 during / before", slower, "{:.2f}".format),
+    Figure("other shards, max latency ms", over(max, "others_max_ms"), "{:.1f}".format),
+    Figure("other shards, max latency before, ms", over(max, "quiet_max_ms"), "{:.1f}".format),
 ]
 
-MEDIAN, WORST, LOST, ERRORS, SLOWER = ("without a write, median ms", "without a write, worst ms", "of them lost", "errors",
-                                       "during / before")
+MEDIAN, WORST, LOST, ERRORS, SLOWER = ("write downtime, median ms", "write downtime, max ms", "acknowledged writes lost", "errors",
+                                       "other shards, p99 during / before")
 
 # fault, figure -> the most that it may be
 GOALS = {
@@ -95,7 +95,7 @@ def refusal_lines(run):
         for target in run["targets"]:
             found = refusals(run, fault["name"], target)
             if found:
-                yield "- `%s`, %s: %d runs without an end, the first: %s" % (fault["name"], target, len(found), found[0])
+                yield "- `%s`, %s: incomplete runs: %d, starting with: %s" % (fault["name"], target, len(found), found[0])
 
 
 def fault_lines(run, fault):
@@ -109,7 +109,7 @@ def fault_lines(run, fault):
 
 
 def render(run):
-    head = ["fault", "", "figure"] + list(run["targets"]) + ["goal"]
+    head = ["Fault", "ID", "Metric"] + list(run["targets"]) + ["Goal"]
     lines = table.machine_lines(run) + list(refusal_lines(run)) + ["", table.row_line(head), table.row_line(["---"] * len(head))]
     for fault in run["workloads"]:
         lines += fault_lines(run, fault)

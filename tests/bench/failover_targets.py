@@ -100,7 +100,7 @@ class Keyway(Target):
 class Before(Keyway):
     """The programs of an older build, in `folder`."""
 
-    name, note = "before", "an older build of Keyway, where Redis decides about failover"
+    name, note = "before", "an older Keyway build that relies on Redis Cluster's failover"
     without = ("planned",)
     folder = None
 
@@ -138,7 +138,7 @@ class Redis(Target):
     def plan(self, primary):
         replica = self.cluster.replicas_of(primary)[0]
         replica("CLUSTER", "FAILOVER")
-        harness.wait_until(lambda: replica.info("replication")["role"] == "master", PLANNED_S, "a planned failover")
+        harness.wait_until(lambda: replica.info("replication")["role"] == "master", PLANNED_S, "Planned failover")
 
     def close(self):
         self.cluster.stop()
@@ -146,12 +146,12 @@ class Redis(Target):
 
 class Redis1(Redis):
     name, node_timeout = "redis-1s", 1000
-    note = "Redis Cluster as installed, but for a node timeout of 1 s; its clients ask a shard's nodes in turn until one accepts"
+    note = "Redis Cluster with a 1 s node timeout; clients try each node of the shard until one accepts the write"
 
 
 class Redis15(Redis):
     name, node_timeout = "redis-15s", 15000
-    note = "the same with the default node timeout"
+    note = "Redis Cluster with the default node timeout"
 
 
 TARGETS = {target.name: target for target in (Keyway, Before, Redis1, Redis15)}
@@ -175,8 +175,8 @@ def fill(primary, gigabytes):
 
 
 FAULTS = [
-    Fault("kill", "kill -9 of a primary", lambda target, primary: primary.kill()),
-    Fault("freeze", "SIGSTOP of a primary", lambda target, primary: primary.freeze(), rested=True),
-    Fault("planned", "a planned failover", lambda target, primary: target.plan(primary)),
-    Fault("big", "kill -9 of a primary with {:g} GB", lambda target, primary: primary.kill(), fill),
+    Fault("kill", "Primary killed", lambda target, primary: primary.kill()),
+    Fault("freeze", "Primary frozen", lambda target, primary: primary.freeze(), rested=True),
+    Fault("planned", "Planned failover", lambda target, primary: target.plan(primary)),
+    Fault("big", "Primary with {:g} GB killed", lambda target, primary: primary.kill(), fill),
 ]

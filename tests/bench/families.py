@@ -1,12 +1,11 @@
 """
-`./dev bench families`: what names cost that Keyway maps: of keys in numbered databases, and of families in database 0.
+Measure the overhead of rewriting key names for numbered databases and key families:
 
-* the processor time of the proxy for a request in database 3, and beside ten families, as a multiple of that in database 0;
-* the time of a script at its node, with the line that maps names and without;
-* BullMQ with three queues, which a family spreads over three shards, beside one plain Redis: processor time of the nodes.
+* the proxy's CPU time per request in database 3, and with ten families defined, relative to plain database 0
+* a script's run time on the Redis node, with and without key name rewriting
+* the Redis CPU time of three BullMQ queues on three shards, relative to standalone Redis
 
-The ways of a row take turns in short rounds; shown is the median of each round's ratio. The functions of the library beside
-several round trips: `./dev bench library`.
+Ratios are medians of the per-round ratios.
 """
 
 import argparse
@@ -30,8 +29,8 @@ Request = collections.namedtuple("Request", "title command which database key be
 REQUESTS = [
     Request("GET, database 3", "GET", "plain", 3, "key:%s", "{email}:%s", 1.05),
     Request("SET, database 3", "SET", "plain", 3, "key:%s", "{email}:%s", 1.05),
-    Request("GET beside ten families", "GET", "families", 0, "key:%s", "key:%s", 1.02),
-    Request("GET of a key of the tenth family", "GET", "families", 0, "fam9:%s:x", "fam9:%s:x", None),
+    Request("GET, ten families defined", "GET", "families", 0, "key:%s", "key:%s", 1.02),
+    Request("GET, key in the tenth family", "GET", "families", 0, "fam9:%s:x", "fam9:%s:x", None),
 ]
 
 SCRIPTS = {1: "local k = KEYS[1] return redis.call('GET', k)",
@@ -72,7 +71,7 @@ def instructions(meter, command, key, database):
 
 
 def show_requests(cluster, proxies, options):
-    print("| beside the same command in database 0 | processor time of the proxy | the same, pipeline 32 | goal | its instructions |")
+    print("| Relative to database 0 without families | Proxy CPU time | Proxy CPU time, pipeline 32 | Goal | Instructions |")
     print("|---|---|---|---|---|")
     settings = {"plain": {}, "families": {"family": FAMILIES}}
     times = {row: [median(list(time_ratios(proxies, row, options, pipeline))) for pipeline in (1, 32)] for row in REQUESTS}
@@ -106,7 +105,7 @@ def show_scripts(proxy, nodes, options):
         for calls, text in SCRIPTS.items():
             more[calls].append(node_us(proxy, nodes, text, 3) - node_us(proxy, nodes, text, 0))
     one, eleven = (statistics.median(more[calls]) for calls in (1, 11))
-    print("\nA script in database 3 takes its node %.1f us more than in database 0 (goal 3), and %.2f us for each further command (goal 0.4)."
+    print("\nIn database 3, a script takes %.1f µs longer on the Redis node (goal: 3), plus %.2f µs per additional command (goal: 0.4)."
           % (one, (eleven - one) / 10), flush=True)
 
 
@@ -129,16 +128,16 @@ def show_queues(proxy, cluster, options):
                 used[name].append(processor.spent["nodes"] * 1e6 / options.jobs)
         ratios = [k / r for k, r in list(zip(used["keyway"], used["redis"]))[1:]]  # the first round loads the scripts
         shards = sum(any(b"bull:" in key for key in node("KEYS", "*")) for node in cluster.nodes)
-    print("\nBullMQ, three queues, which lie on %d shards: processor time of the nodes a job is %s times that of one plain Redis (goal 1.2); %.0f and %.0f us."
+    print("\nBullMQ with three queues on %d shards uses %s times the Redis CPU time of standalone Redis (goal: 1.2): %.0f vs. %.0f µs per job."
           % (shards, median(ratios), statistics.median(used["keyway"][1:]), statistics.median(used["redis"][1:])), flush=True)
 
 
 def main(words):
     parser = argparse.ArgumentParser("./dev bench families", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=7, help="how often the ways of a row take turns (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=0.5, help="of each turn (%(default)s)")
-    parser.add_argument("--jobs", type=int, default=3000, help="of BullMQ, each turn (%(default)s)")
-    parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="a part of it")
+    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.5, help="Run each measurement for this many seconds (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=3000, help="Run this many BullMQ jobs per round (default: %(default)s)")
+    parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="Run only this part")
     options = parser.parse_args(words)
     cluster = harness.Cluster(3, node_timeout=15000)
     proxies = {}

@@ -24,7 +24,7 @@ def run(target_args, load_args, seconds=0.0):
     try:
         done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds + MARGIN)
     except subprocess.TimeoutExpired:
-        raise LoadFailed("no end after %d s" % (seconds + MARGIN))
+        raise LoadFailed("timed out after %ds" % (seconds + MARGIN))
     lines = done.stdout.strip().splitlines()
     if not lines or not lines[-1].startswith("{"):
         raise LoadFailed(last_words(done.stderr) or "exit code %d" % done.returncode)
@@ -48,7 +48,7 @@ class AtOnce:
         self.proc = subprocess.Popen(self.argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         if self.proc.stdout.readline().strip() != "ready":
             self.__exit__()
-            raise LoadFailed(last_words(self.error) or "not every connection was made")
+            raise LoadFailed(last_words(self.error) or "some connections could not be opened")
         return self
 
     def __exit__(self, *_):

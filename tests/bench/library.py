@@ -1,9 +1,8 @@
 """
-`./dev bench library`: the bundled functions beside the same thing written by hand, as one command after the other.
+Compare the built-in functions with equivalent sequences of individual commands.
 
-One client that waits for each answer, as a web request does, in front of Keyway with three shards. Both ways take turns in
-short rounds on keys of their own, so that what else the machine does meets both. What is written by hand is also not safe:
-between its commands others come in, so a limit can be exceeded and a rank can be of another moment.
+One client sends requests without pipelining through Keyway to three shards. The two methods alternate in short rounds and
+use separate keys. Unlike the functions, the command sequences are not atomic.
 """
 
 import argparse
@@ -59,9 +58,9 @@ def page(client, number):
 
 
 ROWS = [
-    ("sliding-window limiter", "4", window_by_hand, window),
-    ("leaderboard: add points, get the rank", "2", points_by_hand, points),
-    ("leaderboard: the page around a member", "2", page_by_hand, page),
+    ("Sliding-window rate limiter", "4", window_by_hand, window),
+    ("Leaderboard: add points and get the rank", "2", points_by_hand, points),
+    ("Leaderboard: get the page around a member", "2", page_by_hand, page),
 ]
 
 
@@ -99,8 +98,8 @@ class Way:
 
 def main(words):
     options = argparse.ArgumentParser("./dev bench library", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--rounds", type=int, default=10, help="how often the two ways take turns (%(default)s)")
-    options.add_argument("--seconds", type=float, default=0.4, help="of each turn (%(default)s)")
+    options.add_argument("--rounds", type=int, default=10, help="Run this many rounds (default: %(default)s)")
+    options.add_argument("--seconds", type=float, default=0.4, help="Run each measurement for this many seconds (default: %(default)s)")
     options = options.parse_args(words)
     cluster = harness.Cluster(3, node_timeout=15000)
     proxy = harness.Proxy(cluster, {"workers": 1})
@@ -108,15 +107,15 @@ def main(words):
     harness.load_library(proxy)
     with proxy.client() as client:
         fill(client)
-        print("| | | round trips | time, p50 / p99 | proxy | nodes |\n|---|---|---|---|---|---|")
+        print("| Task | Method | Round trips | Latency, p50 / p99 | Proxy CPU | Redis CPU |\n|---|---|---|---|---|---|")
         for title, trips, by_hand, function in ROWS:
-            ways = [("by hand", trips, Way(by_hand)), ("library", "1", Way(function))]
+            ways = [("commands", trips, Way(by_hand)), ("function", "1", Way(function))]
             for _ in range(options.rounds):
                 for _, _, way in ways:
                     way.run(client, groups, options.seconds)
             for name, count, way in ways:
                 print("| %s | %s | %s | %s |" % (title, name, count, way.cells()))
                 sys.stdout.flush()
-    print("\nMicroseconds for one piece of work; of processor time in the proxy and in the nodes.")
+    print("\nAll times are in microseconds per task.")
     proxy.stop()
     cluster.stop()

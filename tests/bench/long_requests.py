@@ -34,7 +34,7 @@ def expect(client, wanted):
         rest = client.sock.recv(200)
         raise harness.ReplyError((begin[1:] + rest).decode("latin1").split("\r\n")[0])
     if begin + bytes(receive(client, len(wanted) - len(begin))) != wanted:
-        raise AssertionError("other bytes than those that were written")
+        raise AssertionError("the value read differs from the value written")
 
 
 def one_value(target, megabytes):

@@ -129,7 +129,7 @@ def facts():
     """What a reader must know about the machine and the programs to judge the figures."""
     return {
         "date": datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%d %H:%M UTC"),
-        "commit": git("rev-parse", "--short", "HEAD") + (" and changes" if git("status", "--porcelain") else ""),
+        "commit": git("rev-parse", "--short", "HEAD") + (" (modified)" if git("status", "--porcelain") else ""),
         "kernel": platform.release(),
         "processors": os.cpu_count(),
         "processor": processor_model(),

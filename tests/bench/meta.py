@@ -13,22 +13,22 @@ import meta_services
 import meta_table
 import session
 
-DESCRIPTION = """keyway-meta beside etcd (apt install etcd-server), three nodes each, interleaved on this machine. Prints a Markdown
-table with the goals and writes the samples of every round as JSON."""
+DESCRIPTION = """Compare keyway-meta with etcd, using three nodes of each on this host. Prints a Markdown table with the goals
+and saves every sample as JSON."""
 JSON = os.path.join(harness.REPO, "build", "bench-meta.json")
 SHOWN = ("per_second", "p50_us", "p99_us", "sent_max_us", "push_max_ms", "used_mb", "snapshot_s", "stall_ms")
 
 
 def parse(words):
     parser = argparse.ArgumentParser("./dev bench meta", description=DESCRIPTION)
-    parser.add_argument("--rounds", type=positive, default=3, help="how often everything is measured (%(default)s)")
-    parser.add_argument("--quick", action="store_true", help="short runs on little data: to try things, not to quote them")
-    parser.add_argument("--only", metavar="NAME,...", default="", help="these rows; `put*` is any that begins so")
-    parser.add_argument("--services", metavar="NAME,...", default="", help="of: %s" % ", ".join(meta_services.SERVICES))
-    parser.add_argument("--seconds", type=float, help="that a run of requests takes (5; 0.5 with --quick)")
-    parser.add_argument("--kills", type=positive, help="of leaders, over all rounds (20; 2 with --quick)")
-    parser.add_argument("--json", default=JSON, help="where the samples go (%(default)s)")
-    parser.add_argument("--list", action="store_true", help="print the rows and end")
+    parser.add_argument("--rounds", type=positive, default=3, help="Run this many rounds (default: %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
+    parser.add_argument("--only", metavar="NAME,...", default="", help="Run only these workloads; patterns such as `put*` are allowed")
+    parser.add_argument("--services", metavar="NAME,...", default="", help="Measure only these services: %s" % ", ".join(meta_services.SERVICES))
+    parser.add_argument("--seconds", type=float, help="Run each measurement for this many seconds (default: 5, or 0.5 with --quick)")
+    parser.add_argument("--kills", type=positive, help="Kill the leader this many times in total (default: 20, or 2 with --quick)")
+    parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
+    parser.add_argument("--list", action="store_true", help="List the workloads and exit")
     options = parser.parse_args(words)
     options.seconds = options.seconds or (0.5 if options.quick else 5.0)
     options.kills = options.kills or (2 if options.quick else 20)
@@ -48,13 +48,13 @@ def chosen_services(options):
     wanted = [name for name in options.services.split(",") if name]
     unknown = set(wanted) - set(known)
     if unknown:
-        raise SystemExit("bench: no service %s; there are: %s" % (", ".join(sorted(unknown)), ", ".join(known)))
+        raise SystemExit("bench: Unknown service '%s'. Choose from: %s" % (", ".join(sorted(unknown)), ", ".join(known)))
     chosen = [service for name, service in known.items() if name in wanted or not wanted]
     if meta_services.Etcd not in chosen or meta_services.Etcd.installed():
         return chosen
     if wanted:
-        raise SystemExit("bench: there is no etcd on this machine (apt install etcd-server)")
-    print("bench: there is no etcd on this machine (apt install etcd-server): Keyway alone", file=sys.stderr)
+        raise SystemExit("bench: etcd is not installed. Run `apt install etcd-server`.")
+    print("bench: etcd is not installed, so only Keyway is measured. Install etcd-server to compare.", file=sys.stderr)
     return [service for service in chosen if service is not meta_services.Etcd]
 
 
@@ -106,7 +106,7 @@ def main(words):
             print("%-14s %s" % (row.name, row.title))
         return
     if not os.access(harness.bin_path("bench_meta"), os.X_OK):
-        raise SystemExit("bench: there is no %s (it wants libnghttp2-dev)" % harness.bin_path("bench_meta"))
+        raise SystemExit("bench: Cannot find %s. Install libnghttp2-dev and rebuild." % harness.bin_path("bench_meta"))
     with Run(options, chosen_services(options)) as run:
         run.describe_rows(rows)
         for number in range(options.rounds):

@@ -35,7 +35,7 @@ def run(words, seconds=0.0):
         done = subprocess.run(command(words), stdin=subprocess.DEVNULL, capture_output=True, text=True,
                               timeout=seconds + generator.MARGIN)
     except subprocess.TimeoutExpired:
-        raise generator.LoadFailed("no end after %d s" % (seconds + generator.MARGIN))
+        raise generator.LoadFailed("timed out after %ds" % (seconds + generator.MARGIN))
     return result(done.returncode, done.stdout, done.stderr)
 
 

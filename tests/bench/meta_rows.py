@@ -235,7 +235,7 @@ def proxy_gaps(service, started, changes):
             version = leader.ok("KEYWAY", "ATTACH", pair[number % 2], "REPLACE")
             for client in clients:
                 while map_version(client) < version:
-                    assert time.monotonic() < began + 20, "a proxy was left out"
+                    assert time.monotonic() < began + 20, "a proxy did not receive the slot map"
             gaps.append((time.monotonic() - began) * 1000)
         for client in clients:
             client.close()
@@ -268,7 +268,7 @@ class HeldLocks:
                 numbers = range(first, min(first + 1000, self.records))
                 for reply in c.pipeline([("LOCK", "ACQUIRE", "order:%014d" % n, "OWNER", uuid.UUID(int=n), "PX", HOUR_MS) for n in numbers]):
                     if not isinstance(reply, int):
-                        raise AssertionError("a free lock was refused: %r" % reply)
+                        raise AssertionError("cannot acquire a free lock: %r" % reply)
         return {"seconds": time.monotonic() - began}
 
 
@@ -344,7 +344,7 @@ def state(fills, seconds):
 def last_words(service):
     """What nodes that have ended said at the end."""
     ended = [node for node in service.nodes if not node.alive()]
-    return "".join("; node %d ended: %s" % (node.id, node.log().strip().splitlines()[-1]) for node in ended)
+    return "".join("; node %d exited: %s" % (node.id, node.log().strip().splitlines()[-1]) for node in ended)
 
 
 def most(service, section, name):
@@ -406,22 +406,22 @@ def table_of(options):
     waiters = 200 if options.quick else 10000
     real = 3 if options.quick else 50
     return [
-        Row("put-1", "writes of 100 bytes, 1 client", load("put", 1, options.seconds), others=True),
-        Row("put-64", "writes of 100 bytes, 64 clients", load("put", many, options.seconds), others=True),
-        Row("get-1", "linearizable reads, 1 client", load("get", 1, options.seconds), others=True),
-        Row("get-64", "linearizable reads, 64 clients", load("get", many, options.seconds), others=True),
-        Row("failover", "kill -9 of the leader to the next committed write", failover(kills), others=True),
-        Row("push-50", "a change of the map to the last of 50 watchers at all nodes", push(50, changes)),
-        Row("push-50-leader", "the same, all of them at the leader, where proxies go", push(50, changes, at_leader=True)),
-        Row("push-proxies", "a change of the map to the last of %d real proxies" % real, proxies(real, changes)),
-        Row("state-scripts", "%s scripts of 500 bytes and %s rules of 100" % (count(scripts), count(scripts)),
+        Row("put-1", "100-byte writes, 1 client", load("put", 1, options.seconds), others=True),
+        Row("put-64", "100-byte writes, 64 clients", load("put", many, options.seconds), others=True),
+        Row("get-1", "Linearizable reads, 1 client", load("get", 1, options.seconds), others=True),
+        Row("get-64", "Linearizable reads, 64 clients", load("get", many, options.seconds), others=True),
+        Row("failover", "Leader killed, time to next write", failover(kills), others=True),
+        Row("push-50", "Slot map update, 50 watchers across all nodes", push(50, changes)),
+        Row("push-50-leader", "Slot map update, 50 watchers on the leader", push(50, changes, at_leader=True)),
+        Row("push-proxies", "Slot map update, %d proxies" % real, proxies(real, changes)),
+        Row("state-scripts", "%s scripts of 500 bytes and %s rules of 100 bytes" % (count(scripts), count(scripts)),
             state([Fill("scripts", scripts, 500), Fill("families", scripts, 100)], stream), own=True),
         Row("state-locks", "%s records of 100 bytes" % count(records), state([Fill("families", records, 100)], stream), own=True),
-        Row("lock-1", "a lock taken and given back, 1 client", locks(1, options.seconds), others=True),
-        Row("lock-64", "a lock taken and given back, 64 clients", locks(many, options.seconds), others=True),
-        Row("lock-proxy-1", "the same through a proxy, 1 client", locks_by_proxy(1, options.seconds)),
-        Row("lock-proxy-64", "the same through a proxy, 64 clients", locks_by_proxy(many, options.seconds)),
-        Row("lock-failover", "kill -9 of the leader to the next lock", failover(kills, "lock-failover"), others=True),
-        Row("lock-queue", "a lock handed to the next of %s that wait" % count(waiters), queue(waiters, 50)),
-        Row("lock-held", "%s locks that are held" % count(held), state([HeldLocks(held)], stream), own=True),
+        Row("lock-1", "Lock and unlock, 1 client", locks(1, options.seconds), others=True),
+        Row("lock-64", "Lock and unlock, 64 clients", locks(many, options.seconds), others=True),
+        Row("lock-proxy-1", "Lock and unlock through a proxy, 1 client", locks_by_proxy(1, options.seconds)),
+        Row("lock-proxy-64", "Lock and unlock through a proxy, 64 clients", locks_by_proxy(many, options.seconds)),
+        Row("lock-failover", "Leader killed, time to next lock", failover(kills, "lock-failover"), others=True),
+        Row("lock-queue", "Lock handoff, %s waiters" % count(waiters), queue(waiters, 50)),
+        Row("lock-held", "%s held locks" % count(held), state([HeldLocks(held)], stream), own=True),
     ]

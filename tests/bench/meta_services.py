@@ -50,7 +50,7 @@ class Keyway:
             members = [info["member%d" % i] for i in range(int(info["members"]))]
             return all(int(member.split("match_index=")[1]) >= target for member in members)
 
-        harness.wait_until(level, READY_S, "the nodes of keyway-meta to be level")
+        harness.wait_until(level, READY_S, "the keyway-meta nodes to catch up")
         self.cluster.wait_applied()
 
     def close(self):
@@ -95,7 +95,7 @@ class EtcdNode:
     def status(self):
         """What its maintenance service says of it, by the JSON gateway; no measurement goes that way."""
         if self.proc.poll() is not None:
-            raise AssertionError("etcd ended with %r: %s" % (self.proc.returncode, self.log()[-2000:]))
+            raise AssertionError("etcd exited with %r: %s" % (self.proc.returncode, self.log()[-2000:]))
         request = urllib.request.Request("http://%s/v3/maintenance/status" % self.addr, b"{}")
         with urllib.request.urlopen(request, timeout=2) as answer:
             return json.load(answer)
@@ -103,7 +103,7 @@ class EtcdNode:
 
 class Etcd:
     name, protocol, secret = "etcd", "etcd", ""
-    note = "default settings, gRPC over one HTTP/2 connection a client"
+    note = "default settings, gRPC with one HTTP/2 connection per client"
 
     def __init__(self, directives=None):
         del directives  # Keyway's
@@ -143,7 +143,7 @@ class Etcd:
             statuses = [node.status() for node in self.nodes]
             return self._leader_seen() and len({status["raftIndex"] for status in statuses}) == 1
 
-        harness.wait_until(level, READY_S, "the nodes of etcd to be level")
+        harness.wait_until(level, READY_S, "the etcd nodes to catch up")
 
     def close(self):
         for node in self.nodes:

@@ -39,45 +39,45 @@ FIGURES = {
     ],
     "failover": [
         Figure("median ms", of_gaps(statistics.median), whole=True),
-        Figure("worst ms", of_gaps(max), whole=True),
+        Figure("max ms", of_gaps(max), whole=True),
         Figure("kills", of_gaps(len), whole=True),
     ],
     "push-50": [
-        Figure("from sending, median ms", field("sent_p50_us", MILLI), 2),
-        Figure("from sending, worst ms", field("sent_max_us", MILLI), 2),
-        Figure("from the reply, median ms", field("reply_p50_us", MILLI), 2),
-        Figure("from the reply, worst ms", field("reply_max_us", MILLI), 2),
+        Figure("since request, median ms", field("sent_p50_us", MILLI), 2),
+        Figure("since request, max ms", field("sent_max_us", MILLI), 2),
+        Figure("since reply, median ms", field("reply_p50_us", MILLI), 2),
+        Figure("since reply, max ms", field("reply_max_us", MILLI), 2),
     ],
     "push-proxies": [
-        Figure("from sending, median ms", field("push_p50_ms"), 2),
-        Figure("from sending, worst ms", field("push_max_ms"), 2),
+        Figure("since request, median ms", field("push_p50_ms"), 2),
+        Figure("since request, max ms", field("push_max_ms"), 2),
     ],
     "state-": [
         Figure("memory MB", field("used_mb"), 1),
-        Figure("bytes a record", field("record_bytes")),
+        Figure("bytes per record", field("record_bytes")),
         Figure("resident MB", field("rss_mb"), 1),
-        Figure("written a second", field("fill_per_second")),
+        Figure("records loaded per second", field("fill_per_second")),
         Figure("snapshot s", field("snapshot_s"), 2),
-        Figure("longest turn of a loop ms", field("stall_ms"), 1),
-        Figure("the same, processor time", field("stall_cpu_ms"), 1),
-        Figure("the same, behind the fill", field("stall_fill_ms"), 1),
-        Figure("the same, still empty", field("stall_empty_ms"), 1),
-        Figure("longest PING ms", field("ping_max_ms"), 1),
-        Figure("the same, still empty", field("ping_empty_max_ms"), 1),
-        Figure("the same, a plain redis-server", field("ping_plain_max_ms"), 1),
+        Figure("max loop stall ms", field("stall_ms"), 1),
+        Figure("max loop stall, CPU ms", field("stall_cpu_ms"), 1),
+        Figure("max loop stall while loading, ms", field("stall_fill_ms"), 1),
+        Figure("max loop stall when empty, ms", field("stall_empty_ms"), 1),
+        Figure("max PING ms", field("ping_max_ms"), 1),
+        Figure("max PING when empty, ms", field("ping_empty_max_ms"), 1),
+        Figure("max PING of standalone Redis, ms", field("ping_plain_max_ms"), 1),
         Figure("write p50 ms", field("write_p50_us", MILLI), 2),
         Figure("write p99 ms", field("write_p99_us", MILLI), 2),
-        Figure("longest write ms", field("write_max_us", MILLI), 1),
-        Figure("the same, still empty", field("write_empty_max_us", MILLI), 1),
+        Figure("max write ms", field("write_max_us", MILLI), 1),
+        Figure("max write when empty, ms", field("write_empty_max_us", MILLI), 1),
     ],
 }
 FIGURES["get-"] = FIGURES["lock-1"] = FIGURES["lock-64"] = FIGURES["put-"]
-FIGURES["lock-proxy"] = FIGURES["put-"] + [Figure("of the direct figure", field("share"), 2)]
+FIGURES["lock-proxy"] = FIGURES["put-"] + [Figure("throughput relative to direct", field("share"), 2)]
 FIGURES["lock-failover"] = FIGURES["failover"]
 FIGURES["lock-held"] = FIGURES["state-"]
 FIGURES["lock-queue"] = [
-    Figure("median us", field("handover_us")),
-    Figure("the same, 51 wait", field("handover_short_us")),
+    Figure("median µs", field("handover_us")),
+    Figure("median µs with 51 waiters", field("handover_short_us")),
 ]
 
 
@@ -99,20 +99,20 @@ GOALS = [
     Goal("put-64", "p99 ms", goals.AT_MOST, 1, times=True),
     Goal("get-64", "per second", goals.AT_LEAST, 5, times=True),
     Goal("failover", "median ms", goals.AT_MOST, 100),
-    Goal("failover", "worst ms", goals.AT_MOST, 350),
+    Goal("failover", "max ms", goals.AT_MOST, 350),
     Goal("lock-1", "per second", goals.AT_LEAST, 1.5, times=True),
     Goal("lock-1", "p99 ms", goals.AT_MOST, 1, times=True),
     Goal("lock-64", "per second", goals.AT_LEAST, 5, times=True),
     Goal("lock-64", "p99 ms", goals.AT_MOST, 1, times=True),
-    Goal("lock-proxy-1", "of the direct figure", goals.AT_LEAST, 0.8),
-    Goal("lock-proxy-64", "of the direct figure", goals.AT_LEAST, 0.8),
+    Goal("lock-proxy-1", "throughput relative to direct", goals.AT_LEAST, 0.8),
+    Goal("lock-proxy-64", "throughput relative to direct", goals.AT_LEAST, 0.8),
     Goal("lock-failover", "median ms", goals.AT_MOST, 100),
-    Goal("lock-failover", "worst ms", goals.AT_MOST, 350),
-    Goal("push-50", "from sending, worst ms", goals.AT_MOST, 20),
-    Goal("push-50-leader", "from sending, worst ms", goals.AT_MOST, 20),
-    Goal("push-proxies", "from sending, worst ms", goals.AT_MOST, 20),
-    Goal("state-scripts", "longest turn of a loop ms", goals.AT_MOST, 20),
-    Goal("state-locks", "longest turn of a loop ms", goals.AT_MOST, 20),
+    Goal("lock-failover", "max ms", goals.AT_MOST, 350),
+    Goal("push-50", "since request, max ms", goals.AT_MOST, 20),
+    Goal("push-50-leader", "since request, max ms", goals.AT_MOST, 20),
+    Goal("push-proxies", "since request, max ms", goals.AT_MOST, 20),
+    Goal("state-scripts", "max loop stall ms", goals.AT_MOST, 20),
+    Goal("state-locks", "max loop stall ms", goals.AT_MOST, 20),
 ]
 
 
@@ -169,7 +169,7 @@ def row_lines(run, workload):
 
 
 def render(run):
-    head = ["row", "", "figure"] + list(run["targets"]) + (["keyway / etcd"] if len(run["targets"]) > 1 else []) + ["goal"]
+    head = ["Workload", "ID", "Metric"] + list(run["targets"]) + (["keyway / etcd"] if len(run["targets"]) > 1 else []) + ["Goal"]
     lines = table.about_lines(run) + [table.row_line(head), table.row_line(["---"] * len(head))]
     for workload in run["workloads"]:
         lines += row_lines(run, workload)

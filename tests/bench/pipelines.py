@@ -1,6 +1,6 @@
 """
-Pipelines that are written whole before anything is read, by plain clients with small socket buffers, beside one plain
-redis-server: whatever finishes there should finish here, in at most 1.5 times the time.
+Compare Keyway with standalone Redis for clients that send an entire pipeline before reading any reply. The clients use
+small socket buffers. The goal is to finish every pipeline that Redis finishes, in at most 1.5 times as long.
 """
 
 import argparse
@@ -30,7 +30,7 @@ def raw(port, data, size):
         while size > 0:
             got = len(sock.recv(1 << 20))
             if not got:
-                raise SystemExit("bench: closed with %d bytes to come" % size)
+                raise SystemExit("bench: The connection closed with %d bytes outstanding." % size)
             size -= got
         return time.perf_counter() - began
 
@@ -54,14 +54,14 @@ def workloads():
     sets = b"".join(harness.encode("SET", large[i % 100], b"v" * 1024) for i in range(200000))
     return small, large, [
         ("20,000 GETs of 1 KB", lambda port: raw(port, gets, 20000 * (1024 + 9))),
-        ("100,000 GETs of 200 bytes by redis-py", lambda port: redis_py(port, small, 100000)),
+        ("100,000 GETs of 200 bytes with redis-py", lambda port: redis_py(port, small, 100000)),
         ("200,000 SETs of 1 KB", lambda port: raw(port, sets, 200000 * 5)),
     ]
 
 
 def main(words):
     parser = argparse.ArgumentParser(prog="./dev bench pipelines", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     options = parser.parse_args(words)
     small, large, rows = workloads()
     cluster = harness.Cluster()
@@ -74,7 +74,7 @@ def main(words):
                     client.ok("SET", key, b"v" * 200)
                 for key in large:
                     client.ok("SET", key, b"v" * 1024)
-        print("| written whole before reading | Redis, s | Keyway, s | ratio | Redis, processor s | Keyway's proxy, processor s |")
+        print("| Pipeline | Redis, s | Keyway, s | Keyway / Redis | Redis CPU, s | Proxy CPU, s |")
         print("|---|---|---|---|---|---|")
         for name, work in rows:
             seen = {who: [] for who in targets}

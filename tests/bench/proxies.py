@@ -13,15 +13,15 @@ import table
 import targets
 import workloads
 
-DESCRIPTION = """Direct Redis Cluster, the floor, Keyway, nutcracker, haproxy and other proxies, interleaved on this machine.
-Prints a Markdown table and writes the samples of every round as JSON."""
+DESCRIPTION = """Compare Keyway with direct Redis Cluster access, nutcracker, HAProxy and other proxies on this host.
+Prints Markdown tables and saves every sample as JSON."""
 
 
 def parse(words):
     parser = session.parser("proxies", DESCRIPTION, 5, "bench.json")
-    parser.add_argument("--seconds", type=float, help="that a run takes (1.5; 0.2 with --quick)")
-    parser.add_argument("--connections", type=int, help="idle ones, whose memory is measured (10,000; 500 with --quick)")
-    parser.add_argument("--list", action="store_true", help="print the rows and end")
+    parser.add_argument("--seconds", type=float, help="Run each measurement for this many seconds (default: 1.5, or 0.2 with --quick)")
+    parser.add_argument("--connections", type=int, help="Measure memory with this many idle connections (default: 10000, or 500 with --quick)")
+    parser.add_argument("--list", action="store_true", help="List the workloads and exit")
     options = parser.parse_args(words)
     options.seconds = options.seconds or (0.2 if options.quick else 1.5)
     options.connections = options.connections or (500 if options.quick else 10000)
@@ -77,7 +77,7 @@ def one_sample(run, row, kind, round_number):
     seconds = run.options.seconds * row.seconds
     sample = session.load_sample(target, row.load + ["--seconds", seconds, "--seed", round_number + 1], seconds)
     if row.fill and sample["nils"]:
-        raise generator.LoadFailed("%d of %d keys were not there" % (sample["nils"], sample["requests"]))
+        raise generator.LoadFailed("%d of %d keys were missing" % (sample["nils"], sample["requests"]))
     return session.deliveries(sample, row.subscribers) if row.subscribers else sample
 
 

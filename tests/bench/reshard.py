@@ -18,7 +18,7 @@ import harness
 import measure
 import meta_harness
 
-DESCRIPTION = """Three shards become four under load: how long it takes, and what clients notice."""
+DESCRIPTION = """Add and remove a fourth shard under load, and compare the duration and client latency with redis-cli."""
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 GOSSIP_MS = 15000
 CONNECTIONS = 16
@@ -28,12 +28,12 @@ CHUNK_S = 1  # the load runs in pieces of this length until the slots have moved
 
 def parse(words):
     parser = argparse.ArgumentParser("./dev bench reshard", description=DESCRIPTION)
-    parser.add_argument("--runs", type=int, default=3, help="of each way (%(default)s)")
-    parser.add_argument("--keys", type=int, default=1000000, help="(%(default)s)")
-    parser.add_argument("--load", type=int, default=50, help="percent of the requests a second that the machine can do (%(default)s)")
-    parser.add_argument("--size", type=int, default=100, help="bytes of a value (%(default)s)")
-    parser.add_argument("--mixed-mb", type=int, default=20, help="of strings, hashes, lists, sets, sorted sets and streams beside them (%(default)s)")
-    parser.add_argument("--json", default=JSON, help="where the figures go (%(default)s)")
+    parser.add_argument("--runs", type=int, default=3, help="Run each tool this many times (default: %(default)s)")
+    parser.add_argument("--keys", type=int, default=1000000, help="Create this many keys (default: %(default)s)")
+    parser.add_argument("--load", type=int, default=50, help="Run the load at this percentage of the maximum request rate (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=100, help="Use values of this many bytes (default: %(default)s)")
+    parser.add_argument("--mixed-mb", type=int, default=20, help="Add this many MB of strings, hashes, lists, sets, sorted sets and streams (default: %(default)s)")
+    parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     return parser.parse_args(words)
 
 
@@ -204,7 +204,7 @@ def one_slot_ms():
 def render(stored):
     """A line for each way, of the medians of its runs."""
     runs = stored["runs"]
-    lines = ["| | seconds | p99, ms | quiet p99, ms | worst p99, ms | failed requests | keys lost, doubled or changed | expiries shifted |", "|---|---|---|---|---|---|---|---|"]
+    lines = ["| Command | Seconds | p99, ms | Baseline p99, ms | Max p99, ms | Failed requests | Keys lost, duplicated or changed | Expiration times changed |", "|---|---|---|---|---|---|---|---|"]
     for title in [way.names[what] for what in Keyway.names for way in (Keyway, RedisCli)]:
         own = [run for run in runs if run["way"] == title]
         middle = {name: statistics.median(run[name] for run in own) for name in ("seconds", "p99_us", "quiet_p99_us", "worst_p99_us")}
@@ -212,7 +212,7 @@ def render(stored):
         failed = sum(run["errors"] + run["failed"] for run in own)
         cells = ["%.1f" % middle["seconds"]] + ["%.1f" % (middle[name] / 1e3) for name in ("p99_us", "quiet_p99_us", "worst_p99_us")]
         lines.append("| `%s` | %s | %d | %d | %d |" % (title, " | ".join(cells), failed, wrong, shifted))
-    lines.append("\nOne slot with 100 keys: %(keyway).1f ms; the bare commands %(bare).1f ms." % stored["one_slot_ms"])
+    lines.append("\nMigrating one slot with 100 keys: %(keyway).1f ms with Keyway, %(bare).1f ms with raw Redis commands." % stored["one_slot_ms"])
     return "\n".join(lines)
 
 
@@ -227,5 +227,5 @@ def main(words):
     stored = {"kind": "reshard", "machine": measure.facts(), "keys": options.keys, "load": options.load, "runs": runs, "one_slot_ms": one_slot_ms()}
     with open(options.json, "w") as f:
         json.dump(stored, f, indent=1)
-    print("\n%d keys of %d bytes and %d MB of mixed types, %d %% load, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.load, options.runs))
+    print("\n%d keys of %d bytes and %d MB of mixed types, %d%% load, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.load, options.runs))
     print(render(stored))

@@ -12,9 +12,8 @@ import session
 import table
 import targets
 
-DESCRIPTION = """Single large things through Keyway and direct at the nodes, interleaved: leaderboards of 1 and 5 million members
-at a moderate rate, one stream written by pipelines, 1,000 subscribers of one channel, a value of 512 MB, MGET of up
-to 100,000 keys. Prints a Markdown table and writes the samples of every round as JSON."""
+DESCRIPTION = """Compare Keyway with direct access on large data: leaderboards of 1 and 5 million members, one busy stream,
+1,000 subscribers, a 512 MB value, and MGET of up to 100,000 keys. Prints Markdown tables and saves every sample as JSON."""
 
 
 class Row:
@@ -87,13 +86,13 @@ def table_of(quick):
     rate = 2000
     megabytes = 512 // (32 if quick else 1)
     rows = [
-        Row("board-%dm" % millions, "board of {:,} members, {:,} requests/s".format(count, rate), board(count, rate, seconds))
+        Row("board-%dm" % millions, "Leaderboard, {:,} members, {:,} requests/s".format(count, rate), board(count, rate, seconds))
         for millions, count in zip((1, 5), members)
     ]
     rows += [
         Row("xadd", "XADD to one stream, pipeline 32", load("--workload xadd --pipeline 32 --keys 1", seconds)),
-        Row("fanout-1000", "1,000 subscribers of one channel, messages delivered", fanout(1000, seconds)),
-        Row("value-512m", "value of %d MB, written and read" % megabytes, value(megabytes), without_proxy=False),
+        Row("fanout-1000", "PUBLISH to 1,000 subscribers, messages delivered", fanout(1000, seconds)),
+        Row("value-512m", "SET and GET of a %d MB value" % megabytes, value(megabytes), without_proxy=False),
     ]
     for name, keys in (("mget-1000", most // 100), ("mget-10000", most // 10), ("mget-100000", most)):
         keys = max(1000, keys)

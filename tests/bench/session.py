@@ -23,7 +23,7 @@ SHOWN = ("per_second", "p99_us", "idle_bytes", "growth_mb", "key_cpu_us")  # whi
 
 EPILOG = """%s
 
-example, a proxy that wants a configuration file:
+Example of a proxy that needs a configuration file:
   ./dev bench proxies --peer 'other=/opt/other/bin/other {config}' --peer-config other=other.conf.in""" % targets.PLACEHOLDERS
 
 
@@ -31,23 +31,23 @@ def parser(name, description, rounds, json_name):
     """The options that every benchmark has."""
     words = argparse.ArgumentParser("./dev bench " + name, description=description, epilog=EPILOG,
                                     formatter_class=argparse.RawDescriptionHelpFormatter)
-    words.add_argument("--rounds", type=int, default=rounds, help="how often everything is measured (%(default)s)")
-    words.add_argument("--quick", action="store_true", help="short runs on little data: to try things, not to quote them")
-    words.add_argument("--only", metavar="NAME,...", default="", help="these rows; `get*` is any that begins so")
+    words.add_argument("--rounds", type=int, default=rounds, help="Run this many rounds (default: %(default)s)")
+    words.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
+    words.add_argument("--only", metavar="NAME,...", default="", help="Run only these workloads; patterns such as `get*` are allowed")
     words.add_argument("--targets", metavar="NAME,...", default="",
-                       help="these targets, of: direct, floor, keyway, nutcracker, haproxy, peers")
-    words.add_argument("--workers", type=int, default=1, help="worker threads of Keyway, and of those that can be told (%(default)s)")
-    words.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help="one more proxy, with placeholders (below)")
+                       help="Measure only these targets: direct, floor, keyway, nutcracker, haproxy, or a --peer name")
+    words.add_argument("--workers", type=int, default=1, help="Use this many worker threads in each proxy that supports them (default: %(default)s)")
+    words.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help="Also measure the proxy that this command starts (see the placeholders below)")
     words.add_argument("--peer-config", action="append", default=[], metavar="NAME=FILE",
-                       help="its configuration file, with placeholders; written anew for each start, as {config}")
-    words.add_argument("--json", default=os.path.join(harness.REPO, "build", json_name), help="where the samples go (%(default)s)")
+                       help="Generate that proxy's configuration file from this template")
+    words.add_argument("--json", default=os.path.join(harness.REPO, "build", json_name), help="Save the samples to this file (default: %(default)s)")
     return words
 
 
 def assignment(text):
     name, equals, value = text.partition("=")
     if not equals or not name or not value:
-        raise SystemExit("bench: not NAME=VALUE: %s" % text)
+        raise SystemExit("bench: Expected NAME=VALUE, got '%s'." % text)
     return name, value
 
 
@@ -60,20 +60,20 @@ def peers(options):
             configs[name] = f.read()
     kinds = [targets.Kind(name, "", command, configs.pop(name, None)) for name, command in map(assignment, options.peer)]
     if configs:
-        raise SystemExit("bench: there is no --peer %s" % ", ".join(configs))
+        raise SystemExit("bench: --peer-config requires a matching --peer for '%s'." % ", ".join(configs))
     return kinds
 
 
 def chosen_kinds(options, own):
     kinds = own + peers(options)
     if len({kind.name for kind in kinds}) < len(kinds):
-        raise SystemExit("bench: two targets have the same name: %s" % ", ".join(kind.name for kind in kinds))
+        raise SystemExit("bench: Target names must be unique: %s" % ", ".join(kind.name for kind in kinds))
     if not options.targets:
         return kinds
     wanted = options.targets.split(",")
     unknown = set(wanted) - {kind.name for kind in kinds}
     if unknown:
-        raise SystemExit("bench: no target %s; there are: %s" % (", ".join(unknown), ", ".join(kind.name for kind in kinds)))
+        raise SystemExit("bench: Unknown target '%s'. Choose from: %s" % (", ".join(unknown), ", ".join(kind.name for kind in kinds)))
     return [kind for kind in kinds if kind.name in wanted]
 
 
@@ -82,7 +82,7 @@ def chosen_rows(rows, only):
     patterns = [word for word in only.split(",") if word]
     for pattern in patterns:
         if not fnmatch.filter([row.name for row in rows], pattern):
-            raise SystemExit("bench: there is no row %s; there are: %s" % (pattern, " ".join(row.name for row in rows)))
+            raise SystemExit("bench: Unknown workload '%s'. Choose from: %s" % (pattern, " ".join(row.name for row in rows)))
     return [row for row in rows if not patterns or any(fnmatch.fnmatch(row.name, pattern) for pattern in patterns)]
 
 
@@ -171,7 +171,7 @@ def load_sample(target, words, seconds=0.0):
     if target.backend.pids:
         sample["redis_cpu"] = sum(spent[len(target.pids) :])
     if sample["errors"]:
-        sample["refused"] = "%d errors in %d requests, the first: %s" % (sample["errors"], sample["requests"], sample["first_error"])
+        sample["refused"] = "%d errors in %d requests, starting with: %s" % (sample["errors"], sample["requests"], sample["first_error"])
     return sample
 
 

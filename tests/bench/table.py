@@ -1,6 +1,6 @@
 """
 A stored run as Markdown. Everything comes from the JSON (and the bounds from goals.py), so that a table printed again is
-the same, and the ones of docs/reference/benchmarks.md are never typed.
+the same, and the ones of docs/reference/benchmark-results.md are never typed.
 """
 
 import goals
@@ -29,22 +29,22 @@ class Table:
 
 TABLES = {
     "proxies": [
-        Table("Processor time of the proxy, seconds per million requests", [Column("cpu", digits=2)]),
+        Table("Proxy CPU time, seconds per million requests", [Column("cpu", digits=2)]),
         Table("Requests per second", [Column("throughput")], without_proxy=True),
         Table("Latency in microseconds, p50 / p99 / p99.9",
               [Column("p50", "p50"), Column("p99", "p99"), Column("p999", "p99.9")], without_proxy=True),
-        Table("Processor time of Redis behind it, seconds per million requests", [Column("redis_cpu", digits=2)], without_proxy=True),
-        Table("Memory of an idle connection, bytes", [Column("idle_bytes")]),
+        Table("Redis CPU time, seconds per million requests", [Column("redis_cpu", digits=2)], without_proxy=True),
+        Table("Memory per idle connection, bytes", [Column("idle_bytes")]),
     ],
     "scale": [
         Table("Requests or messages per second", [Column("throughput")], without_proxy=True),
         Table("Latency in microseconds, p50 / p99 / p99.9",
               [Column("p50", "p50"), Column("p99", "p99"), Column("p999", "p99.9")], without_proxy=True),
-        Table("Processor time of the proxy, seconds per million requests or messages", [Column("cpu", digits=2)]),
-        Table("Members per second while the board is filled", [Column("fill")], without_proxy=True),
-        Table("Growth of the proxy's memory, MB", [Column("growth_mb", digits=1)]),
-        Table("Processor time of the proxy, and time in all, for a key of MGET, microseconds",
-              [Column("key_cpu", "processor", digits=2), Column("key_time", "in all", digits=2)]),
+        Table("Proxy CPU time, seconds per million requests or messages", [Column("cpu", digits=2)]),
+        Table("Leaderboard load rate, members per second", [Column("fill")], without_proxy=True),
+        Table("Proxy memory growth, MB", [Column("growth_mb", digits=1)]),
+        Table("MGET cost per key in microseconds, proxy CPU time / elapsed time",
+              [Column("key_cpu", "CPU", digits=2), Column("key_time", "elapsed", digits=2)]),
     ],
 }
 
@@ -98,7 +98,7 @@ def row_line(words):
 def table_lines(run, table):
     targets = [name for name in run["targets"] if name != "direct" or table.without_proxy]
     compared = goals.REFERENCE in targets and OURS in targets
-    head = ["workload", ""] + targets + (["keyway / %s" % goals.REFERENCE] if compared else []) + ["goal"]
+    head = ["Workload", "ID"] + targets + (["keyway / %s" % goals.REFERENCE] if compared else []) + ["Goal"]
     rows = []
     for workload in run["workloads"]:
         name = workload["name"]
@@ -115,11 +115,11 @@ def table_lines(run, table):
 def machine_lines(run):
     """The machine and the programs."""
     facts = run["facts"]
-    lines = ["%s; commit %s; %s processors (%s), Linux %s; redis-server %s; rounds: %d, shown are medians (least-most)." % (
+    lines = ["%s; commit %s; %s CPUs (%s); Linux %s; Redis %s; rounds: %d. Values are medians (min-max)." % (
         facts["date"], facts["commit"], facts["processors"], facts["processor"], facts["kernel"], facts["redis"], run["rounds"])]
     others = metrics.others(run)
     if others:
-        lines.append("- other programs took %.0f %% of the processors meanwhile, at most %.0f %%" % (100 * others[0], 100 * others[1]))
+        lines.append("- CPU used by other processes: %.0f%% (peak: %.0f%%)" % (100 * others[0], 100 * others[1]))
     for name, target in run["targets"].items():
         words = [word for word in (target["version"], target["note"]) if word]
         if words:
@@ -134,9 +134,9 @@ def about_lines(run):
         for target in run["targets"]:
             why = metrics.refusal(run, workload["name"], target)
             if why is not None:
-                lines.append("- `%s` has no figures for %s: %s" % (workload["name"], target, why))
+                lines.append("- `%s` has no results for %s: %s" % (workload["name"], target, why))
     for name in sorted(set(run.get("ended", []))):
-        lines.append("- %s ended by itself, and was started again: %d times" % (name, run["ended"].count(name)))
+        lines.append("- %s exited unexpectedly (restarts: %d)" % (name, run["ended"].count(name)))
     return lines + [""]
 
 

@@ -16,17 +16,17 @@ import measure
 CLIENTS = 15000  # more connections than any workload holds
 
 PLACEHOLDERS = """\
-placeholders, in command lines and in configuration files:
-  {port}            the port to listen on, at 127.0.0.1
-  {nodes} {nodes,}  host:port of every cluster node, with spaces or commas between them
+Placeholders for --peer commands and --peer-config templates:
+  {port}            the port to listen on (127.0.0.1)
+  {nodes} {nodes,}  host:port of every cluster node, separated by spaces or by commas
   {node1} {node2} ...        host:port of one node
-  {nodeport1} {nodeport2} ...  its port alone
-  {node}            in a configuration file: the line is written once for each node
-  {workers}         the number of worker threads; without it the proxy has no row with two workers
-  {config}          the path of the configuration file that was written (--peer-config)
-  {dir}             an empty folder, for logs
+  {nodeport1} {nodeport2} ...  the port of one node
+  {node}            repeats the template line for each node
+  {workers}         the number of worker threads; if unused, the two-worker workloads are skipped
+  {config}          the path of the generated configuration file
+  {dir}             an empty directory for logs
   {port2}           a second free port
-Other braces are left as they are. The program must stay in the foreground, as one process."""
+Other braces are not expanded. The proxy must run in the foreground as a single process."""
 
 NUTCRACKER_CONFIG = """\
 bench:
@@ -63,11 +63,11 @@ class Kind:
         self.can_workers = "{workers}" in (command or "") + (config or "")
 
 
-DIRECT = Kind("direct", "a cluster client, without a proxy")
+DIRECT = Kind("direct", "a cluster client without a proxy")
 
 FLOOR = Kind("floor",
-             "forwards nothing and asks nobody, one read and one write of a canned reply for each request: "
-             "what a proxy spends beyond it is its own work and that towards the nodes",
+             "forwards nothing and returns a fixed reply, with one read and one write per request; "
+             "a lower bound for any proxy without pipelining",
              "{bin}/bench_floor --port {port} --reply-bytes {reply}", backend="nobody")
 
 OWN = [
@@ -75,9 +75,9 @@ OWN = [
     FLOOR,
     Kind("keyway", "",
          "{bin}/keyway-proxy --bind 127.0.0.1 --port {port} --workers {workers} --logfile {dir}/proxy.log --cluster-nodes {nodes}"),
-    Kind("nutcracker", "does not speak the cluster protocol: three plain servers of its own behind it",
+    Kind("nutcracker", "no Redis Cluster support, so it uses three standalone servers",
          "nutcracker -c {config} -a 127.0.0.1 -s {port2} -o {dir}/nutcracker.log -p {dir}/pid", NUTCRACKER_CONFIG, "three"),
-    Kind("haproxy", "forwards TCP and knows nothing of Redis: one plain server of its own behind it",
+    Kind("haproxy", "forwards TCP to one standalone server without parsing it",
          "haproxy -db -f {config}", HAPROXY_CONFIG, "one", descriptors=2),
 ]
 
@@ -163,7 +163,7 @@ class Target:
 
     def _answers(self):
         if not self.alive():
-            raise AssertionError("%s ended with %r: %s" % (self.kind.name, self.proc.returncode, self.output_tail()))
+            raise AssertionError("%s exited with %r: %s" % (self.kind.name, self.proc.returncode, self.output_tail()))
         with harness.Client(self.port, timeout=2) as client:
             return not isinstance(client("GET", "nothing"), harness.ReplyError)
 

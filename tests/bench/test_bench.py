@@ -99,8 +99,8 @@ class Bench(unittest.TestCase):
             self.assertRegex(speed[workload]["keyway"], r"^[\d,]+ \(")
             self.assertEqual(speed[workload]["plain"], "-")
             self.assertRegex(run["samples"][workload]["plain"][0]["refused"], "(?i)" + command)
-            self.assertRegex(done.stdout, r"(?i)- `%s` has no figures for plain: .*(%s)" % (workload, command))
-        self.assertIn("idle", table_rows(done.stdout, "Memory of an idle connection, bytes"))
+            self.assertRegex(done.stdout, r"(?i)- `%s` has no results for plain: .*(%s)" % (workload, command))
+        self.assertIn("idle", table_rows(done.stdout, "Memory per idle connection, bytes"))
 
         again = self.bench(RUN, "table", self.json)
         self.assertEqual(again.stdout, done.stdout)
@@ -123,14 +123,14 @@ class Bench(unittest.TestCase):
 
     def test_mistakes(self):
         for words, says in (
-            (["--only", "nonesuch"], "there is no row nonesuch"),
-            (["--targets", "nonesuch"], "no target nonesuch"),
-            (["--peer", "nonesuch"], "not NAME=VALUE"),
-            (["--peer-config", "nonesuch=/dev/null"], "there is no --peer nonesuch"),
+            (["--only", "nonesuch"], "Unknown workload 'nonesuch'"),
+            (["--targets", "nonesuch"], "Unknown target 'nonesuch'"),
+            (["--peer", "nonesuch"], "Expected NAME=VALUE"),
+            (["--peer-config", "nonesuch=/dev/null"], "requires a matching --peer for 'nonesuch'"),
         ):
             done = self.bench(*self.argv(*words), code=1)
             self.assertIn(says, done.stderr)
-        self.assertIn("there is no command 'nonesuch'", self.bench(RUN, "nonesuch", code=1).stderr)
+        self.assertIn("Unknown command 'nonesuch'", self.bench(RUN, "nonesuch", code=1).stderr)
         for words in (["--help"], ["proxies", "--help"], ["scale", "--help"]):
             self.assertIn("usage", self.bench(RUN, *words).stdout)
 
@@ -228,7 +228,7 @@ class Goals(unittest.TestCase):
         return subprocess.run([RUN, "table", path], capture_output=True, text=True, check=True, timeout=20).stdout
 
     def processor(self, samples):
-        return table_rows(self.table(samples, len(next(iter(samples["get"].values())))), "Processor time of the proxy")
+        return table_rows(self.table(samples, len(next(iter(samples["get"].values())))), "Proxy CPU time")
 
     @staticmethod
     def sample(seconds, requests=1000000):
@@ -238,7 +238,7 @@ class Goals(unittest.TestCase):
         for seconds, goal in ((8.0, "met"), (8.1, "not met")):
             row = self.processor({"get": {"keyway": [self.sample(seconds)], "predixy": [self.sample(10.0)]}})["get"]
             self.assertEqual(row["keyway / predixy"], "%.2f" % (seconds / 10))
-            self.assertEqual(row["goal"], "&le; 0.80: " + goal)
+            self.assertEqual(row["Goal"], "&le; 0.80: " + goal)
 
     def test_rounds_are_compared_one_by_one(self):
         """The middle one of the rounds' ratios, not the ratio of what was in the middle of each."""
@@ -249,11 +249,11 @@ class Goals(unittest.TestCase):
 
     def test_beside_one_worker(self):
         rows = self.processor({"get": {"keyway": [self.sample(10.0)]}, "get-2w": {"keyway": [self.sample(11.5)]}})
-        self.assertEqual(rows["get-2w"]["goal"], "1.15 x, &le; 1.10 x `get`: not met")
-        self.assertEqual(rows["get"]["goal"], "&le; 0.80: ?")
+        self.assertEqual(rows["get-2w"]["Goal"], "1.15 x, &le; 1.10 x `get`: not met")
+        self.assertEqual(rows["get"]["Goal"], "&le; 0.80: ?")
 
     def test_a_round_that_was_refused(self):
         samples = {"get": {"keyway": [self.sample(1.0), {"refused": "ERR no"}], "predixy": [self.sample(9.0)] * 2}}
         row = self.processor(samples)["get"]
-        self.assertEqual((row["keyway"], row["keyway / predixy"], row["goal"]), ("-", "-", "&le; 0.80: ?"))
-        self.assertIn("- `get` has no figures for keyway: ERR no", self.table(samples, 2))
+        self.assertEqual((row["keyway"], row["keyway / predixy"], row["Goal"]), ("-", "-", "&le; 0.80: ?"))
+        self.assertIn("- `get` has no results for keyway: ERR no", self.table(samples, 2))

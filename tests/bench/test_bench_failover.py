@@ -89,13 +89,13 @@ class Table(unittest.TestCase):
         return {row[2]: row[-1].rpartition(": ")[2] for row in rows if "&le;" in row[-1]}
 
     def test_goals(self):
-        met = {"without a write, worst ms": "met", "of them lost": "met", "errors": "met", "during / before": "met"}
+        met = {"write downtime, max ms": "met", "acknowledged writes lost": "met", "errors": "met", "other shards, p99 during / before": "met"}
         self.assertEqual(self.goals_of("planned"), met)
-        self.assertEqual(self.goals_of("planned", lost=1), {**met, "of them lost": "not met"})
+        self.assertEqual(self.goals_of("planned", lost=1), {**met, "acknowledged writes lost": "not met"})
         self.assertEqual(self.goals_of("planned", errors={"INDOUBT": 1}), {**met, "errors": "not met"})
-        self.assertEqual(self.goals_of("planned", gap_ms=51), {**met, "without a write, worst ms": "not met"})
+        self.assertEqual(self.goals_of("planned", gap_ms=51), {**met, "write downtime, max ms": "not met"})
         self.assertEqual(self.goals_of("kill", gap_ms=601, lost=5),  # the median stays, and some may be lost
-                         {"without a write, median ms": "met", "without a write, worst ms": "not met", "during / before": "met"})
+                         {"write downtime, median ms": "met", "write downtime, max ms": "not met", "other shards, p99 during / before": "met"})
         self.assertEqual(set(self.goals_of("kill", refused="why").values()), {"not met"})
 
 
@@ -135,15 +135,15 @@ class Bench(unittest.TestCase):
             self.assertGreater(sample["acknowledged"], 12 * failover_load.STEADY)
             self.assertLess(sample["lost"], sample["acknowledged"] / 10)
             self.assertNotIn("written twice", sample["errors"])
-        self.assertRegex(done.stdout, r"\| `kill` \| without a write, median ms \| [\d,]+ \| [\d,]+ \| &le; 300: (not )?met \|")
+        self.assertRegex(done.stdout, r"\| `kill` \| write downtime, median ms \| [\d,]+ \| [\d,]+ \| &le; 300: (not )?met \|")
         again = subprocess.run([RUN, "table", self.json], capture_output=True, text=True, timeout=20)
         self.assertEqual(again.stdout, done.stdout)
 
     def test_mistakes(self):
         for words, code, says in (
-            (["--faults", "nonesuch"], 1, "there is no row nonesuch"),
-            (["--targets", "nonesuch"], 1, "no target nonesuch"),
-            (["--faults", "big", "--gigabytes", "1e6"], 1, "too few"),
+            (["--faults", "nonesuch"], 1, "Unknown workload 'nonesuch'"),
+            (["--targets", "nonesuch"], 1, "Unknown target 'nonesuch'"),
+            (["--faults", "big", "--gigabytes", "1e6"], 1, "Not enough free memory"),
             (["--runs", "0"], 2, "--runs"),
         ):
             self.assertIn(says, self.bench(*words, code=code).stderr)

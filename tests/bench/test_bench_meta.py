@@ -57,7 +57,7 @@ class BenchMeta(unittest.TestCase):
         self.assertEqual((run["kind"], run["rounds"]), ("meta", 2))
         services = ["keyway", "etcd"] if ETCD else ["keyway"]
         self.assertEqual(list(run["targets"]), services)
-        self.assertEqual("there is no etcd" in done.stderr, not ETCD)
+        self.assertEqual("etcd is not installed" in done.stderr, not ETCD)
         for row, by_service in run["samples"].items():
             shared = row.startswith(("put", "get", "lock-1", "lock-64")) or row.endswith("failover")
             self.assertEqual(set(by_service), set(services if shared else ["keyway"]), row)
@@ -100,8 +100,8 @@ class BenchMeta(unittest.TestCase):
 
     def test_mistakes(self):
         for words, code, says in (
-            (["--only", "nonesuch"], 1, "there is no row nonesuch"),
-            (["--services", "nonesuch"], 1, "no service nonesuch"),
+            (["--only", "nonesuch"], 1, "Unknown workload 'nonesuch'"),
+            (["--services", "nonesuch"], 1, "Unknown service 'nonesuch'"),
             (["--rounds", "0"], 2, "--rounds"),
             (["--nonesuch"], 2, "--nonesuch"),
         ):

@@ -1,10 +1,9 @@
 """
-`./dev bench tls`: processor time for a request over TLS, beside haproxy and beside redis-server's own TLS port.
+Compare the CPU time per TLS request of Keyway, HAProxy and Redis's own TLS port.
 
-One Redis node that has all slots. Before it stand a proxy with one worker and haproxy (mode tcp) with one thread; both end
-TLS and speak plainly to the node. All have the same certificate (P-256) and cipher suite, and ask for no client
-certificate. The load is redis-benchmark. The columns take turns; shown is the median of the processor time, user and
-kernel, of the process that the clients talk to, and the range. That of redis-server includes running the command.
+Keyway (one worker) and HAProxy (one thread, TCP mode) terminate TLS in front of a single Redis node. All three use the same
+P-256 certificate and cipher suite, without client certificates. redis-benchmark generates the load. Results are the median
+and range of the user and system CPU time of the process that terminates TLS. For Redis, that includes running the command.
 """
 
 import argparse
@@ -35,8 +34,8 @@ LOADS = [
     ("GET, 1 client", 10000, 1, 1, "get", 100),
     ("GET, 50 clients", 50000, 50, 1, "get", 100),
     ("SET, 50 clients", 50000, 50, 1, "set", 100),
-    ("GET, 50 clients, pipelines of 16", 400000, 50, 16, "get", 100),
-    ("GET, 50 clients, pipelines of 128", 1280000, 50, 128, "get", 100),
+    ("GET, 50 clients, pipeline 16", 400000, 50, 16, "get", 100),
+    ("GET, 50 clients, pipeline 128", 1280000, 50, 128, "get", 100),
     ("GET of 100 kB, 10 clients", 4000, 10, 1, "get", 100000),
     ("SET of 100 kB, 10 clients", 4000, 10, 1, "set", 100000),
 ]
@@ -86,7 +85,7 @@ def microseconds(load, pid, port, ca):
 
 def main(words):
     parser = argparse.ArgumentParser("./dev bench tls", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=5, help="how often the columns take turns (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="Run this many rounds (default: %(default)s)")
     options = parser.parse_args(words)
     ca, node_port, proxy_port = Authority(), harness.free_port(), harness.free_port()
     certificate = ca.issue("server")
@@ -100,8 +99,8 @@ def main(words):
         "Keyway without TLS": (proxy.pid, proxy.port, None),
     }
     rows = [(title, requests(node, *load)) for title, *load in LOADS]
-    rows += [("connection, full handshake", connections(False)), ("connection, resumed", connections(True))]
-    print("| µs of processor time | %s | Keyway / haproxy |\n%s|" % (" | ".join(columns), "|---" * (len(columns) + 2)))
+    rows += [("New connection, full handshake", connections(False)), ("New connection, resumed session", connections(True))]
+    print("| CPU time, µs | %s | Keyway / haproxy |\n%s|" % (" | ".join(columns), "|---" * (len(columns) + 2)))
     for title, load in rows:
         samples = list(zip(*([microseconds(load, *column) for column in columns.values()] for _ in range(options.rounds))))
         medians = list(map(statistics.median, samples))

@@ -1,9 +1,9 @@
 """
-`./dev bench transactions`: work over several slots, beside the same with one hash tag, and beside one plain Redis.
+Compare cross-slot commands with single-slot commands and with standalone Redis.
 
-Three shards, a metadata node and a proxy with `cross-slot yes`. A transfer is a script that changes two values of 100 bytes. The
-rows take turns in short rounds; shown are medians, and processor time for one request. With three shards a third of all random
-pairs lies on one, so the row for two shards has a pair of slots that is kept from moving together.
+Uses three shards, a metadata node and a proxy with `cross-slot yes`. A transfer is a script that updates two 100-byte
+values. Results are medians, and CPU times are per request. A third of all random key pairs share a shard, so the "two
+shards" workloads use a pair of slots that cannot be migrated to the same shard.
 """
 
 import argparse
@@ -22,16 +22,16 @@ KEYS = 5000
 # Title, where, clients, command. The tags a and b are on two shards, and so are c and d at first.
 ROWS = [
     ("GET", "on", 1, "GET {a}__rand__"),
-    ("transfer, one tag", "on", 1, "EVALSHA %(transfer)s 2 {a}__rand__ {a}__rand__"),
-    ("transfer, two shards", "on", 1, "EVALSHA %(transfer)s 2 {a}__rand__ {b}__rand__"),
+    ("Transfer, one hash tag", "on", 1, "EVALSHA %(transfer)s 2 {a}__rand__ {a}__rand__"),
+    ("Transfer, two shards", "on", 1, "EVALSHA %(transfer)s 2 {a}__rand__ {b}__rand__"),
     ("MGET, two shards", "on", 1, "MGET {a}__rand__ {b}__rand__"),
-    ("snapshot, two shards", "on", 1, "EVALSHA_RO %(snapshot)s 2 {a}__rand__ {b}__rand__"),
-    ("transfer, one plain Redis", "redis", 64, "EVALSHA %(transfer)s 2 __rand__ __rand__"),
-    ("transfer, random tag, `cross-slot no`", "off", 64, "EVALSHA %(transfer)s 2 {__item__}x {__item__}y"),
-    ("transfer, random tag", "on", 64, "EVALSHA %(transfer)s 2 {__item__}x {__item__}y"),
-    ("transfer, random pair", "on", 64, "EVALSHA %(transfer)s 2 __rand__ __rand__"),
-    ("transfer, hot tag", "on", 64, "EVALSHA %(transfer)s 2 {c}__rand__ {c}__rand__"),
-    ("transfer, hot pair moved together", "on", 64, "EVALSHA %(transfer)s 2 {c}__rand__ {d}__rand__"),
+    ("Read-only script, two shards", "on", 1, "EVALSHA_RO %(snapshot)s 2 {a}__rand__ {b}__rand__"),
+    ("Transfer, standalone Redis", "redis", 64, "EVALSHA %(transfer)s 2 __rand__ __rand__"),
+    ("Transfer, random hash tag, `cross-slot no`", "off", 64, "EVALSHA %(transfer)s 2 {__item__}x {__item__}y"),
+    ("Transfer, random hash tag", "on", 64, "EVALSHA %(transfer)s 2 {__item__}x {__item__}y"),
+    ("Transfer, random key pair", "on", 64, "EVALSHA %(transfer)s 2 __rand__ __rand__"),
+    ("Transfer, hot hash tag", "on", 64, "EVALSHA %(transfer)s 2 {c}__rand__ {c}__rand__"),
+    ("Transfer, hot slot pair on one shard", "on", 64, "EVALSHA %(transfer)s 2 {c}__rand__ {d}__rand__"),
 ]
 
 
@@ -44,9 +44,9 @@ def load(port, clients, command, seconds):
 
 def main(words):
     parser = argparse.ArgumentParser("./dev bench transactions", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=7, help="how often the rows take turns (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=1, help="of each turn (%(default)s)")
-    parser.add_argument("--replicas", type=int, default=0, help="of each shard (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=1, help="Run each measurement for this many seconds (default: %(default)s)")
+    parser.add_argument("--replicas", type=int, default=0, help="Start this many replicas per shard (default: %(default)s)")
     options = parser.parse_args(words)
     cluster, meta, redis = harness.Cluster(3, options.replicas, 15000), meta_harness.MetaCluster(1), harness.Server().start()
     meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
@@ -67,7 +67,7 @@ def main(words):
                 result = load(places[place].port, clients, command % digests, options.seconds)
             each_us = [processor.spent[name] * 1e6 / result["requests"] for name in groups]
             own.append([result["per_second"], result["p50_us"], result["p99_us"], *each_us])
-    print("| | clients | a second | p50, µs | p99, µs | proxy, µs | primaries, µs |\n|---|---|---|---|---|---|---|")
+    print("| Workload | Clients | Requests/s | p50, µs | p99, µs | Proxy CPU, µs | Redis CPU, µs |\n|---|---|---|---|---|---|---|")
     for (title, _, clients, _), own in zip(ROWS, samples):
         print("| {} | {} | {:,.0f} | {:,.0f} | {:,.0f} | {:.1f} | {:.1f} |".format(title, clients, *map(statistics.median, zip(*own))))
-    print("\nSlots that have moved: %d (the hot pair's is one)." % ((len(cluster.nodes[0]("CLUSTER", "SLOTS")) - 3) // 2))
+    print("\nSlots migrated automatically: %d (including one for the hot pair)." % ((len(cluster.nodes[0]("CLUSTER", "SLOTS")) - 3) // 2))

@@ -1,9 +1,9 @@
 """
-`./dev bench users`: what it costs that a user may not do everything, and how soon another proxy knows of a change.
+Measure the cost of ACL checks for a restricted user:
 
-* instructions of the proxy for a GET of such a user, as a multiple of those for the default user;
-* the time of its scripts at their node, as that one counts;
-* the time from ACL SETUSER at one proxy until another one has the rule, with three metadata nodes.
+* the proxy's instructions per GET, relative to the default user
+* the run time of the user's scripts, as reported by the Redis node
+* the time until ACL SETUSER on one proxy takes effect on another, with three metadata nodes
 """
 
 import argparse
@@ -33,7 +33,7 @@ def show_requests(cluster):
     meter = cost_meter.Instructions(cluster, {"user": ["ann"] + RULES})
     ann, default = (meter.measure(cost_workloads.Row("", "request", gets_of(user), 20))["instructions"] for user in ("ann", "default"))
     meter.stop()
-    print("GET takes the proxy %.2f times the instructions." % (ann / default), flush=True)
+    print("A restricted user's GET takes %.2f times as many proxy instructions." % (ann / default), flush=True)
 
 
 def node_us(proxy, node, user, call, text):
@@ -52,7 +52,7 @@ def show_scripts(cluster, rounds):
         for commands, text in SCRIPTS.items():
             samples = [[node_us(proxy, node, user, call, text) for user in ("ann", "default")] for _ in range(rounds)]
             ann, default = map(statistics.median, zip(*samples))
-            print("%s with %d commands takes its node %.1f us in place of %.1f." % (call.upper(), commands, ann, default), flush=True)
+            print("%s (commands: %d) takes %.1f µs on the Redis node instead of %.1f µs." % (call.upper(), commands, ann, default), flush=True)
     proxy.stop()
 
 
@@ -69,15 +69,15 @@ def show_changes(cluster, users):
                 pass
             samples.append((time.monotonic() - began) * 1000)
         for name, some in (("the first 50 users", samples[:50]), ("the last 50 of %d" % users, samples[-50:])):
-            print("Another proxy has each of %s after %.1f ms, at most %.1f." % (name, statistics.median(some), max(some)))
+            print("Propagation to another proxy for %s: median %.1f ms, max %.1f ms." % (name, statistics.median(some), max(some)))
         for proxy in proxies:
             proxy.stop()
 
 
 def main(words):
     parser = argparse.ArgumentParser("./dev bench users", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=7, help="how often the two users take turns (%(default)s)")
-    parser.add_argument("--users", type=int, default=1000, help="how many are made (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
+    parser.add_argument("--users", type=int, default=1000, help="Create this many users (default: %(default)s)")
     options = parser.parse_args(words)
     cluster = harness.Cluster(3, node_timeout=15000)
     show_requests(cluster)

@@ -14,8 +14,9 @@ packages_format=(clang-format)
 packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-dev)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file)
+packages_charts=(python3-pygal)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
-    valkey-server valkey-tools
+    "${packages_charts[@]}" valkey-server valkey-tools
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck strace valgrind
     # Client libraries and frameworks
@@ -86,6 +87,7 @@ packages_probe() {
         python3-pytest) packages_need_python pytest pytest ;;
         python3-pytest-xdist) packages_need_python pytest-xdist xdist ;;
         python3-pytest-timeout) packages_need_python pytest-timeout pytest_timeout ;;
+        python3-pygal) packages_need_python pygal pygal ;;
         python3-redis) packages_need_python redis redis ;;
     esac
 }
@@ -297,6 +299,7 @@ packages_list() {
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
             ci) packages+=("${packages_ci[@]}") ;;
+            charts) packages+=("${packages_charts[@]}") ;;
             bench) packages+=("${packages_bench[@]}") ;;
             *) packages_die "unknown package group '$group'" ;;
         esac
