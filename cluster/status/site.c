@@ -139,7 +139,7 @@ static void log_denied(const struct visit *visit) {
     char address[64];
     kw_address_print((const struct sockaddr *)&peer, address, sizeof(address));
     kw_log_limited(&limit, KW_LOG_WARNING,
-                   "metrics-port: Authentication failed for %s (wrong user or password). Update that client's "
+                   "Failed login to the metrics port from %s: wrong username or password. Correct that client's "
                    "credentials, or block it if you do not recognize it.",
                    address);
 }
@@ -248,8 +248,8 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
         return err;
     }
     kw_log(KW_LOG_NOTICE,
-           "Cannot listen on the default metrics port %u. Metrics, health checks and the status page are disabled. Set "
-           "'metrics-port' to a free port.",
+           "Metrics and the status page are disabled because the default port %u is unavailable. Set 'metrics-port' to "
+           "a free port.",
            http.port);
     return 0;
 }

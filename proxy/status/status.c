@@ -102,7 +102,7 @@ static bool waits_for_users(struct kw_server *server) {
 static const char *unready(void *ctx) {
     const struct kw_status *status = ctx;
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
-    if (waits_for_users(status->next.server)) return "waiting to load ACL users";
+    if (waits_for_users(status->next.server)) return "ACL users are not loaded yet";
     return kw_topology_served_slots(status->next.topology) > 0 ? NULL : "no shard is reachable";
 }
 

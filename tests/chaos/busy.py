@@ -1,8 +1,11 @@
 #!/usr/bin/python3
 """
-`./dev chaos busy`: nothing fails, and nothing may be failed over. The Redis nodes fork (BGSAVE) with data in memory, run scripts
-of three seconds, and compete with clients and with programs that take all the processors; the judge counts failovers, of which
-there must be none, and reads what clients were told as failover.py does. Ends with "N passed, N failed, N skipped".
+Verify that overload alone never triggers a failover.
+
+The Redis nodes fork (BGSAVE), run three-second scripts, and compete for CPU with clients and busy processes. The run fails
+if a failover occurs, or if the replies to clients violate the checks of `./dev chaos failover`.
+
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse

@@ -1,15 +1,15 @@
 #!/usr/bin/python3
 """
-`./dev chaos data`: clients write, count and pop through two proxies while shards fail over as planned, nodes freeze for a
-moment, and proxies are drained and started again; and then the judgement over everything that was answered:
+Push, pop and increment through two proxies during planned failovers, brief node freezes and proxy restarts. Checks:
 
-* an element whose push was acknowledged was popped once or is still in its list, once;
-* one whose push "did not run" is nowhere; one in doubt (-INDOUBT, a connection that ended) may be either;
-* a counter lies between its acknowledged increments and those plus the ones in doubt;
-* each reply belongs to its request, every wait ends, every proxy ends in order.
+* Every acknowledged push was popped exactly once or is still in its list exactly once.
+* A push that was reported as not executed is absent. One in doubt (INDOUBT or a closed connection) may be present.
+* Each counter is at least its acknowledged increments, and at most those plus the increments in doubt.
+* Every reply matches its request, every wait finishes, and every proxy shuts down cleanly.
 
-Nothing here makes Redis itself lose what it has acknowledged: no primary is killed. The seed is printed; it fixes which
-faults come. Ends with "N passed, N failed, N skipped".
+No primary is killed, so Redis itself never loses an acknowledged write.
+
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse

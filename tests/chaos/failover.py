@@ -1,20 +1,19 @@
 #!/usr/bin/python3
 """
-`./dev chaos failover`: clients write and read through two proxies while primaries, replicas, metadata nodes and proxies are
-killed, frozen, replaced and cut off from each other (cuts.py), one fault after the other and some at once; then the judgement over
-everything that was answered:
+Read and write through two proxies while primaries, replicas, metadata nodes and proxies are killed, frozen, replaced and
+partitioned (see cuts.py). Some faults overlap. Checks:
 
-* an element whose push was acknowledged is in its list, once; one that "did not run" is nowhere; one in doubt may be either;
-* no two increments of one counter were acknowledged with the same value, and no node acknowledged one again after another had
-  taken its place: two primaries would have done that;
-* a counter lies between its acknowledged increments and those plus the ones in doubt; who reads it never sees less than what was
-  acknowledged before;
-* after each fault each shard has one primary and its replicas in sync, no failover is left, and both proxies serve all shards soon.
+* Every acknowledged push is in its list exactly once. One that was reported as not executed is absent, and one in doubt
+  may be present.
+* There is no split brain: no two increments of a counter return the same value, and a replaced primary acknowledges none.
+* Each counter is at least its acknowledged increments, and at most those plus the increments in doubt. Reads are not stale.
+* After each fault, every shard has one primary with synchronized replicas, no failover is pending, and both proxies serve
+  all shards.
 
-The proxies run with `durable 1`, so that nothing acknowledged may be lost by any single failure; with --durable 0 losses are
-counted and shown, which proves that the faults are real. The seed is printed; it fixes which faults come. Ends with
-"N passed, N failed, N skipped". Where this process may not make a network of its own the run is refused; --no-cuts does
-without.
+The proxies use `durable 1`, so no single failure may lose an acknowledged write. With --durable 0, lost writes are counted
+and reported. Partitions require permission to create network namespaces. Pass --no-cuts to skip them.
+
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -316,9 +315,9 @@ def main(run_of=Run, description=__doc__):
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--durable", type=int, default=1)
-    options.add_argument("--replicas", type=int, default=1, help="of each shard")
-    options.add_argument("--no-cuts", action="store_true", help="no partitions: needs no rights")
-    options.add_argument("--only", help="these faults, with commas between them")
+    options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
+    options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
+    options.add_argument("--only", help="Inject only these comma-separated faults")
     options = options.parse_args()
     run_of.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)

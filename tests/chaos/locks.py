@@ -1,15 +1,15 @@
 #!/usr/bin/python3
 """
-`./dev chaos locks`: clients take, renew, lose and release locks while the metadata nodes are killed, frozen, cut off, get
-bad disks and wrong clocks; and then the judgement over the history of all of them:
+Acquire, renew and release locks while metadata nodes are killed, frozen and partitioned, and while their disks and clocks
+fail. Checks:
 
-* no two hold a lock at one time that may not: exclusive, readers and writers, at most N at a counting one. A holder relies
-  on its lock from the reply until its lease is over, measured from before it sent the request;
-* nobody loses a lock before that;
-* a grant that was asked for after another was answered has the higher fencing token, whatever lock it is for;
-* at the end every lock can be had.
+* Conflicting holders never overlap, for exclusive, read-write and counting locks. A client holds a lock from the reply
+  until its lease expires, measured from before it sent the request.
+* No client loses a lock before its lease expires.
+* A grant requested after another one was returned has a higher fencing token, across all locks.
+* Every lock can be acquired at the end.
 
-Prints what was done, and ends with "N passed, N failed, N skipped". The seed is printed; it fixes which faults come.
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import os

@@ -1,14 +1,14 @@
 #!/usr/bin/python3
 """
-`./dev chaos meta`: three real metadata nodes under load while they are killed, frozen, cut off from each other, and
-their disks stall or fail; and then the judgement over every write that was acknowledged:
+Run three metadata nodes under load while they are killed, frozen and partitioned, and while their disks stall or fail.
+Checks:
 
-* a register that one writer counts up never goes back, and ends at the last acknowledged value or a later attempt;
-* a counter that all increment by compare-and-set ends at exactly the number of successes, each with a version of its own;
-* a linearizable read never shows less than what was acknowledged before it began;
-* a retried request with an id is applied once; every node ends with the same records.
+* A single-writer register never decreases, and ends at the last acknowledged value or a later attempt.
+* A compare-and-set counter ends at exactly the number of successful increments, each with a unique version.
+* A linearizable read sees every write that was acknowledged before it started.
+* A retried request with an ID is applied once, and all nodes end with the same records.
 
-Prints what was done, and ends with "N passed, N failed, N skipped". The seed is printed; it fixes which faults come.
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -494,7 +494,7 @@ def main(run_of=Run, about=__doc__):
     options = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--only", default=",".join(NAMES), help="faults: " + ", ".join(NAMES))
+    options.add_argument("--only", default=",".join(NAMES), help="Inject only these comma-separated faults: " + ", ".join(NAMES))
     options = options.parse_args()
     names = options.only.split(",")
     if set(names) - set(NAMES):

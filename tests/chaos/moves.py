@@ -1,15 +1,15 @@
 #!/usr/bin/python3
 """
-`./dev chaos moves`: slots go back and forth between shards, by `keyway-cli shard add`, `shard remove`, `reshard` and
-`rebalance`, while clients write, read and scan through two proxies, and while one process after the other dies or freezes:
-primaries, replicas, metadata nodes, proxies, the tool itself. The judgement, beside that of failover.py:
+Migrate slots with `keyway-cli shard add`, `shard remove`, `reshard` and `rebalance` while clients read, write and scan
+through two proxies. Primaries, replicas, metadata nodes, proxies and keyway-cli are killed or frozen in turn. In addition to
+the checks of `./dev chaos failover`:
 
-* after each change every key is at one shard, with its value and its expiry, and no copies are left; replicas have them, too;
-* all nodes and the metadata service agree on who owns each slot, and no slot is left open;
-* a scan through a proxy gives every key that was there throughout;
-* clients get no error that slots cause (MOVED, ASK, TRYAGAIN, CLUSTERDOWN ...), and none at all where nobody dies.
+* After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
+* All Redis nodes and the metadata service agree on the slot map, and no slot is left migrating or importing.
+* A scan through a proxy returns every key that existed for the entire scan.
+* Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
 
-The seed is printed; it fixes which changes and faults come. Ends with "N passed, N failed, N skipped".
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -325,8 +325,8 @@ def main():
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--durable", type=int, default=1)
-    options.add_argument("--replicas", type=int, default=1, help="of each shard")
-    options.add_argument("--only", help="these faults, with commas between them")
+    options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
+    options.add_argument("--only", help="Inject only these comma-separated faults")
     options = options.parse_args()
     Run.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)

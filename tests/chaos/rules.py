@@ -1,9 +1,9 @@
 #!/usr/bin/python3
 """
-`./dev chaos rules`: takes out one rule after the other by which work over several slots is safe, and has the judge of
-transactions.py look. Each time it must find something wrong; where it does not, the judge is blind, or the rule is not needed.
+Disable one cross-slot safety rule at a time and verify that `./dev chaos transactions` detects a violation. If it does not,
+either its checks are incomplete or the rule is unnecessary.
 
-The sources are copied, changed and built in a temporary folder. Ends with "N passed, N failed, N skipped".
+The sources are copied, patched and built in a temporary directory. The run ends with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -70,9 +70,9 @@ def judged(folder, faults, seconds, seed):
 
 def main():
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=int, default=60, help="for each rule; it ends with the first finding")
+    options.add_argument("--seconds", type=int, default=60, help="Test each rule for at most this many seconds (default: %(default)s)")
     options.add_argument("--seed", type=int, default=1)
-    options.add_argument("--only", help="rules with this text")
+    options.add_argument("--only", help="Test only the rules whose description contains this text")
     options = options.parse_args()
     blind = seen = 0
     with tempfile.TemporaryDirectory(prefix="keyway-rules-") as folder:

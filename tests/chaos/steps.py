@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """
-`./dev chaos steps`: one slot moves again and again, and nothing is left to chance. gdb halts the leader of the metadata service
-after the first step of the move, next time after the second, and so on; there the fault begins. Load and judgement are those of
-moves.py. Needs the right to trace processes. Ends with "N passed, N failed, N skipped".
+Migrate one slot repeatedly and inject each fault after each step. gdb stops the metadata leader at the chosen step, so the
+run requires permission to trace processes. The load and the checks are those of `./dev chaos moves`. The run ends with
+"N passed, N failed, N skipped".
 """
 
 import argparse

@@ -1,14 +1,15 @@
 #!/usr/bin/python3
 """
-`./dev chaos transactions`: money moves between accounts on all shards, by scripts and by MULTI, through two proxies with
-`cross-slot yes`, while everything fails that fails in failover.py; then the judgement:
+Transfer money between accounts on all shards, using scripts and MULTI through two proxies with `cross-slot yes`, under the
+faults of `./dev chaos failover`. Checks:
 
-* whoever reads a whole group of accounts in one step sees its constant sum, at any time;
-* an ordinary client never finds an account missing; a script of one slot among them changes nothing in the sum;
-* each client counts its transfers in the same step: the counter lies between what was confirmed and that plus what is in doubt;
-* at the end nothing is locked, no slot is open, no record is left, and replicas have what their primaries have.
+* An atomic read of a group of accounts always sees the same total.
+* Ordinary reads never find an account missing, and concurrent single-slot scripts do not change the total.
+* Each transfer also increments a counter, which is at least the acknowledged transfers and at most those plus the ones in
+  doubt.
+* At the end, no key locks, migrating slots or commit records remain, and replicas match their primaries.
 
-The seed is printed; it fixes which faults come. Ends with "N passed, N failed, N skipped".
+The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import os

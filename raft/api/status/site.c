@@ -20,8 +20,8 @@ static const char *unready(void *ctx) {
     struct kw_replica_facts facts;
     if (api->shut || !api->replica) return "stopping";
     kw_replica_facts(api->replica, &facts);
-    if (facts.leader_id == 0) return "no leader is known";
-    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up with the leader" : NULL;
+    if (facts.leader_id == 0) return "no leader";
+    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up" : NULL;
 }
 
 static void gather(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg) {

@@ -37,26 +37,26 @@ struct option {
 #define AT(field) offsetof(struct load_options, field)
 
 static const struct option table[] = {
-    {"--targets", OPTION_ADDRESSES, AT(targets), 0, 0, "HOST:PORT,...", "where the load goes; connections take turns"},
-    {"--cluster", OPTION_FLAG, AT(cluster), 0, 0, "", "as a cluster client: CLUSTER SLOTS of the first target"},
-    {"--workload", OPTION_WORKLOAD, AT(workload), 0, 0, "NAME", "one of those below"},
-    {"--connections", OPTION_COUNT, AT(connections), 1, 1000000, "N", "clients; fanout: publishers (50)"},
-    {"--pipeline", OPTION_COUNT, AT(pipeline), 1, 1000000, "N", "requests in flight of a client (1)"},
-    {"--requests", OPTION_COUNT, AT(requests), 1, 1ULL << 50, "N", "how many are measured"},
-    {"--seconds", OPTION_REAL, AT(seconds), 0, 0, "S", "or for how long"},
-    {"--rate", OPTION_REAL, AT(rate), 0, 0, "R", "requests a second in total, by a fixed schedule"},
-    {"--keys", OPTION_COUNT, AT(keys), 1, 1ULL << 32, "N", "different keys (100000)"},
-    {"--boards", OPTION_COUNT, AT(boards), 1, 1000, "N", "leaderboards, which share the keys as members (16)"},
-    {"--size", OPTION_COUNT, AT(size), 1, 512ULL << 20, "BYTES", "of a value or a message (64)"},
-    {"--seed", OPTION_COUNT, AT(seed), 0, UINT64_MAX, "N", "of the random keys (1)"},
-    {"--subscribers", OPTION_COUNT, AT(subscribers), 1, 1000000, "N", "of fanout"},
-    {"--command", OPTION_COMMAND, AT(commands), 0, 0, "'WORD ...'", "of workload command; may be repeated"},
-    {"--database", OPTION_COUNT, AT(database), 0, 15, "N", "that the load selects (0)"},
-    {"--warmup", OPTION_COUNT, AT(warmup), 0, 1ULL << 50, "N", "requests before the measured ones"},
-    {"--fill", OPTION_FLAG, AT(fill), 0, 0, "", "writes what the workload reads first"},
+    {"--targets", OPTION_ADDRESSES, AT(targets), 0, 0, "HOST:PORT,...", "Distribute connections over these servers"},
+    {"--cluster", OPTION_FLAG, AT(cluster), 0, 0, "", "Route by the first target's CLUSTER SLOTS"},
+    {"--workload", OPTION_WORKLOAD, AT(workload), 0, 0, "NAME", "Run one of the workloads listed below"},
+    {"--connections", OPTION_COUNT, AT(connections), 1, 1000000, "N", "Clients, or fanout publishers (default: 50)"},
+    {"--pipeline", OPTION_COUNT, AT(pipeline), 1, 1000000, "N", "Requests in flight per client (default: 1)"},
+    {"--requests", OPTION_COUNT, AT(requests), 1, 1ULL << 50, "N", "Measure this many requests"},
+    {"--seconds", OPTION_REAL, AT(seconds), 0, 0, "S", "Measure for this many seconds"},
+    {"--rate", OPTION_REAL, AT(rate), 0, 0, "R", "Send this many requests per second in total"},
+    {"--keys", OPTION_COUNT, AT(keys), 1, 1ULL << 32, "N", "Use this many keys (default: 100000)"},
+    {"--boards", OPTION_COUNT, AT(boards), 1, 1000, "N", "Use this many leaderboards (default: 16)"},
+    {"--size", OPTION_COUNT, AT(size), 1, 512ULL << 20, "BYTES", "Value or message size (default: 64)"},
+    {"--seed", OPTION_COUNT, AT(seed), 0, UINT64_MAX, "N", "Seed for choosing keys (default: 1)"},
+    {"--subscribers", OPTION_COUNT, AT(subscribers), 1, 1000000, "N", "Subscribers in the fanout workload"},
+    {"--command", OPTION_COMMAND, AT(commands), 0, 0, "'WORD ...'", "Command for the command workload; repeatable"},
+    {"--database", OPTION_COUNT, AT(database), 0, 15, "N", "Select this database (default: 0)"},
+    {"--warmup", OPTION_COUNT, AT(warmup), 0, 1ULL << 50, "N", "Send this many requests before measuring"},
+    {"--fill", OPTION_FLAG, AT(fill), 0, 0, "", "Write the workload's data first"},
     {"--prepare", OPTION_ADDRESSES, AT(prepare), 0, 0, "HOST:PORT,...",
-     "cluster nodes at which scripts, groups and --fill are done, in place of the targets"},
-    {"--watch", OPTION_PIDS, AT(watched), 0, 0, "PID,...", "processes whose processor time is reported"},
+     "Load scripts, groups and --fill data through these cluster nodes instead of the targets"},
+    {"--watch", OPTION_PIDS, AT(watched), 0, 0, "PID,...", "Report the CPU time of these processes"},
 };
 
 static const uint64_t FILL_BYTES_MAX = 8ULL << 30;
@@ -82,7 +82,7 @@ static void usage_print(void) {
     for (const struct load_workload *w = NULL; (w = load_workload_next(w));) {
         (void)printf("  %-13s %s\n", w->name, w->summary);
     }
-    (void)printf("\nOne line of JSON on standard output. Exit codes: 0 measured, 1 failed, 2 bad options.\n");
+    (void)printf("\nPrints one line of JSON. Exit codes: 0 success, 1 failure, 2 invalid options.\n");
 }
 
 static uint64_t count_parse(const char *name, const char *text, uint64_t min, uint64_t max) {

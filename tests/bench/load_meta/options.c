@@ -34,25 +34,25 @@ struct option {
 
 static const struct option table[] = {
     {"--protocol", OPTION_PROTOCOL, 0, 0, "NAME", "keyway or etcd"},
-    {"--targets", OPTION_ADDRESSES, AT(targets), AT(target_count), "HOST:PORT,...", "connections take turns"},
+    {"--targets", OPTION_ADDRESSES, AT(targets), AT(target_count), "HOST:PORT,...", "Connect to these nodes in turn"},
     {"--workload", OPTION_WORK, 0, 0, "NAME", "put, get (linearizable), ping, lock, failover, lock-failover or push"},
-    {"--secret", OPTION_TEXT, AT(secret), 0, "TEXT", "of keyway-meta"},
-    {"--table", OPTION_TEXT, AT(table), 0, "NAME", "of keyway-meta's records (config)"},
+    {"--secret", OPTION_TEXT, AT(secret), 0, "TEXT", "Secret of keyway-meta"},
+    {"--table", OPTION_TEXT, AT(table), 0, "NAME", "Use this keyway-meta table (default: config)"},
     {"--clients", OPTION_COUNT, AT(clients), 0, "N", "connections (1)"},
-    {"--pipeline", OPTION_COUNT, AT(pipeline), 0, "N", "requests under way on each (1)"},
-    {"--requests", OPTION_COUNT, AT(requests), 0, "N", "how many are measured"},
-    {"--seconds", OPTION_REAL, AT(seconds), 0, "S", "or for how long"},
-    {"--warmup", OPTION_REAL, AT(warmup), 0, "S", "before the measured ones"},
-    {"--rate", OPTION_REAL, AT(rate), 0, "R", "requests a second by a fixed schedule, whatever the answers do"},
-    {"--keys", OPTION_COUNT, AT(keys), 0, "N", "different keys (1000)"},
-    {"--sequential", OPTION_FLAG, AT(sequential), 0, "", "each key in its turn, not at random"},
-    {"--size", OPTION_COUNT, AT(size), 0, "BYTES", "of a value (100)"},
-    {"--kill", OPTION_COUNT, AT(kill), 0, "PID", "failover: killed with signal 9; the targets are the other nodes"},
-    {"--leader", OPTION_ADDRESSES, AT(leader), AT(leader_count), "HOST:PORT", "push: where the map is changed"},
-    {"--text-a", OPTION_TEXT, AT(text[0]), 0, "FILE", "push: CLUSTER NODES, in turns with"},
-    {"--text-b", OPTION_TEXT, AT(text[1]), 0, "FILE", "this one"},
-    {"--watchers", OPTION_COUNT, AT(watchers), 0, "N", "push: connections that watch (50)"},
-    {"--changes", OPTION_COUNT, AT(changes), 0, "N", "push: how many (20)"},
+    {"--pipeline", OPTION_COUNT, AT(pipeline), 0, "N", "Requests in flight per connection (default: 1)"},
+    {"--requests", OPTION_COUNT, AT(requests), 0, "N", "Measure this many requests"},
+    {"--seconds", OPTION_REAL, AT(seconds), 0, "S", "Measure for this many seconds"},
+    {"--warmup", OPTION_REAL, AT(warmup), 0, "S", "Run for this many seconds before measuring"},
+    {"--rate", OPTION_REAL, AT(rate), 0, "R", "Send this many requests per second, regardless of replies"},
+    {"--keys", OPTION_COUNT, AT(keys), 0, "N", "Use this many keys (default: 1000)"},
+    {"--sequential", OPTION_FLAG, AT(sequential), 0, "", "Use the keys in order instead of at random"},
+    {"--size", OPTION_COUNT, AT(size), 0, "BYTES", "Value size (default: 100)"},
+    {"--kill", OPTION_COUNT, AT(kill), 0, "PID", "failover: kill this process; the targets are the other nodes"},
+    {"--leader", OPTION_ADDRESSES, AT(leader), AT(leader_count), "HOST:PORT", "push: change the slot map on this node"},
+    {"--text-a", OPTION_TEXT, AT(text[0]), 0, "FILE", "push: first CLUSTER NODES output"},
+    {"--text-b", OPTION_TEXT, AT(text[1]), 0, "FILE", "push: second CLUSTER NODES output"},
+    {"--watchers", OPTION_COUNT, AT(watchers), 0, "N", "push: watching connections (default: 50)"},
+    {"--changes", OPTION_COUNT, AT(changes), 0, "N", "push: slot map changes (default: 20)"},
 };
 
 static const struct {
@@ -77,7 +77,7 @@ static void refuse(const char *fmt, ...) {
 }
 
 static void usage_print(void) {
-    (void)puts("usage: bench_meta OPTION ...\n\nA load on a metadata service; one line of JSON.\n");
+    (void)puts("usage: bench_meta OPTION ...\n\nGenerates load on a metadata service and prints one line of JSON.\n");
     for (size_t i = 0; i < KW_ARRAY_LEN(table); i++) {
         (void)printf("  %-12s %-14s %s\n", table[i].name, table[i].value, table[i].help);
     }

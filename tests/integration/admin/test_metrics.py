@@ -95,7 +95,7 @@ class Access(Base):
             self.assertEqual({login: get(port, path, login).status for login in logins}, logins)
         self.assertIn("Basic", get(port, "/").headers["WWW-Authenticate"])
         self.assertEqual([get(port, path).status for path in ("/healthz", "/readyz")], [200, 200])
-        self.assertIn("wrong user or password", proxy.log())
+        self.assertIn("wrong username or password", proxy.log())
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
 
     @pytest.mark.core
