@@ -1,5 +1,5 @@
 /*
- * Writes the page about commands, in Markdown: an introduction, what is different for all commands, and a table for
+ * Writes the page about commands, in Markdown: an introduction and a table for
  * each of Redis's groups. It asks the planner whether and how a command is served, so that the page cannot contradict
  * the proxy. The caller checks the stream for errors.
  */
@@ -20,11 +20,6 @@ struct text {
 
 static const char *const intro[] = {
 #define INTRO(text) text,
-#include "cluster/catalog/deviation_table.inc"
-};
-
-static const struct text general[] = {
-#define GENERAL(title, text) {title, text},
 #include "cluster/catalog/deviation_table.inc"
 };
 
@@ -66,20 +61,20 @@ static const struct {
     {"cluster", "Cluster"},
 };
 
-static const char by_one_key[] = "by its key";
-static const char by_keys[] = "by its keys, which must share a slot";
+static const char by_one_key[] = "Shard of its key";
+static const char by_keys[] = "Shard of its keys";
 
 static const char *const served[] = {
-    [KW_SERVE_SPLIT_GET] = "split by slot; the values in the order of the keys",
-    [KW_SERVE_SPLIT_SET] = "split by slot; OK when every part succeeded",
-    [KW_SERVE_SPLIT_SUM] = "split by slot; the numbers are added",
-    [KW_SERVE_ANSWERED] = "by the proxy",
-    [KW_SERVE_SHARDS] = "every shard",
-    [KW_SERVE_ANY] = "any shard",
-    [KW_SERVE_SLOT] = "the shard of the slot that it names",
-    [KW_SERVE_BLOCKING] = "by its keys, which must share a slot; on a private link while it blocks",
-    [KW_SERVE_PUBLISH] = "the shard where the channel lives",
-    [KW_SERVE_WATCH] = "by its keys, which must share a slot; on a private link until EXEC or UNWATCH",
+    [KW_SERVE_SPLIT_GET] = "Split by slot; values are returned in key order",
+    [KW_SERVE_SPLIT_SET] = "Split by slot; OK if every part succeeds",
+    [KW_SERVE_SPLIT_SUM] = "Split by slot; counts are summed",
+    [KW_SERVE_ANSWERED] = "Proxy",
+    [KW_SERVE_SHARDS] = "All shards",
+    [KW_SERVE_ANY] = "Any shard",
+    [KW_SERVE_SLOT] = "Shard of the given slot",
+    [KW_SERVE_BLOCKING] = "Shard of its keys, on a dedicated connection",
+    [KW_SERVE_PUBLISH] = "Shard of the channel",
+    [KW_SERVE_WATCH] = "Shard of its keys, on a dedicated connection until EXEC or UNWATCH",
 };
 
 static const char *text_named(const struct text *texts, size_t count, const char *name) {
@@ -155,7 +150,7 @@ static void print_row(struct kw_planner *planner, const struct kw_command *cmd, 
     print_name(cmd, to);
     fputs(" | ", to);
     if (refusal(planner, cmd, reason, sizeof(reason))) {
-        fputs("refused | ", to);
+        fputs("Unsupported | ", to);
         print_cell(reason, to);
     } else {
         const char *how = text_named(hows, KW_ARRAY_LEN(hows), cmd->name);
@@ -182,17 +177,15 @@ static void print_group(struct kw_planner *planner, const char *name, const char
         if (callable(cmd) && strcmp(group_of[id], name) == 0) commands[count++] = cmd;
     }
     qsort(commands, count, sizeof(*commands), by_name);
-    fprintf(to, "\n## %s\n\n| command | served | different from Redis 7.0 |\n|---|---|---|\n", title);
+    fprintf(to, "\n## %s\n\n| Command | Routing | Notes |\n|---|---|---|\n", title);
     for (unsigned i = 0; i < count; i++) print_row(planner, commands[i], to);
     kw_free(commands);
 }
 
 void kw_command_reference(FILE *to) {
     struct kw_planner *planner = kw_planner_new();
-    fputs("# Commands\n", to);
+    fputs("# Redis commands\n", to);
     for (size_t i = 0; i < KW_ARRAY_LEN(intro); i++) fprintf(to, "\n%s\n", intro[i]);
-    fputs("\n## What is different for all\n\n", to);
-    for (size_t i = 0; i < KW_ARRAY_LEN(general); i++) fprintf(to, "* **%s.** %s\n", general[i].name, general[i].text);
     for (size_t i = 0; i < KW_ARRAY_LEN(groups); i++) print_group(planner, groups[i].name, groups[i].title, to);
     kw_planner_free(planner);
 }

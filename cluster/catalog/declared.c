@@ -51,27 +51,27 @@ static struct kw_serving served(enum kw_serve how) {
 }
 
 static struct kw_serving by_keys(const struct kw_command *cmd) {
-    if (!keys_can_be_told(cmd)) return refused("its server does not declare where all of its keys are");
+    if (!keys_can_be_told(cmd)) return refused("the server does not declare all of its key positions");
     if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE))) {
-        return refused("its server does not declare whether it reads or writes");
+        return refused("the server does not declare whether it reads or writes");
     }
     return served(cmd->flags & KW_CMD_BLOCKING ? KW_SERVE_BLOCKING : KW_SERVE_KEYS);
 }
 
 static struct kw_serving without_keys(const struct kw_command *cmd) {
     static const char help[] = "|help";
-    if (cmd->flags & KW_CMD_BLOCKING) return refused("it may block, and has no key that says at which shard");
+    if (cmd->flags & KW_CMD_BLOCKING) return refused("it can block, but has no key to select a shard");
     if (has_policy(cmd)) {
         enum kw_merge merge;
         if (can_be_merged(cmd, &merge)) return (struct kw_serving){.how = KW_SERVE_SHARDS, .merge = merge};
-        return refused("it must run on every shard, and its server does not declare how to make one reply of theirs");
+        return refused("it must run on every shard, but the server does not declare how to merge the replies");
     }
     if (cmd->request_policy != KW_REQ_DEFAULT) {
-        return refused("its server declares that it needs a treatment of its own, which Keyway does not know");
+        return refused("the server declares a special routing policy that Keyway does not implement");
     }
     bool is_help = cmd->name_len >= sizeof(help) && strcmp(cmd->name + cmd->name_len - (sizeof(help) - 1), help) == 0;
     if (is_help || (cmd->flags & KW_CMD_READONLY && !(cmd->flags & KW_CMD_ADMIN))) return served(KW_SERVE_ANY);
-    return refused("it names no key, and its server does not declare on which shards it must run");
+    return refused("it has no key, and the server does not declare which shards must run it");
 }
 
 /*
@@ -82,7 +82,7 @@ static const char *refused_with_container(const struct kw_command *cmd) {
     if (!cmd->parent || cmd->parent->origin == KW_COMMAND_LEARNED) return NULL;
     const struct kw_serving *container = cmd->parent->serving;
     if (container->how != KW_SERVE_ANSWERED) return container->why;
-    return "the proxy answers this command itself, and lacks this part of it";
+    return "the proxy handles this command itself and does not implement this subcommand";
 }
 
 struct kw_serving kw_declared_serving(const struct kw_command *cmd) {
@@ -93,7 +93,7 @@ struct kw_serving kw_declared_serving(const struct kw_command *cmd) {
     const uint32_t of_the_link = KW_ACL_CONNECTION | KW_ACL_TRANSACTION | KW_ACL_PUBSUB;
     const uint64_t as_a_link = KW_CMD_NO_AUTH | KW_CMD_NO_MULTI | KW_CMD_ASKING | KW_CMD_PUBSUB;
     if (cmd->acl_categories & of_the_link || cmd->flags & as_a_link) {
-        return refused("it is about the connection, and clients share the links to the nodes");
+        return refused("it affects connection state, and clients share backend connections");
     }
     bool keyed = cmd->first_key > 0 || cmd->key_spec_count > 0 || cmd->flags & KW_CMD_MOVABLEKEYS;
     return keyed ? by_keys(cmd) : without_keys(cmd);

@@ -58,13 +58,12 @@ static void cross_slot_error(struct kw_str *out, const struct kw_command *cmd, c
     size_t tag_len;
     kw_slot_hash_tag(a->data, a->len, &tag, &tag_len);
     bool whole_key = tag_len == a->len;
-    kw_str_resp_error(
-        out,
-        "CROSSSLOT Keys in request don't hash to the same slot: '%.*s' is in slot %u and '%.*s' in slot "
-        "%u, so '%s' cannot run in one step; a common hash tag such as {%.*s} in both names%s would fix it",
-        shown(a->len), a->data, kw_slot_of_key(a->data, a->len), shown(b->len), b->data,
-        kw_slot_of_key(b->data, b->len), cmd->name, shown(tag_len), tag,
-        whole_key ? "" : " (the first already has it)");
+    kw_str_resp_error(out,
+                      "CROSSSLOT Keys in request don't hash to the same slot: '%.*s' is in slot %u and '%.*s' is in "
+                      "slot %u, so '%s' cannot run atomically. Give both keys a common hash tag, such as {%.*s}%s.",
+                      shown(a->len), a->data, kw_slot_of_key(a->data, a->len), shown(b->len), b->data,
+                      kw_slot_of_key(b->data, b->len), cmd->name, shown(tag_len), tag,
+                      whole_key ? "" : " (the first key already has it)");
 }
 
 static bool grow(struct kw_planner *planner, uint32_t need) {
@@ -197,9 +196,9 @@ static void plan_no_key_found(struct kw_planner *planner, const struct kw_comman
     if (argc < 2) {
         kw_planner_arity_error(&planner->error, cmd);
     } else {
-        kw_str_resp_error(
-            &planner->error,
-            "ERR syntax error: '%s' has no key, or not as many as it says, where its server declares them", cmd->name);
+        kw_str_resp_error(&planner->error,
+                          "ERR syntax error: '%s' has no key, or the number of keys does not match its arguments",
+                          cmd->name);
     }
     plan_error(planner, plan);
 }

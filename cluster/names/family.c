@@ -150,13 +150,13 @@ void kw_families_put_error(const struct kw_families *families, const struct kw_a
     int shown = name->len > SHOWN ? SHOWN : (int)name->len;
     if (family && family->requires) {
         size_t len = put_tagged(name->data, name->len, &tag, room);
-        kw_str_resp_error(out, "NOTAG '%.*s' has no hash tag, which family '%s' requires: '%.*s' would be right", shown,
+        kw_str_resp_error(out, "NOTAG Key '%.*s' has no hash tag, but family '%s' requires one. Use '%.*s'.", shown,
                           name->data, family->name, len > SHOWN ? SHOWN : (int)len, room);
     } else {
         struct kw_arg own = kw_families_restore(families, name->data, name->len, room);
         if (!own.data) own = *name;
-        kw_str_resp_error(out, "ERR '%.*s' is how the key '%.*s' of a family is stored: use that name", shown,
-                          name->data, own.len > SHOWN ? SHOWN : (int)own.len, own.data);
+        kw_str_resp_error(out, "ERR '%.*s' is a stored key name that belongs to a key family. Use '%.*s' instead.",
+                          shown, name->data, own.len > SHOWN ? SHOWN : (int)own.len, own.data);
     }
     kw_free(room);
 }

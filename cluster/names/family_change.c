@@ -37,7 +37,8 @@ struct kw_families *kw_families_edit(const struct kw_families *families, const s
     if (known || count > 1) {
         edited = kw_families_new(lines.data ? lines.data : "", why, why_size);
     } else {
-        snprintf(why, why_size, "there is no family '%.*s'", words[0].len > 64 ? 64 : (int)words[0].len, words[0].data);
+        snprintf(why, why_size, "family '%.*s' does not exist", words[0].len > 64 ? 64 : (int)words[0].len,
+                 words[0].data);
     }
     kw_str_deinit(&lines);
     return edited;
@@ -65,9 +66,9 @@ static size_t put_only(struct kw_str *out, const char *where, const struct kw_fa
 
 void kw_families_put_difference(const struct kw_families *here, const struct kw_families *there, struct kw_str *out) {
     if (strcmp(kw_families_text(here), kw_families_text(there)) == 0) return;
-    size_t found = put_only(out, "only here: ", here, there);
-    found += put_only(out, found ? "; only there: " : "only there: ", there, here);
-    if (!found) kw_str_append_text(out, "they stand in another order");
+    size_t found = put_only(out, "only on this proxy: ", here, there);
+    found += put_only(out, found ? "; only in the cluster: " : "only in the cluster: ", there, here);
+    if (!found) kw_str_append_text(out, "the families are in a different order");
 }
 
 static bool is_same_piece(const struct kw_piece *a, const struct kw_piece *b) {

@@ -22,7 +22,7 @@ static const char *parse_plain(struct kw_family *family, const char *pattern) {
     family->open = len > 0 && pattern[len - 1] == '*';
     len -= family->open;
     if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
-        return "a pattern without braces is a text with one * behind it, or none";
+        return "a pattern without braces must be literal text, optionally followed by one '*'";
     family->pattern = kw_strdup(pattern);
     family->before = piece(pattern, len);
     family->tag = piece("", 0);
@@ -33,20 +33,19 @@ static const char *parse_plain(struct kw_family *family, const char *pattern) {
 /* Takes the pattern apart. Returns why that cannot be done; NULL: it is. */
 static const char *parse(struct kw_family *family, const char *pattern) {
     const char *open = strchr(pattern, '{'), *close = open ? strchr(open, '}') : NULL;
-    if (!close) return "its pattern needs the part that becomes the hash tag in braces, such as limiter:{*}:*";
+    if (!close) return "the pattern must mark the hash tag with braces, as in limiter:{*}:*";
     const char *after = close + 1;
     size_t tag_len = (size_t)(close - open) - 1, after_len = strlen(after);
     family->any = tag_len == 1 && open[1] == '*';
     family->open = after_len > 0 && after[after_len - 1] == '*';
     after_len -= family->open;
-    if (memchr(pattern, '*', (size_t)(open - pattern))) return "no * may be in front of the braces";
-    if (tag_len == 0) return "the braces are empty";
+    if (memchr(pattern, '*', (size_t)(open - pattern))) return "'*' is not allowed before the braces";
+    if (tag_len == 0) return "the braces must not be empty";
     if (!family->any && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
-        return "between the braces is either a * alone, or a text without * and {";
-    if (memchr(after, '*', after_len)) return "behind the braces a * may only stand at the end";
-    if (strpbrk(after, "{}")) return "it has more than one pair of braces";
-    if (family->any && family->open && after_len == 0)
-        return "a character must stand between {*} and the last *: it says where the hash tag ends";
+        return "the braces must contain either a single '*' or text without '*' and '{'";
+    if (memchr(after, '*', after_len)) return "after the braces, '*' is allowed only at the end";
+    if (strpbrk(after, "{}")) return "the pattern has more than one pair of braces";
+    if (family->any && family->open && after_len == 0) return "a separator is required between '{*}' and the final '*'";
     family->pattern = kw_strdup(pattern);
     family->before = piece(pattern, (size_t)(open - pattern));
     family->tag = piece(open + 1, family->any ? 0 : tag_len);
@@ -136,10 +135,10 @@ static const char *read_preset(const struct kw_families *families, struct kw_fam
     for (size_t i = 0; i < KW_ARRAY_LEN(presets) && !preset; i++) {
         if (kw_arg_is(&words[2], presets[i].name)) preset = &presets[i];
     }
-    if (!preset) return "there are the presets bullmq, bullmq-flows, rq, leaderboard, limiter and stream";
+    if (!preset) return "unknown preset (expected bullmq, bullmq-flows, rq, leaderboard, limiter or stream)";
     bool prefixed = count > 4 && kw_arg_is(&words[3], "prefix");
     size_t from = prefixed ? 5 : 3, at = 2;
-    if (count - from + 4 > WORDS_MAX) return "it has too many options";
+    if (count - from + 4 > WORDS_MAX) return "too many options";
     const char *prefix = prefixed ? words[4].data : preset->prefix;
     const char *place = strstr(preset->pattern, "%s");
     snprintf(pattern, sizeof(pattern), "%.*s%s%s", (int)(place - preset->pattern), preset->pattern, prefix, place + 2);
@@ -157,16 +156,17 @@ static const char *read_number(struct kw_family *family, const struct kw_arg *na
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long *to = number_at(&family->rules, &numbers[i]);
         if (!kw_arg_is(name, numbers[i].name)) continue;
-        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].most ? NULL : "a number is not one, or too large";
+        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].most
+                   ? NULL
+                   : "an option value is not a positive integer or is out of range";
     }
-    return "behind the pattern may stand: tag add, tag required or tag warn; and stream-maxlen, member-max, "
-           "script-budget or durable, each with a number";
+    return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
 }
 
 /* Reads the options. `tag` is what they say of it; NULL: nothing. */
 static const char *read_options(struct kw_family *family, const struct kw_arg *words, size_t count,
                                 const struct kw_arg **tag) {
-    const char *wrong = count % 2 ? "each option has one value" : NULL;
+    const char *wrong = count % 2 ? "each option requires one value" : NULL;
     for (size_t i = 0; i + 1 < count && !wrong; i += 2) {
         if (kw_arg_is(&words[i], "tag"))
             *tag = &words[i + 1];
@@ -179,8 +179,8 @@ static const char *read_options(struct kw_family *family, const struct kw_arg *w
 static const char *read_words(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
                               size_t count) {
     const struct kw_arg *tag = NULL;
-    if (count < 2) return "a family is NAME PATTERN, and options";
-    if (is_taken(families, words[0].data)) return "there are two of this name";
+    if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
+    if (is_taken(families, words[0].data)) return "duplicate family name";
     if (count > 2 && kw_arg_is(&words[1], "preset")) return read_preset(families, family, words, count);
     const char *wrong = read_options(family, words + 2, count - 2, &tag);
     if (wrong) return wrong;
@@ -188,7 +188,7 @@ static const char *read_words(const struct kw_families *families, struct kw_fami
     family->requires = tag && kw_arg_is(tag, ways[1]);
     family->warns = tag && kw_arg_is(tag, ways[2]);
     family->tags = !tag || kw_arg_is(tag, ways[0]);
-    if (!family->requires && !family->warns && !family->tags) return "behind tag stands add, required or warn";
+    if (!family->requires && !family->warns && !family->tags) return "'tag' must be add, required or warn";
     return parse(family, words[1].data);
 }
 

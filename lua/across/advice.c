@@ -111,14 +111,14 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_printf(&keys, "%s%s*", row->word, row->word[0] ? ":" : "");
     if (!row->word[0]) {
         kw_str_append_text(&command, "SELECT 1");
-        effect =
-            "in a database from 1 to 15 (/1 behind the port in its URL) all keys of the application are on one shard";
+        effect = "databases 1 to 15 each keep all their keys on one shard; add /1 to the application's connection URL";
     } else if (row->wide) {
         kw_str_printf(&command, "KEYWAY FAMILY SET %s {%s}:*", row->word, row->word);
-        effect = "all these keys are on one shard; a family is set before its first key";
+        effect = "stores all of these keys on one shard; define the family before writing its first key";
     } else {
         kw_str_printf(&command, "KEYWAY FAMILY SET %s %s:{*}:*", row->word, row->word);
-        effect = "keys with the same second word share a shard; a family is set before its first key";
+        effect =
+            "stores keys with the same second segment on one shard; define the family before writing its first key";
     }
     kw_str_resp_map(out, resp, 8);
     kw_str_resp_text(out, "keys");

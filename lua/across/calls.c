@@ -250,7 +250,7 @@ static enum kw_across_said find_word(const struct kw_arg *word) {
 }
 
 void kw_across_read(char *text, size_t len, struct kw_across_answer *answer) {
-    static const char odd[] = "-ERR a node answered a step of work over several slots in an unexpected shape\r\n";
+    static const char odd[] = "-ERR Unexpected reply from a node during a cross-slot operation\r\n";
     struct cursor in = {text, text + len, false};
     *answer = (struct kw_across_answer){.text = text, .said = KW_SAID_ERROR, .reply = {text, len}};
     if (len && text[0] == '-') {

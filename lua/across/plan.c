@@ -282,12 +282,11 @@ static void take_heavy(struct kw_across *plan, const struct kw_across_answer *an
     if (plan->max_bytes && plan->home_bytes > plan->max_bytes && answer->bytes > plan->max_bytes) {
         const struct kw_arg *home = &plan->keys[plan->home].name;
         char text[512];
-        snprintf(
-            text, sizeof(text),
-            "CROSSSLOT '%.*s' and '%.*s' are on different shards, and both are larger than cross-slot-max-bytes: a "
-            "common hash tag in their names, a family or a database would fix it",
-            home->len < 100 ? (int)home->len : 100, home->data, answer->key.len < 100 ? (int)answer->key.len : 100,
-            answer->key.data);
+        snprintf(text, sizeof(text),
+                 "CROSSSLOT Keys '%.*s' and '%.*s' are on different shards, and both exceed 'cross-slot-max-bytes'. "
+                 "Use a common hash tag, a key family or a numbered database.",
+                 home->len < 100 ? (int)home->len : 100, home->data, answer->key.len < 100 ? (int)answer->key.len : 100,
+                 answer->key.data);
         answer_error(plan, text);
     } else if (answer->bytes > plan->home_bytes) {
         const struct kw_across_key *key = add_copy(plan, &answer->key);
@@ -400,8 +399,8 @@ static void take_work(struct kw_across *plan, const struct kw_across_answer *ans
             return;
         }
         if (plan->reads) break;
-        answer_error(plan, "INDOUBT The connection to the node was lost after the command was sent, or too few "
-                           "replicas have confirmed it: it may have run or not");
+        answer_error(plan, "INDOUBT The backend connection was lost after the command was sent, or too few replicas "
+                           "confirmed it. The command may or may not have run.");
         break;
     case KW_SAID_BUSY: meet(plan, answer, now); break;
     case KW_SAID_LATE: plan->skew_ms = answer->clock_ms - now->wall_ms; break;
@@ -490,11 +489,12 @@ void kw_across_take(struct kw_across *plan, uint32_t lot, struct kw_across_answe
 static void give_up(struct kw_across *plan) {
     bool asked = plan->phase == KW_ACROSS_WORKING || plan->phase == KW_ACROSS_RESOLVING;
     if (asked && !plan->reads) {
-        answer_error(plan, "INDOUBT The home shard of the command has not said within request-timeout whether it ran");
+        answer_error(plan, "INDOUBT The shard that executes this cross-slot command did not respond within "
+                           "'request-timeout'. The command may or may not have run.");
     } else {
         answer_error(plan,
-                     "TIMEOUT Other clients kept keys of the command locked, or a shard, its replica or the metadata "
-                     "service did not answer, for all of request-timeout; the command did not run");
+                     "TIMEOUT The cross-slot command exceeded 'request-timeout'. Other clients kept its keys locked, "
+                     "or a shard, a replica or the metadata service did not respond. The command did not run.");
         if (plan->phase == KW_ACROSS_REST) enter(plan, KW_ACROSS_OVER);
     }
 }

@@ -42,7 +42,7 @@ local function place(k,writes)
     if locks and call('HEXISTS',locks,k)==1 or not locks and is_shut(k) then
       if careful or not wrote then need=need or {'NEED'} need[#need+1]=k end
       if careful then copy[k]=own(htag,'t'..#F+1) F[#F+1]={k,copy[k]} return copy[k] end
-      stop('ERR the script touches the key \''..k..'\', which it has not declared, after it has written')
+      stop('ERR The script accessed the undeclared key \''..k..'\' after writing. Declare the key in KEYS.')
     end
     home[k]=slot
   end
@@ -113,7 +113,7 @@ local function together(a,n,keys,names)
   return r
 end
 local function run_at(a,n)
-  if need then blind=careful and blind-1 or 0 if blind<=0 then stop('ERR a key is missing') end end
+  if need then blind=careful and blind-1 or 0 if blind<=0 then stop('ERR The script needs a key from another shard') end end
   local c=a[1] if type(c)~='string' then return try(unpack(a,1,n)) end
   c=lower(c)
   if find(SPELLED,' '..c..' ',1,true) then local r=spelled(c,a,n,run_at,direct) if r~=nil then return r end end

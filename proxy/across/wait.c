@@ -192,8 +192,8 @@ static void end_empty(struct wait *wait) {
 
 static void end_unreachable(struct wait *wait) {
     struct kw_str reply = {0};
-    kw_str_resp_error(&reply, "TIMEOUT A shard that has keys of the command has not answered for all of "
-                              "request-timeout; nothing was taken");
+    kw_str_resp_error(&reply, "TIMEOUT A shard that holds one of the keys did not respond within 'request-timeout'. No "
+                              "elements were removed.");
     end(wait, &reply);
     kw_str_deinit(&reply);
 }
@@ -437,7 +437,7 @@ void kw_across_waits_tick(struct kw_across_engine *engine) {
         waits->used_us = now_us;
         engine->woken = true; /* clients that have left */
     } else if (now_us - waits->used_us > IDLE_US) {
-        while (waits->trackers) kw_link_close(waits->trackers->link, "not needed any more");
+        while (waits->trackers) kw_link_close(waits->trackers->link, "no longer needed");
     }
 }
 

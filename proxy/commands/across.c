@@ -63,19 +63,18 @@ static bool may(const struct kw_session *session, const struct kw_command *cmd, 
     const char *why = NULL;
     if (!kw_across_is_on(session)) return false;
     if (writes(cmd) && !session->worker->server->follow) {
-        why = "to write over several slots needs the metadata service (meta-nodes): without it nobody shuts again what "
-              "was locked when a primary is replaced";
+        why = "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
     } else if (writes(cmd) && kw_across_is_lockless(session->worker)) {
-        why =
-            "to write over several slots needs Redis nodes: Valkey lets no script lock single keys. A common hash tag, "
-            "a family or a database would fix it";
+        why = "Cross-slot writes are not supported on Valkey shards. Use a common hash tag, a key family or a numbered "
+              "database.";
     } else if (evicts(session->worker)) {
-        why = "cross-slot needs nodes that evict none of its locks: set their maxmemory-policy to noeviction or one of "
-              "volatile-*";
+        why = "Cross-slot operations are disabled because the nodes could evict their locks. Set 'maxmemory-policy' to "
+              "noeviction or a volatile-* policy.";
     } else if (session->pipeline.tracking) {
-        why = "CLIENT TRACKING does not hear of keys that are read over several slots";
+        why = "Cross-slot operations are not supported with CLIENT TRACKING. Turn tracking off, or give the keys a "
+              "common hash tag.";
     }
-    if (why && error) kw_str_resp_error(error, "CROSSSLOT Keys in request don't hash to the same slot, and %s", why);
+    if (why && error) kw_str_resp_error(error, "CROSSSLOT Keys in request don't hash to the same slot. %s", why);
     return !why;
 }
 
@@ -87,10 +86,10 @@ static bool says_ok(const struct kw_command *cmd) {
 /* Why a script at one node cannot have the command; NULL: it can. */
 static const char *why_not(const struct kw_command *cmd, size_t argc) {
     if (is_script(cmd) || says_ok(cmd)) return NULL;
-    if (argc > WORDS_MAX) return "it has too many words";
-    if (cmd->origin != KW_COMMAND_REDIS) return "it is a command of newer servers, or of a module";
+    if (argc > WORDS_MAX) return "it has too many arguments";
+    if (cmd->origin != KW_COMMAND_REDIS) return "it is a module command or is not part of Redis 7.0";
     if (cmd->serving->how == KW_SERVE_BLOCKING) return NULL; /* see lua/across/spelled.lua */
-    if (!kw_client_user_may(cmd)) return "it is for administrators";
+    if (!kw_client_user_may(cmd)) return "it is an administrative command";
     if (!kw_across_command_is_known(cmd)) return "it has no key";
     return NULL;
 }
@@ -103,11 +102,10 @@ bool kw_across_serves(const struct kw_session *session, const struct kw_command 
         if (!argv[i].data) why = "its arguments are too large";
     }
     if (!why) return true;
-    kw_str_resp_error(
-        error,
-        "CROSSSLOT Keys in request don't hash to the same slot, and '%s' cannot be done over several: %s; a "
-        "common hash tag in all names would fix it",
-        cmd->name, why);
+    kw_str_resp_error(error,
+                      "CROSSSLOT Keys in request don't hash to the same slot. Cannot run '%s' across slots because %s. "
+                      "Give the keys a common hash tag.",
+                      cmd->name, why);
     return false;
 }
 

@@ -71,11 +71,10 @@ size_t kw_asides_bytes(const struct kw_asides *asides) {
 
 bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cmd, struct kw_str *error) {
     if (!asides->sees_keys || cmd->key_spec_count == 0) return true;
-    kw_str_resp_error(
-        error,
-        "ERR '%s' concerns all shards, and is not supported through Keyway in the middle of a transaction: "
-        "queue it last",
-        asides->sees_keys->name);
+    kw_str_resp_error(error,
+                      "ERR '%s' affects all shards and is not supported through Keyway in the middle of a transaction. "
+                      "Queue it last.",
+                      asides->sees_keys->name);
     return false;
 }
 

@@ -230,9 +230,9 @@ static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *pare
         kw_request_reply_error(worker, parent, "%s", text);
     } else {
         kw_request_reply_error(worker, parent,
-                               "ERR CONFIG SET failed at node %s (%.300s); %u of %u nodes have the new %s",
+                               "ERR CONFIG SET failed on node %s (%.300s). %u of %u nodes have the new %s.",
                                kw_group_part_name(worker, failed), text, done, group->part_count,
-                               ours->argc ? "values, Keyway's own settings are as before" : "values");
+                               ours->argc ? "values. Keyway's own settings were not changed" : "values");
     }
     return true;
 }
@@ -300,14 +300,15 @@ void kw_cmd_config_set(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
         args_free(ours);
     } else if (shown) {
-        kw_str_resp_error(
-            call->out,
-            "ERR CONFIG SET failed (possibly related to argument '%.*s') - %s is what CONFIG GET shows in "
-            "place of a secret: give the secret itself",
-            (int)(shown->len < 64 ? shown->len : 64), shown->data, KW_SECRET_SHOWN);
+        kw_str_resp_error(call->out,
+                          "ERR CONFIG SET failed (possibly related to argument '%.*s') - %s is the placeholder that "
+                          "CONFIG GET shows for a secret. Pass the actual secret.",
+                          (int)(shown->len < 64 ? shown->len : 64), shown->data, KW_SECRET_SHOWN);
         args_free(ours);
     } else if (down) {
-        kw_str_resp_error(call->out, "ERR CONFIG SET changed nothing: node %s is down and would keep the old value",
+        kw_str_resp_error(call->out,
+                          "ERR CONFIG SET made no changes because node %s is down and would keep the old value. "
+                          "Restart or remove the node, then try again.",
                           down);
         args_free(ours);
     } else {
@@ -383,7 +384,8 @@ static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *pa
         char text[400];
         if (part->reply_type != '-') continue;
         error_text(part, text, sizeof(text));
-        kw_str_resp_error(&reset->error, "ERR CONFIG RESETSTAT failed at node %s (%s); Keyway's own counters are reset",
+        kw_str_resp_error(&reset->error,
+                          "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
                           kw_group_part_name(worker, part), text);
     }
     parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;

@@ -125,8 +125,9 @@ static bool was_deleted(struct kw_worker *worker, struct kw_request *parent, con
     struct copy *copy = parent->group->context;
     if (reply->type == REDIS_REPLY_INTEGER && reply->integer == 1) return answer(worker, parent, 1);
     if (++copy->tries == TRIES_MAX) {
-        kw_request_reply_error(worker, parent,
-                               "INDOUBT The key changes faster than it can be moved: it is in both databases");
+        kw_request_reply_error(
+            worker, parent,
+            "INDOUBT MOVE could not finish because the key keeps changing. The key now exists in both databases.");
         return true;
     }
     copy->replace = true; /* what is there is an older copy */
@@ -140,7 +141,7 @@ static bool answered(struct kw_worker *worker, struct kw_request *parent) {
     redisReply *reply = kw_reply_parse(&part->reply);
     bool complete = true;
     if (!reply) {
-        kw_request_reply_error(worker, parent, "ERR a node answered in an unexpected shape");
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node");
     } else if (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSYKEY", 7) == 0) {
         complete = answer(worker, parent, 0);
     } else if (reply->type == REDIS_REPLY_ERROR) {

@@ -62,7 +62,9 @@ static void flush_on(struct kw_worker *worker, struct kw_request *parent) {
     if (options.only || options.by_slot) {
         kw_broadcast_more(parent, frame.data, frame.len, &options);
     } else {
-        kw_request_reply_error(worker, parent, "CLUSTERDOWN The shard is gone; part of the database is deleted");
+        kw_request_reply_error(worker, parent,
+                               "CLUSTERDOWN A shard left the cluster during FLUSHDB. Only part of the database was "
+                               "deleted. Run FLUSHDB again.");
         kw_request_complete(worker, parent);
     }
     kw_str_deinit(&frame);
@@ -78,7 +80,7 @@ static bool flushed(struct kw_worker *worker, struct kw_request *parent) {
     text[len] = '\0';
     text[strcspn(text, "\r")] = '\0';
     if (len == 0 || strlen(text) >= sizeof(flush->cursor)) {
-        kw_request_reply_error(worker, parent, "ERR a node answered FLUSHDB in an unexpected shape");
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to FLUSHDB");
         return true;
     }
     memcpy(flush->cursor, text, strlen(text) + 1);

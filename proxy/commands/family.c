@@ -161,7 +161,8 @@ static void ask_page(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_broadcast_options options = {
         .only = kw_nth_shard(worker, change->shard, &more), .plain = true, .asks_run = true};
     if (!options.only) {
-        snprintf(change->why, sizeof(change->why), "nothing was changed: a shard is gone");
+        snprintf(change->why, sizeof(change->why),
+                 "Cannot update the families: a shard left the cluster. No changes were made. Try again.");
         finish(worker, parent);
         return;
     }
@@ -206,7 +207,8 @@ static bool judge_page(const struct kw_worker *worker, struct change *change, co
     if (at) at++;
     if (len == 0 || text[0] != '*' || !at || !next_bulk(&at, end, &cursor) || cursor.len >= sizeof(change->cursor)) {
         const char *stop = memchr(text, '\r', len);
-        snprintf(change->why, sizeof(change->why), "nothing was changed: a shard did not tell its keys: %.*s",
+        snprintf(change->why, sizeof(change->why),
+                 "Cannot update the families: scanning a shard failed (%.*s). No changes were made.",
                  stop && stop - text < NAME_SHOWN ? (int)(stop - text) : 0, text);
         return false;
     }
@@ -216,8 +218,8 @@ static bool judge_page(const struct kw_worker *worker, struct change *change, co
     for (at = at ? at + 1 : end; next_bulk(&at, end, &key);) {
         if (is_hidden(worker, &key) || kw_families_keep_key(change->from, change->to, key.data, key.len)) continue;
         snprintf(change->why, sizeof(change->why),
-                 "nothing was changed: the key '%.*s' is there, and the application would not find it any more. "
-                 "Delete such keys first, or say FORCE",
+                 "Cannot update the families: existing key '%.*s' would become inaccessible. No changes were made. "
+                 "Delete the affected keys first, or add FORCE.",
                  key.len > NAME_SHOWN ? NAME_SHOWN : (int)key.len, key.data);
         return false;
     }
@@ -304,8 +306,8 @@ static void begin(struct kw_command_call *call, const struct kw_arg *words, size
     }
     if (!worker->server->follow) {
         release(change);
-        kw_str_resp_error(call->out, "ERR without a metadata service (directive meta-nodes) families are set by the "
-                                     "directive `family` in the configuration of every proxy");
+        kw_str_resp_error(call->out, "ERR Changing families at run time requires the metadata service. Set "
+                                     "'meta-nodes', or use the 'family' directive on every proxy.");
         return;
     }
     change->steps.next = go_on;

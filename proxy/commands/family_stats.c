@@ -207,7 +207,7 @@ void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
     const struct kw_families *families = kw_space_families();
     int only = call->argc > 3 ? number_of(families, call->argv[3].data, call->argv[3].len) : -1;
     if (call->argc > 3 && only < 0) {
-        kw_str_resp_error(call->out, "ERR there is no such family");
+        kw_str_resp_error(call->out, "ERR No such family");
         return;
     }
     struct kw_worker *home = call->session->worker;

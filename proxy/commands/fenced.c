@@ -35,8 +35,8 @@ enum {
  */
 static const char guard[] =
     "local token,highest=tonumber(ARGV[1]),tonumber(redis.call('GET',KEYS[1]) or 0) "
-    "if token<highest then return {err=string.format('STALETOKEN %.0f is behind %.0f: the lock is lost, nothing was "
-    "done',token,highest)} end "
+    "if token<highest then return {err=string.format('STALETOKEN %.0f is lower than %.0f. The lock was lost. "
+    "The command did not run.',token,highest)} end "
     "if token>highest or redis.call('TTL',KEYS[1])<ARGV[2]/2 then "
     "local set=redis.pcall('SET',KEYS[1],ARGV[1],'EX',ARGV[2]) if set.err then return set end end ";
 
@@ -95,13 +95,13 @@ static void encode(struct kw_str *out, const struct kw_command_call *call, const
 
 /* Why the command cannot run in a script at one node; NULL: it can. */
 static const char *why_not(const struct kw_command *cmd, size_t argc, const struct kw_plan *plan) {
-    if (argc > WORDS_MAX) return "it has too many words";
-    if (plan->kind == KW_PLAN_SPLIT)
-        return "its keys are in several slots; a common hash tag in all names would fix it";
-    if (plan->kind == KW_PLAN_EXCLUSIVE) return "it blocks, or watches";
-    if (cmd->flags & KW_CMD_NOSCRIPT) return "no script may run it; a script of your own can compare tokens itself";
+    if (argc > WORDS_MAX) return "it has too many arguments";
+    if (plan->kind == KW_PLAN_SPLIT) return "its keys are in different slots. Give them a common hash tag.";
+    if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
+    if (cmd->flags & KW_CMD_NOSCRIPT)
+        return "it is not allowed in scripts. To fence a script, compare the token in the script itself.";
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
-    if (!kw_client_user_may(cmd) || kw_script_wrap_wanted(cmd)) return "no script may run it";
+    if (!kw_client_user_may(cmd) || kw_script_wrap_wanted(cmd)) return "it is not allowed in scripts";
     return NULL;
 }
 
@@ -112,7 +112,7 @@ static int judge(struct kw_command_call *call, const struct kw_command *cmd) {
     struct kw_plan plan;
     long long token;
     if (!kw_arg_int(&call->argv[2], &token) || token <= 0) {
-        kw_str_resp_error(call->out, "ERR the token is the number that LOCK ACQUIRE has answered");
+        kw_str_resp_error(call->out, "ERR The fencing token must be the positive integer that LOCK ACQUIRE returned");
     } else if (!cmd || !kw_command_is_accepted(cmd)) {
         kw_planner_unknown_error(call->out, argv, argc);
     } else if (!kw_command_arity_ok(cmd, argc)) {

@@ -61,7 +61,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         whole = whole && all.replies[i];
     }
     if (whole) gather->finish(&all);
-    if (out.len == 0) kw_str_resp_error(&out, "ERR a node answered in an unexpected shape");
+    if (out.len == 0) kw_str_resp_error(&out, "ERR Unexpected reply from a node");
     kw_request_reply_text(worker, parent, out.data, out.len);
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (all.replies[i]) freeReplyObject(all.replies[i]);

@@ -46,7 +46,8 @@ bool kw_cluster_is_shown(const struct kw_session *session);
 bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
 /* Why a client is refused while the users are not final; behind the code of the error. */
-#define KW_USERS_UNKNOWN " Keyway has not read the users from the metadata service yet: nothing was done, try again"
+#define KW_USERS_UNKNOWN                                                                                               \
+    " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."
 
 /* connection.c: whether the argument is the number of a database. If not, `error` is the reply. */
 bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,

@@ -163,7 +163,7 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         return true;
     }
     if (!take_head(worker, &part->reply, &cursor, &count)) {
-        kw_request_reply_error(worker, parent, "ERR a node answered SCAN in an unexpected shape");
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to SCAN");
         return true;
     }
     /*
@@ -329,7 +329,7 @@ static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
         unsigned long long size;
         int header = 0;
         if (sscanf(head, "*2\r\n:%llu\r\n%n", &size, &header) != 1 || header == 0) {
-            kw_request_reply_error(worker, parent, "ERR a node answered RANDOMKEY in an unexpected shape");
+            kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to RANDOMKEY");
             return true;
         }
         kw_outq_consume(reply, worker->pool, (size_t)header);

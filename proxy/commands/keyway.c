@@ -33,46 +33,47 @@ static const struct row {
     const char *args, *help;
 } rows[] = {
     {"advice", NULL, print_advice, false, 1, "[RESET]",
-     "Return which keys keep meeting over slots, what it costs, and the family or database that would make it free."},
+     "Return frequent cross-slot operations, their cost, and a key family or database that avoids it."},
     {"clients", NULL, kw_cmd_keyway_clients, false, SIZE_MAX / 2, "[<filter> <value> ...]",
-     "Return the clients with what waits for them here. Filters are those of CLIENT LIST."},
+     "Return the clients of this proxy and their pending requests. Accepts the filters of CLIENT LIST."},
     {"databases", NULL, kw_cmd_keyway_databases, false, 0, "",
-     "Return the databases with their keys, and the share that each has of the keys of its shard."},
+     "Return each database with its key count and its share of the keys on its shard."},
     {"family", "set", kw_cmd_keyway_family_set, false, SIZE_MAX / 2, "<name> <pattern> [<option> <value> ...] [FORCE]",
-     "Set a family at all proxies. Refused while keys are there that would not be found any more; not with FORCE."},
-    {"family", "del", kw_cmd_keyway_family_del, false, 2, "<name> [FORCE]", "Remove a family in the same way."},
-    {"family", "list", kw_cmd_keyway_family_list, false, 0, "", "Return the families in force, in their order."},
+     "Define a key family on all proxies. Fails if existing keys would become inaccessible, unless FORCE is given."},
+    {"family", "del", kw_cmd_keyway_family_del, false, 2, "<name> [FORCE]",
+     "Remove a key family from all proxies, with the same check as FAMILY SET."},
+    {"family", "list", kw_cmd_keyway_family_list, false, 0, "", "Return the active key families in matching order."},
     {"family", "stats", kw_cmd_keyway_family_stats, false, 1, "[<family>]",
-     "Return what was counted of each, with examples: calls, names without a tag, long members, slow scripts."},
+     "Return counters and examples for each family: calls, untagged keys, long members and slow scripts."},
     {"hotkeys", NULL, kw_cmd_keyway_hotkeys, false, 1, "[<count>]",
-     "Return the keys that were used most in the last minute (default: 10, -1 means all), estimated from samples."},
+     "Return the most used keys of the last minute, estimated by sampling (default: 10, -1 means all)."},
     {"hotslots", NULL, kw_cmd_keyway_hotslots, false, 1, "[<count>]",
-     "Return the slots that were used most, likewise."},
+     "Return the most used slots of the last minute, estimated by sampling (default: 10, -1 means all)."},
     {"scripts", NULL, kw_cmd_keyway_scripts, false, 1, "[<count>]",
-     "Return the scripts and functions that took most time (default: 50, -1 means all): calls, errors, latency, "
-     "shards."},
+     "Return call statistics for scripts and functions, by total time (default: 50, -1 means all)."},
     {"slowlog", "get", kw_cmd_keyway_slowlog_get, false, 1, "[<count>]",
-     "Return the newest entries (default: 10, -1 means all) with the time at the node and in the proxy apart."},
+     "Return the newest slow log entries, with node time and proxy time (default: 10, -1 means all)."},
     {"slowlog", "len", kw_cmd_slowlog_len, false, 0, "", "Return the length of the slow log."},
-    {"slowlog", "reset", kw_cmd_slowlog_reset, false, 0, "", "Empty the slow log."},
-    {"status", NULL, NULL, false, 0, "", "Return what the metadata node that is asked is and knows."},
-    {"shards", NULL, NULL, false, 0, "", "Return the shards with their slots."},
-    {"slots", NULL, NULL, false, 0, "", "Return the slot map in the form of CLUSTER SLOTS."},
-    {"nodes", NULL, NULL, false, 0, "", "Return the Redis nodes with role, offset and lag."},
-    {"proxies", NULL, NULL, false, 0, "", "Return the proxies that are registered."},
-    {"ops", NULL, NULL, false, 0, "[ENDED]", "Return the operations that are running, or how the last slots moved."},
+    {"slowlog", "reset", kw_cmd_slowlog_reset, false, 0, "", "Clear the slow log."},
+    {"status", NULL, NULL, false, 0, "", "Return the status of the metadata node that this proxy is connected to."},
+    {"shards", NULL, NULL, false, 0, "", "Return the shards and their slots."},
+    {"slots", NULL, NULL, false, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
+    {"nodes", NULL, NULL, false, 0, "", "Return the Redis nodes with their role, replication offset and lag."},
+    {"proxies", NULL, NULL, false, 0, "", "Return the registered proxies."},
+    {"ops", NULL, NULL, false, 0, "[ENDED]",
+     "Return the running operations. With ENDED, return the result of the last slot migration."},
     {"rebalance", NULL, NULL, true, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]",
-     "Give every shard as many slots, or by its weight, and those after WITHOUT none."},
+     "Distribute the slots evenly or by weight. Shards listed after WITHOUT get no slots."},
     {"reshard", NULL, NULL, true, 0,
      "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]",
-     "Move slots from one shard to another."},
-    {"cancel", NULL, NULL, true, 0, "move", "Move no more slots."},
-    {"pause", NULL, NULL, true, 0, "move", "Move no further slots until KEYWAY RESUME."},
-    {"resume", NULL, NULL, true, 0, "move", "Go on with slots that KEYWAY PAUSE has halted."},
+     "Migrate slots from one shard to another."},
+    {"cancel", NULL, NULL, true, 0, "move", "Cancel the running slot migration."},
+    {"pause", NULL, NULL, true, 0, "move", "Pause the running slot migration."},
+    {"resume", NULL, NULL, true, 0, "move", "Resume a paused slot migration."},
     {"config", "get", NULL, false, 0, "<pattern> [<pattern> ...]",
-     "Return settings of the whole, and which proxies have them."},
-    {"config", "set", NULL, true, 0, "<key> <value>", "Set a setting of every proxy."},
-    {"config", "del", NULL, true, 0, "<key> [<key> ...]", "Remove settings of the whole."},
+     "Return cluster-wide settings and which proxies have applied them."},
+    {"config", "set", NULL, true, 0, "<key> <value>", "Change a cluster-wide setting on every proxy."},
+    {"config", "del", NULL, true, 0, "<key> [<key> ...]", "Remove cluster-wide settings."},
     {"help", NULL, print_help, false, 0, "", "Print this help."},
 };
 
@@ -93,22 +94,23 @@ static void put_error(struct kw_str *out, int err, bool changes) {
     kw_str_clear(out);
     switch (err) {
     case KW_EUNREACHABLE:
-        kw_str_resp_error(out, "ERR no metadata node answers (see INFO metadata); nothing was done");
+        kw_str_resp_error(out, "ERR No metadata node is reachable. The command did not run. See INFO metadata.");
         break;
     case KW_ELIMIT:
-        kw_str_resp_error(out, "ERR too large for the way through the proxy, or too much is under way: ask a metadata "
-                               "node itself");
+        kw_str_resp_error(out, "ERR The request is too large, or too many metadata requests are pending. Send it "
+                               "directly to a metadata node.");
         break;
     case KW_ELINKLOST:
     case KW_ETIMEOUT:
         if (changes) {
-            kw_str_resp_error(out, "INDOUBT the metadata service did not answer in time: the change may have been made "
-                                   "or not");
+            kw_str_resp_error(
+                out,
+                "INDOUBT The metadata service did not respond in time. The change may or may not have been applied.");
         } else {
-            kw_str_resp_error(out, "TIMEOUT the metadata service did not answer in time");
+            kw_str_resp_error(out, "TIMEOUT The metadata service did not respond in time");
         }
         break;
-    default: kw_str_resp_error(out, "ERR metadata service: %s", kw_error_text(err)); break;
+    default: kw_str_resp_error(out, "ERR Metadata service request failed: %s", kw_error_text(err)); break;
     }
 }
 
@@ -203,7 +205,7 @@ static void print_help(struct kw_command_call *call) {
     static const char *const first[] = {
         "KEYWAY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "LINEAR <subcommand> [<arg> ...]",
-        "    Ask the metadata service for what its leader confirms: STATUS and what follows it here, but no changes.",
+        "    Run a read-only metadata subcommand, such as STATUS or NODES, as a linearizable read.",
     };
     struct kw_str line = {0};
     kw_str_resp_array(call->out, KW_ARRAY_LEN(first) + KW_ARRAY_LEN(rows) * 2);
@@ -258,9 +260,10 @@ static bool check_setting(struct kw_command_call *call) {
     const struct kw_arg *name = &call->argv[3];
     struct kw_config_error err;
     if (kw_secret_name(name->data, name->len)) {
-        kw_str_resp_error(call->out,
-                          "ERR '%.*s' is a secret, and the metadata service keeps none: CONFIG SET it at each proxy",
-                          shown_len(name), name->data);
+        kw_str_resp_error(
+            call->out,
+            "ERR '%.*s' is a secret and cannot be stored in the metadata service. Use CONFIG SET on each proxy.",
+            shown_len(name), name->data);
     } else if (kw_settings_judge(name, 2, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
     } else {
@@ -276,9 +279,10 @@ void kw_cmd_keyway(struct kw_command_call *call) {
     if (row && row->run && !linear) {
         run_row(call, row);
     } else if (!call->session->worker->server->follow) {
-        kw_str_resp_error(call->out, "ERR no metadata service is configured (directive meta-nodes)");
+        kw_str_resp_error(call->out, "ERR No metadata service is configured. Set 'meta-nodes'.");
     } else if (!row || row->run || (linear && row->changes)) {
-        kw_str_resp_error(call->out, "ERR KEYWAY %.*s does not pass through the proxy: use keyway-cli",
+        kw_str_resp_error(call->out,
+                          "ERR KEYWAY %.*s is not available through the proxy. See KEYWAY HELP, or use keyway-cli.",
                           shown_len(&words[0]), words[0].data);
     } else {
         bool sets = call->argc == 5 && kw_arg_is(&words[0], "config") && kw_arg_is(&words[1], "set");

@@ -230,7 +230,8 @@ static struct kw_lock_words *keep_words(const struct kw_command_call *call, size
     long long ttl_ms = 0;
     if (!kw_arg_is(&call->argv[keep], "connection") || !px || !kw_arg_int(&call->argv[px], &ttl_ms) || ttl_ms <= 0 ||
         find_option(call->argv, call->argc, "session")) {
-        kw_str_resp_error(call->out, "ERR syntax error: KEEPALIVE CONNECTION goes with PX, and without SESSION");
+        kw_str_resp_error(call->out,
+                          "ERR syntax error: KEEPALIVE CONNECTION requires PX and cannot be combined with SESSION");
         return NULL;
     }
     struct kw_lock_words *words = kw_calloc(1, sizeof(*words) + (call->argc + 2) * sizeof(words->argv[0]));
@@ -261,7 +262,7 @@ void kw_lock_leave(struct kw_session *session) {
 /* False after an error was written. */
 static bool has_service(struct kw_command_call *call) {
     if (kw_worker_leader(call->session->worker)) return true;
-    kw_str_resp_error(call->out, "ERR no metadata service is configured (directive meta-nodes), which keeps locks");
+    kw_str_resp_error(call->out, "ERR No metadata service is configured, and locks require one. Set 'meta-nodes'.");
     return false;
 }
 

@@ -65,11 +65,11 @@ static bool find_text(struct kw_session *session, const struct kw_command *cmd, 
 /* Why the command cannot be sent; NULL: it can. */
 static const char *objection(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc) {
-    if (find_ours(session, cmd, argv, argc) != 0) return "its names must be all on it, or none";
-    if (session->transaction) return "not in MULTI";
-    if (argc > KW_RECIPE_WORDS_MAX) return "not with so many words";
+    if (find_ours(session, cmd, argv, argc) != 0) return "either all of its keys or none must match the prefix";
+    if (session->transaction) return "MULTI cannot contain keys that match the prefix";
+    if (argc > KW_RECIPE_WORDS_MAX) return "too many arguments";
     for (size_t i = 0; i < argc; i++) {
-        if (!argv[i].data) return "not with such large words";
+        if (!argv[i].data) return "an argument is too large";
     }
     return NULL;
 }
@@ -102,7 +102,8 @@ void kw_recipe_note(struct kw_session *session, const char *reply, size_t len) {
 
 static void refuse(struct kw_command_call *call, const char *why) {
     const char *prefix = call->session->worker->server->lock_prefix;
-    kw_str_resp_error(call->out, "ERR '%s' is not served on the lock prefix '%.64s': %s", call->cmd->name, prefix, why);
+    kw_str_resp_error(call->out, "ERR '%s' is not supported on the lock prefix '%.64s': %s", call->cmd->name, prefix,
+                      why);
     kw_recipe_note(call->session, call->out->data, call->out->len);
     kw_transaction_spoil(call->session);
 }

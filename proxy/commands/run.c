@@ -405,8 +405,8 @@ static bool refuses_forward(struct kw_session *session, const struct kw_command 
     if (plan->serve == KW_SERVE_WATCH && kw_watch_holds(&session->pipeline) &&
         kw_watch_slot(&session->pipeline) != plan->slot) {
         kw_str_resp_error(error,
-                          "CROSSSLOT Keys watched don't hash to the same slot: %d after %d; a common hash tag in "
-                          "all names would fix it",
+                          "CROSSSLOT Keys watched don't hash to the same slot: this key is in slot %d, but earlier "
+                          "keys are in slot %d. Give the keys a common hash tag.",
                           plan->slot, kw_watch_slot(&session->pipeline));
     } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_refuses(session, cmd, error)) {
         return false;

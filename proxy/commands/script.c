@@ -64,8 +64,8 @@ void kw_cmd_script_debug(struct kw_command_call *call) {
     if (call->argc == 3 && kw_arg_is(mode, "no")) {
         kw_str_resp_simple(call->out, "OK");
     } else if (call->argc == 3 && (kw_arg_is(mode, "yes") || kw_arg_is(mode, "sync"))) {
-        kw_str_resp_error(call->out, "ERR The script debugger needs a connection to the node that runs the script: use "
-                                     "it there, not through Keyway");
+        kw_str_resp_error(call->out, "ERR The script debugger is not available through Keyway. Connect directly to the "
+                                     "node that runs the script.");
     } else {
         kw_str_resp_error(call->out, "ERR Use SCRIPT DEBUG YES/SYNC/NO");
     }

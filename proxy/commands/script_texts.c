@@ -301,10 +301,9 @@ static enum kw_script_turn turn_of_load(struct kw_session *session, const struct
 
 static bool on_flushed(void *ctx, const char *reply, size_t len) {
     static const char none[] =
-        "NOQUORUM The metadata service has no leader within reach, and other proxies would bring "
-        "the scripts back: nothing was flushed, try again";
-    static const char doubt[] = "INDOUBT The metadata service did not answer in time: the scripts may be known still, "
-                                "flush them again";
+        "NOQUORUM Cannot reach the leader of the metadata service. No scripts were flushed. Try again.";
+    static const char doubt[] = "INDOUBT The metadata service did not respond in time. The scripts may still be "
+                                "cached. Run SCRIPT FLUSH again.";
     bool refused = len > 9 && memcmp(reply, "-NOQUORUM", 9) == 0;
     bool unsure = len > 8 && memcmp(reply, "-INDOUBT", 8) == 0;
     finish(ctx, refused ? none : unsure ? doubt : NULL);

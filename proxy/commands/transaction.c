@@ -156,7 +156,8 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
         if (spreads(session, cmd, argc, error)) return true;
         if (error->len) return false;
         kw_str_resp_error(error,
-                          "CROSSSLOT Keys in request don't hash to the same slot: inside MULTI '%s' cannot be split",
+                          "CROSSSLOT Keys in request don't hash to the same slot: '%s' cannot be split across slots "
+                          "inside MULTI. Give the keys a common hash tag.",
                           cmd->name);
         return false;
     default: break;
@@ -238,11 +239,10 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         (spreads(session, cmd, argc, &reply) || reply.len)) {
         ok = reply.len == 0;
     } else if (ok && crosses) {
-        kw_str_resp_error(
-            &reply,
-            "CROSSSLOT Keys in transaction don't hash to the same slot: '%s' is for slot %d, what was watched or "
-            "queued before it for slot %d; a common hash tag in all names would fix it",
-            cmd->name, slot, txn->slot);
+        kw_str_resp_error(&reply,
+                          "CROSSSLOT Keys in transaction don't hash to the same slot: '%s' uses slot %d, but the keys "
+                          "watched or queued earlier are in slot %d. Give the keys a common hash tag.",
+                          cmd->name, slot, txn->slot);
         ok = false;
     }
     if (aside) {

@@ -20,7 +20,7 @@ static bool merge_least(struct kw_worker *worker, struct kw_request *parent) {
         size_t len = kw_outq_peek(&group->parts[i]->reply, text, sizeof(text) - 1);
         text[len] = '\0';
         if (text[0] != ':') {
-            kw_request_reply_error(worker, parent, "ERR a node answered WAIT in an unexpected shape");
+            kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to WAIT");
             return true;
         }
         long long count = strtoll(text + 1, NULL, 10);

@@ -56,7 +56,7 @@ static enum kw_family_way judge_prefixes(const struct kw_families *families, con
             continue;
         }
         kw_str_resp_error(error,
-                          "ERR this PREFIX ends inside the hash tag of a family: give a shorter or a longer one");
+                          "ERR This PREFIX ends inside the hash tag of a key family. Use a shorter or longer prefix.");
         return KW_FAMILY_REFUSE;
     }
     return KW_FAMILY_MAP;
@@ -74,6 +74,6 @@ enum kw_family_way kw_family_way(const struct kw_families *families, const struc
         if (inner) way = judge_keys(families, inner, argv + KW_FENCED_WORDS, argc - KW_FENCED_WORDS, found, error);
     }
     if (way != KW_FAMILY_MAP || rule != KW_NAMES_UNKNOWN) return way;
-    kw_str_resp_error(error, "ERR '%s' is not supported through Keyway for keys of families", cmd->name);
+    kw_str_resp_error(error, "ERR '%s' is not supported through Keyway for keys in a key family", cmd->name);
     return KW_FAMILY_REFUSE;
 }

@@ -112,7 +112,8 @@ bool kw_map_fenced(struct kw_mapping *mapping) {
         for (unsigned i = 0; i < keys.count; i++) keys.pos[i] += KW_FENCED_WORDS;
         ok = kw_name_rule(inner) == KW_NAMES_KEYS && rewrite_keys(mapping, &keys);
         if (!ok && !mapping->error->len) {
-            kw_str_resp_error(mapping->error, "ERR '%s' cannot be fenced in databases 1 to 15, or for keys of families",
+            kw_str_resp_error(mapping->error,
+                              "ERR '%s' cannot be fenced in databases 1 to 15 or for keys in a key family",
                               inner->name);
         }
     }

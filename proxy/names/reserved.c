@@ -10,11 +10,12 @@ bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *nam
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     unsigned database = limits->databases > 1 ? kw_space_owner(name->data, name->len) : 0;
     if (database) {
-        kw_str_resp_error(error,
-                          "ERR names that begin with '%s' are those of database %u at the nodes: SELECT it instead",
-                          kw_space_of(database)->tag, database);
+        kw_str_resp_error(
+            error,
+            "ERR Key names that begin with '%s' are reserved for database %u. Use SELECT to access that database.",
+            kw_space_of(database)->tag, database);
     } else if (limits->cross_slot && kw_space_is_own(name->data, name->len)) {
-        kw_str_resp_error(error, "ERR names that begin with 'keyway:{' are Keyway's own");
+        kw_str_resp_error(error, "ERR Key names that begin with 'keyway:{' are reserved for Keyway");
     }
     return error->len > 0;
 }

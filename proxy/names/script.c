@@ -59,10 +59,10 @@ bool kw_map_script(struct kw_mapping *mapping) {
         return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
     }
     if (fit == KW_SCRIPT_REFUSED) {
-        kw_str_resp_error(mapping->error,
-                          "ERR the script uses '%s', which is not served %s: the code that it runs would see other "
-                          "names of keys",
-                          why, mapping->space->families ? "for keys of families" : "in databases 1 to 15");
+        kw_str_resp_error(
+            mapping->error,
+            "ERR The script uses '%s', which is not supported %s because it would bypass key name translation", why,
+            mapping->space->families ? "for keys in a key family" : "in databases 1 to 15");
         return false;
     }
     long long key_count = 0;
@@ -71,8 +71,8 @@ bool kw_map_script(struct kw_mapping *mapping) {
     bool lined = fit == KW_SCRIPT_LINED && kw_space_is_whole(mapping->space);
     size_t names = fit == KW_SCRIPT_LINED && !lined ? (size_t)key_count : 0;
     if (fit == KW_SCRIPT_LINED && mapping->space->spread && key_count == 0) {
-        return kw_mapping_fail(mapping, "ERR a script that uses keys must declare one in a database that is spread: it "
-                                        "says on which shard to run");
+        return kw_mapping_fail(mapping, "ERR In a distributed database ('databases-spread'), a script that accesses "
+                                        "keys must declare at least one key");
     }
     size_t behind_keys = 3 + (size_t)key_count;
     char count[24];
@@ -120,7 +120,7 @@ bool kw_map_function(struct kw_mapping *mapping) {
     const struct kw_arg *name = &mapping->argv[1];
     if (!kw_library_has(name)) return map_as_script(mapping);
     if (kw_arg_is(name, "kw_fenced") && !fences_one_key(mapping)) {
-        return kw_mapping_fail(mapping, "ERR kw_fenced runs only commands with one key in databases 1 to 15");
+        return kw_mapping_fail(mapping, "ERR In databases 1 to 15, kw_fenced supports only single-key commands");
     }
     return kw_map_keys(mapping);
 }

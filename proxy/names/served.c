@@ -26,9 +26,8 @@ static bool serve_by_script(struct kw_mapping *mapping, const struct kw_key_posi
 bool kw_map_sort(struct kw_mapping *mapping) {
     if (!kw_served_sorts_by_others(mapping->argv, mapping->argc)) return kw_map_keys(mapping);
     if (!kw_space_is_whole(mapping->space))
-        return kw_mapping_fail(
-            mapping,
-            "ERR SORT by other keys is not supported through Keyway for families, and in databases that are spread");
+        return kw_mapping_fail(mapping, "ERR SORT with BY or GET patterns is not supported through Keyway for key "
+                                        "families or in distributed databases ('databases-spread')");
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool ok = kw_command_keys(mapping->cmd, mapping->argv, mapping->argc, &keys) > 0

@@ -137,8 +137,9 @@ static void hold(struct kw_worker *worker, struct kw_request *req) {
     uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
     bool database = req->space && kw_space_is_whole(kw_space_of(req->space));
     if (!database && waited_us > kw_server_limits(worker->server)->request_timeout_us / 2) req->guard = KW_GUARD_NONE;
-    kw_request_reply_error(
-        worker, req, "TRYAGAIN Slot %d has been moving for all of request-timeout; the script did not run", req->slot);
+    kw_request_reply_error(worker, req,
+                           "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
+                           req->slot);
     kw_dispatch_park(req, waited_us / 4 < PAUSE_MOST_US ? waited_us / 4 : PAUSE_MOST_US);
 }
 

@@ -307,25 +307,26 @@ static void reply_unserved(struct kw_worker *worker, struct kw_request *req) {
         req->target ? req->target : (req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL);
     if (!worker->topology && kw_server_is_stranded(worker->server)) {
         kw_request_reply_error(
-            worker, req, "CLUSTERDOWN cluster-nodes names no Redis node; the log of keyway-proxy says what is there");
+            worker, req, "CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node. See the keyway-proxy log.");
     } else if (!worker->topology) {
-        kw_request_reply_error(worker, req, "CLUSTERDOWN No node of the cluster has answered yet");
+        kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
     } else if (!node) {
         kw_request_reply_error(worker, req, "CLUSTERDOWN Hash slot %d is not served by any node", (int)req->slot);
     } else if (node->busy.since_us) {
         kw_request_reply_error(worker, req, "%s", node->busy.text);
     } else {
-        kw_request_reply_error(worker, req, "CLUSTERDOWN Node %s could not be used within request-timeout (%s)%s",
-                               node->addr, node->last_error[0] ? node->last_error : "it did not answer",
-                               req->flags & KW_REQF_DOUBT ? "" : "; the command did not run");
+        kw_request_reply_error(worker, req,
+                               "CLUSTERDOWN Node %s did not become available within 'request-timeout' (%s).%s",
+                               node->addr, node->last_error[0] ? node->last_error : "no response",
+                               req->flags & KW_REQF_DOUBT ? "" : " The command did not run.");
     }
 }
 
 static void expire_request(struct kw_worker *worker, struct kw_request *req) {
     if (req->flags & KW_REQF_DOUBT && !(req->flags & KW_REQF_READONLY)) {
         kw_request_reply_error(worker, req,
-                               "INDOUBT The node where the command waited was lost, and no other could be used within "
-                               "request-timeout: it may have run or not");
+                               "INDOUBT The node was lost while the command was blocked, and no replacement became "
+                               "available within 'request-timeout'. The command may or may not have run.");
     } else if (req->flags & KW_REQF_DURABLE && kw_durable_reply_refused(worker, req)) {
         /* The reply says which replicas are missing, rather than what a node refused before. */
     } else if (req->reply.bytes == 0) {

@@ -110,13 +110,13 @@ bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) 
     if (is_short(req, node)) {
         kw_request_reply_error(
             worker, req,
-            "NOREPLICAS Node %s has %u of the %u replicas that 'durable' asks for; the command did not run", node->addr,
-            living_replicas(node), req->replicas);
+            "NOREPLICAS Node %s has %u of the %u replicas that 'durable' requires. The command did not run.",
+            node->addr, living_replicas(node), req->replicas);
     } else if (replicas_are_late(node)) {
-        kw_request_reply_error(worker, req,
-                               "NOREPLICAS Of the replicas of node %s fewer than the %u that 'durable' asks for keep "
-                               "up; the command did not run",
-                               node->addr, req->replicas);
+        kw_request_reply_error(
+            worker, req,
+            "NOREPLICAS Node %s has too few up-to-date replicas ('durable' requires %u). The command did not run.",
+            node->addr, req->replicas);
     } else {
         return false;
     }
@@ -175,11 +175,13 @@ static void settle(struct kw_link *link, size_t count, const char *doubt) {
         unlink_answered(req);
         if (doubt[0]) {
             put_back_taken(worker, req);
-            kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s: a failover may lose it", doubt);
+            kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.",
+                                   doubt);
         } else if (count < req->replicas) {
             put_back_taken(worker, req);
             kw_request_reply_error(
-                worker, req, "INDOUBT The command ran, but only %zu of %u replicas have it: a failover may lose it",
+                worker, req,
+                "INDOUBT The command ran, but only %zu of %u replicas confirmed it. A failover may lose the write.",
                 count, req->replicas);
         } else {
             show_taken(req);
@@ -205,14 +207,14 @@ void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, cons
     if (!told) {
         const char *end = memchr(text, '\r', len);
         size_t shown = end ? (size_t)(end - text) : len;
-        snprintf(doubt, sizeof(doubt), "its node did not say how many replicas have it (%.*s)",
+        snprintf(doubt, sizeof(doubt), "its node did not report the replication status (%.*s)",
                  (int)(shown < WHY_SHOWN ? shown : WHY_SHOWN), text);
     }
     settle(link, count, doubt);
     if (link->closing) return;
     if (!told) {
         /* The node may be a replica now, and closes this connection. What has not been sent goes elsewhere. */
-        kw_link_close(link, "it did not say how many replicas have the last writes");
+        kw_link_close(link, "the node did not report the replication status of recent writes");
     } else if (link->out.bytes) {
         kw_link_mark_dirty(link);
     }
@@ -221,9 +223,8 @@ void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, cons
 void kw_durable_lost(struct kw_link *link, const char *why) {
     char doubt[WHY_SHOWN + 400];
     if (!link->confirm.answered) return;
-    snprintf(doubt, sizeof(doubt),
-             "the connection to node %s was lost (%.*s) before its replicas were known to have it", link->node->addr,
-             WHY_SHOWN, why);
+    snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before its replicas confirmed it",
+             link->node->addr, WHY_SHOWN, why);
     settle(link, 0, doubt);
 }
 

@@ -126,9 +126,9 @@ void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
     /* One more CLIENT UNBLOCK may be on its way, and would hit the link's next user. */
     bool unblocked = req->flags & KW_REQF_UNBOUNDED && req->pipeline && req->pipeline->ended;
     if (unblocked) {
-        kw_link_close(link, "not needed any more");
+        kw_link_close(link, "no longer needed");
     } else if (half) {
-        kw_link_close(link, "the node answered before it had the whole command");
+        kw_link_close(link, "the node replied before it received the entire command");
     } else if (req->flags & KW_REQF_WATCH) {
         kw_watch_answered(req, link);
     } else {
@@ -144,16 +144,14 @@ void kw_upload_lost(struct kw_worker *worker, struct kw_request *req, const char
     }
     kw_upload_forget(req);
     if (ran) {
-        kw_request_reply_error(
-            worker, req,
-            "INDOUBT The connection to node %s was lost (%s) after the command was sent: it may have "
-            "run or not",
-            addr, why);
+        kw_request_reply_error(worker, req,
+                               "INDOUBT The connection to node %s was lost (%s) after the command was sent. The "
+                               "command may or may not have run.",
+                               addr, why);
     } else {
         kw_request_reply_error(
             worker, req,
-            "TRYAGAIN The connection to node %s was lost (%s) while a large value was on its way; the "
-            "command did not run",
+            "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
             addr, why);
     }
     kw_dispatch_forget(req);

@@ -54,7 +54,7 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
     }
     struct kw_pipeline *pipeline = parent->pipeline;
     parent->pipeline = NULL; /* the caller counts the bytes */
-    kw_request_reply_error(worker, parent, "INDOUBT Only some shards did their part of the command; another: %s",
+    kw_request_reply_error(worker, parent, "INDOUBT The command ran on only some shards. Another shard failed with: %s",
                            why + 1);
     parent->pipeline = pipeline;
 }

@@ -25,7 +25,7 @@ static bool fail(struct kw_worker *worker, struct kw_request *parent, const char
     return true;
 }
 
-static const char unexpected[] = "a node answered in an unexpected shape";
+static const char unexpected[] = "Unexpected reply from a node";
 
 /* MGET: the elements of the parts, in the order of the keys. */
 static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {

@@ -95,7 +95,7 @@ void kw_put_back_answered(struct kw_worker *worker, const struct kw_request *req
 }
 
 void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bool ran) {
-    static const char doubt[] = "the node was lost before it answered, and may have taken them or not";
+    static const char doubt[] = "the node was lost before it replied, so they may or may not have been restored";
     struct kw_put_back *back = find(worker, req);
     if (!back) return;
     if (ran) {
@@ -112,6 +112,6 @@ void kw_put_back_tick(struct kw_worker *worker) {
 }
 
 void kw_put_back_give_up(struct kw_worker *worker) {
-    static const char late[] = "shutdown-timeout is over";
+    static const char late[] = "'shutdown-timeout' expired";
     while (worker->put_backs) lose(worker, worker->put_backs, late, sizeof(late) - 1);
 }

@@ -211,7 +211,8 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return false;
     }
     if (row->action == ACT_NOT_OURS) {
-        kw_request_reply_error(link->worker, req, "ERR Node %s asks Keyway for a password: set cluster-password",
+        kw_request_reply_error(link->worker, req,
+                               "ERR Node %s requires a password. Set 'cluster-password' on the proxy.",
                                link->node->addr);
         return false;
     }
@@ -230,8 +231,9 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     /* An error from within a script comes after some of its work: only errors before it runs are refusals. */
     if ((req->flags & KW_REQF_SCRIPT) && memmem(text, len, "script: ", 8)) return false;
     if (req->flags & KW_REQF_STREAMED) {
-        kw_request_reply_error(link->worker, req,
-                               "TRYAGAIN The slot moved while a large value was on its way; the command did not run");
+        kw_request_reply_error(
+            link->worker, req,
+            "TRYAGAIN The slot migrated while a large value was being sent. The command did not run.");
         return false;
     }
     return refused(link, req, row, text, len);

@@ -319,7 +319,7 @@ static void unowned_piece(struct kw_link *link, struct kw_request *req, struct k
     if (abandoned) kw_abandoned_answered(link, req);
     kw_request_free(link->worker, req);
     /* The link is not used again: one more CLIENT UNBLOCK may be on its way, and would hit its next user. */
-    if (abandoned) kw_link_close(link, "not needed any more");
+    if (abandoned) kw_link_close(link, "no longer needed");
 }
 
 static void reply_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
@@ -359,11 +359,10 @@ bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len)
 }
 
 static void fail_in_doubt(struct kw_worker *worker, struct kw_request *req, const char *addr, const char *why) {
-    kw_request_reply_error(
-        worker, req,
-        "INDOUBT The connection to node %s was lost (%s) after the command was sent: it may have run "
-        "or not",
-        addr, why);
+    kw_request_reply_error(worker, req,
+                           "INDOUBT The connection to node %s was lost (%s) after the command was sent. The command "
+                           "may or may not have run.",
+                           addr, why);
     kw_dispatch_forget(req);
     kw_request_complete(worker, req);
 }
@@ -458,15 +457,18 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     /* Bytes that wait here are sent when the node wakes up, unless the link closes. */
     bool may_run = req->link_end <= kw_link_sent_offset(link) || stays || !(req->flags & KW_REQF_EXCLUSIVE);
     if (req->flags & KW_REQF_READONLY) {
-        kw_request_reply_error(worker, req, "TIMEOUT Node %s did not answer within request-timeout", link->node->addr);
+        kw_request_reply_error(worker, req, "TIMEOUT Node %s did not respond within 'request-timeout'",
+                               link->node->addr);
     } else if (!may_run) {
-        kw_request_reply_error(worker, req,
-                               "TIMEOUT Node %s took nothing within request-timeout: the command did not run",
-                               link->node->addr);
+        kw_request_reply_error(
+            worker, req,
+            "TIMEOUT Node %s did not accept the command within 'request-timeout'. The command did not run.",
+            link->node->addr);
     } else {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT Node %s did not answer within request-timeout: the command may have run or not",
-                               link->node->addr);
+        kw_request_reply_error(
+            worker, req,
+            "INDOUBT Node %s did not respond within 'request-timeout'. The command may or may not have run.",
+            link->node->addr);
     }
     req->pipeline->gave_up_ms = kw_worker_mark_ms(worker);
     kw_dispatch_forget(req);
@@ -538,7 +540,7 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     }
     /* Nobody waits for this link any more, and it has been silent for long: a new one may do better. */
     if (all_ghosts && link->head && kw_link_silent_us(link, now_us) >= 2 * timeout_us) {
-        kw_link_close(link, "no reply for twice the request-timeout");
+        kw_link_close(link, "no reply within twice 'request-timeout'");
         kw_server_topology_doubt(link->worker->server);
     }
 }
@@ -549,7 +551,7 @@ void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     /* WAIT ends within request-timeout. The node itself is silent, and clients wait for what it has answered before. */
     if (KW_UNLIKELY(link->confirm.answered != NULL) && link->head && !link->closing &&
         kw_link_silent_us(link, now_us) >= timeout_us + WAIT_GRACE_US) {
-        kw_link_close(link, "no reply within request-timeout");
+        kw_link_close(link, "no reply within 'request-timeout'");
         kw_server_topology_doubt(link->worker->server);
     }
 }

@@ -73,7 +73,7 @@ static const struct kw_command *look_into_script(struct kw_worker *worker, const
 }
 
 void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
-    char error[LINE_BYTES], name[64] = "a command that";
+    char error[LINE_BYTES], name[96] = "an administrative command";
     if (kw_rights_is_error(text, len)) return; /* by the rights of its caller */
     if (len >= sizeof(error)) len = sizeof(error) - 1;
     memcpy(error, text, len);
@@ -85,13 +85,11 @@ void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, 
         quoted += strlen("to run the '");
         const struct kw_command *cmd = kw_command_by_full_name(quoted, strcspn(quoted, "'"));
         if (cmd && kw_client_user_may(cmd)) return; /* the nodes' own ACL rules forbid it: their error stands */
-        snprintf(name, sizeof(name), "'%.*s', which", (int)strcspn(quoted, "'"), quoted);
+        snprintf(name, sizeof(name), "the administrative command '%.*s'", (int)strcspn(quoted, "'"), quoted);
     } else {
         const struct kw_command *cmd = look_into_script(worker, error, number);
-        if (cmd) snprintf(name, sizeof(name), "'%s', which", cmd->name);
+        if (cmd) snprintf(name, sizeof(name), "the administrative command '%s'", cmd->name);
     }
-    kw_request_reply_error(worker, req,
-                           "NOPERM Line %ld of the script calls %s administers the node: no script may do that "
-                           "through Keyway",
-                           number, name);
+    kw_request_reply_error(
+        worker, req, "NOPERM Line %ld of the script calls %s, which scripts cannot run through Keyway", number, name);
 }

@@ -161,7 +161,7 @@ const char *kw_group_part_name(const struct kw_worker *worker, const struct kw_r
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
         if (node == part->target) return node->addr;
     }
-    return "that has left the cluster";
+    return "(no longer in the cluster)";
 }
 
 void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
@@ -176,7 +176,8 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
     group->free_context = options->free_context;
     if (count == 0) {
         struct kw_request *part = part_new(pipeline, parent, 0, -1);
-        kw_request_reply_error(worker, part, "CLUSTERDOWN No shard is known: no node of the cluster has answered yet");
+        kw_request_reply_error(worker, part,
+                               "CLUSTERDOWN No shards are known because no cluster node has responded yet");
         kw_request_complete(worker, part);
         return;
     }

@@ -90,7 +90,7 @@ void kw_watch_answered(struct kw_request *req, struct kw_link *link) {
         if (ours) detach(pipeline);
         /* After an error nobody knows whether the node still watches. */
         if (req->reply_type == '-') {
-            kw_link_close(link, "not needed any more");
+            kw_link_close(link, "no longer needed");
         } else {
             kw_link_put_private(link);
         }
@@ -100,7 +100,7 @@ void kw_watch_answered(struct kw_request *req, struct kw_link *link) {
         kw_link_put_private(link);
     } else {
         /* Refused while something is watched here already: the slot has moved, and with it what was watched. */
-        kw_link_close(link, "the slot that was watched has moved");
+        kw_link_close(link, "the watched slot migrated");
     }
 }
 

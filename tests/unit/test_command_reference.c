@@ -157,9 +157,9 @@ static void test_every_command_has_a_row(void **state KW_UNUSED) {
         if (count != listed) assert_string_equal(cmd->name, listed ? "a command with one row" : "no container");
         rows += count;
         if (!listed) continue;
-        if (row_has(row, "| refused |") != refuses(cmd))
+        if (row_has(row, "| Unsupported |") != refuses(cmd))
             assert_string_equal(cmd->name, "a command that the planner refuses");
-        assert_false(row_has(row, "| refused |  |"));
+        assert_false(row_has(row, "| Unsupported |  |"));
     }
     /* No row of anything else: the heads of the tables begin in another way. */
     unsigned all = 0;

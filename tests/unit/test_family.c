@@ -154,7 +154,7 @@ static void test_presets(void **state) {
     }
     char why[200];
     assert_null(kw_families_new("a preset nope", why, sizeof(why)));
-    assert_non_null(strstr(why, "there are the presets"));
+    assert_non_null(strstr(why, "unknown preset"));
 }
 
 static void test_rules(void **state) {

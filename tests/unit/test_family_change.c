@@ -38,7 +38,7 @@ static void test_edit(void **state) {
         {"a x:{*}:*\nb y:{*}:*", "a z:{*}:* tag add", "a z:{*}:*\nb y:{*}:*"},
         {"a x:{*}:*\nb y:{*}:*", "a", "b y:{*}:*"},
         {"a x:{*}:*", "a", ""},
-        {"a x:{*}:*", "b", "there is no family 'b'"},
+        {"a x:{*}:*", "b", "family 'b' does not exist"},
         {"a x:{*}:*", "b y",
          "family 'b': its pattern needs the part that becomes the hash tag in braces, such as "
          "limiter:{*}:*"},
@@ -66,10 +66,11 @@ static void test_difference(void **state) {
     (void)state;
     static const char *const rows[][3] = {
         {"a x:{*}:*", "a x:{*}:* tag add", ""},
-        {"a x:{*}:*", "", "only here: 'family a x:{*}:*'"},
-        {"", "a x:{*}:*", "only there: 'family a x:{*}:*'"},
-        {"a x:{*}:*\nb {b}*", "a x:{*}\nb {b}*", "only here: 'family a x:{*}:*'; only there: 'family a x:{*}'"},
-        {"a {a}*\nb {b}*", "b {b}*\na {a}*", "they stand in another order"},
+        {"a x:{*}:*", "", "only on this proxy: 'family a x:{*}:*'"},
+        {"", "a x:{*}:*", "only in the cluster: 'family a x:{*}:*'"},
+        {"a x:{*}:*\nb {b}*", "a x:{*}\nb {b}*",
+         "only on this proxy: 'family a x:{*}:*'; only in the cluster: 'family a x:{*}'"},
+        {"a {a}*\nb {b}*", "b {b}*\na {a}*", "the families are in a different order"},
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         struct kw_families *here = make(rows[i][0]), *there = make(rows[i][1]);

@@ -229,14 +229,14 @@ static void test_a_failing_heap_is_answered(void **state KW_UNUSED) {
 }
 
 static void test_cross_slot_names_keys_slots_and_tag(void **state KW_UNUSED) {
-    assert_refused("RENAME foo bar",
-                   "-CROSSSLOT Keys in request don't hash to the same slot: 'foo' is in slot 12182 and 'bar' in slot "
-                   "5061, so 'rename' cannot run in one step; a common hash tag such as {foo} in both names would fix "
-                   "it\r\n");
+    assert_refused(
+        "RENAME foo bar",
+        "-CROSSSLOT Keys in request don't hash to the same slot: 'foo' is in slot 12182 and 'bar' is in slot "
+        "5061, so 'rename' cannot run atomically. Give both keys a common hash tag, such as {foo}.\r\n");
     assert_refused("SUNIONSTORE {foo}x a{foo} bar y",
-                   "-CROSSSLOT Keys in request don't hash to the same slot: '{foo}x' is in slot 12182 and 'bar' in "
-                   "slot 5061, so 'sunionstore' cannot run in one step; a common hash tag such as {foo} in both names "
-                   "(the first already has it) would fix it\r\n");
+                   "-CROSSSLOT Keys in request don't hash to the same slot: '{foo}x' is in slot 12182 and 'bar' is in "
+                   "slot 5061, so 'sunionstore' cannot run atomically. Give both keys a common hash tag, such as {foo} "
+                   "(the first key already has it).\r\n");
     assert_int_equal(plan_line("EVAL script 2 foo bar").kind, KW_PLAN_ERROR);
     assert_int_equal(plan_line("MSETNX foo 1 bar 2").kind, KW_PLAN_ERROR);
     assert_int_equal(plan_line("BLPOP foo bar 0").kind, KW_PLAN_ERROR);
@@ -257,12 +257,12 @@ static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state
 }
 
 static void test_refused_commands_say_why(void **state KW_UNUSED) {
-    assert_refused("SAVE", "-ERR 'save' is not supported through Keyway: run it at the node itself\r\n");
-    assert_refused(
-        "SWAPDB 0 1",
-        "-ERR 'swapdb' is not supported through Keyway: each database has its shard, where its keys lie under "
-        "names that have its number: they could not all be renamed in one step\r\n");
-    assert_refused("DEBUG SLEEP 0", "-ERR 'debug' is not supported through Keyway: run it at the node itself\r\n");
+    assert_refused("SAVE", "-ERR 'save' is not supported through Keyway: run it directly on the Redis node\r\n");
+    assert_refused("SWAPDB 0 1",
+                   "-ERR 'swapdb' is not supported through Keyway: stored key names include the database number "
+                   "and cannot all be renamed atomically\r\n");
+    assert_refused("DEBUG SLEEP 0",
+                   "-ERR 'debug' is not supported through Keyway: run it directly on the Redis node\r\n");
     /* A container's row holds for its subcommands. */
     assert_refused("MODULE UNLOAD x",
                    "-ERR 'module|unload' is not supported through Keyway: modules are loaded by each node, from its "

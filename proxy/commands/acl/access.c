@@ -94,7 +94,7 @@ static bool is_within(struct kw_session *session, enum kw_quota_kind kind, struc
     if (!ms) return true;
     session->worker->stats.limits_denied++;
     kw_str_resp_error(error,
-                      "LIMIT user '%s' is over %s=%llu per second: the command did not run, try again in %llu ms",
+                      "LIMIT User '%s' exceeded %s=%llu per second. The command did not run. Try again in %llums.",
                       session->user->name, kw_quota_names[kind], limit, ms);
     if (!session->pipeline.reply_off && !session->pipeline.reply_skip)
         kw_session_rare(session)->free_bytes += error->len;
@@ -136,8 +136,8 @@ bool kw_access_allows_stream(struct kw_session *session, const struct kw_command
 
 static void say_full(struct kw_session *session, const struct kw_user *user, struct kw_str *error) {
     session->worker->stats.limits_denied++;
-    kw_str_resp_error(error, "LIMIT user '%s' has max-connections=%llu, and so many are logged in", user->name,
-                      (unsigned long long)user->limits[KW_QUOTA_CONNECTIONS]);
+    kw_str_resp_error(error, "LIMIT User '%s' has reached max-connections=%llu. Close a connection or raise the limit.",
+                      user->name, (unsigned long long)user->limits[KW_QUOTA_CONNECTIONS]);
 }
 
 /* Whether only the metadata service could say if the user may log in. */

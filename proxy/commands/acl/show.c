@@ -165,7 +165,7 @@ void kw_cmd_acl_genpass(struct kw_command_call *call) {
     }
     size_t chars = ((size_t)bits + 3) / 4;
     if (!random_bytes(bytes, (chars + 1) / 2)) {
-        kw_str_resp_error(call->out, "ERR no random bytes are to be had");
+        kw_str_resp_error(call->out, "ERR Cannot generate a password: the random number generator failed");
         return;
     }
     for (size_t i = 0; i < chars; i++) text[i] = digits[i % 2 ? bytes[i / 2] & 15 : bytes[i / 2] >> 4];

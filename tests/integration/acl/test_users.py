@@ -114,7 +114,7 @@ class Rights(UsersTest):
                 self.assertError(c("EVAL", text, 1, "key{db3q}", name), IN_SCRIPT)
             self.assertEqual(c("EVAL", text, 1, "{db3a}", "{db3a}"), 0)
         for one, text in ((c, "MOVE {db3q}secret 2"), (c, "COPY {db3q}secret {a} DB 2"), (self.admin, "COPY secret {db2s}a DB 0")):
-            self.assertError(one(*text.split()), "ERR names that begin with")
+            self.assertError(one(*text.split()), "ERR Key names that begin with")
 
     def test_a_pattern_that_matches_the_tag_of_a_family(self):
         self.admin.ok("SET", "cart:7:other", "hidden")
@@ -188,7 +188,7 @@ class Limits(UsersTest):
     def test_connections(self):
         first, second = self.user("+@all max-connections=1"), self.connect()
         first.ok("AUTH", "ann", "pw")
-        self.assertError(second("AUTH", "ann", "pw"), "LIMIT user 'ann' has max-connections=1")
+        self.assertError(second("AUTH", "ann", "pw"), "LIMIT User 'ann' has reached max-connections=1")
         first.close()
         wait_until(lambda: second("AUTH", "ann", "pw") == b"OK")
         self.assertEqual(self.admin("ACL", "GETUSER", "ann")[-2:], [b"limits", b"max-connections=1"])
@@ -209,7 +209,7 @@ class Limits(UsersTest):
         for name, words in (("writer", ["SET", "big", "x" * 2_000_000]), ("reader", ["GET", "big"])):
             c = self.user("+@all ~* max-bytes=1kb", name)
             c.ok(*words)
-            self.assertError(c("PING"), "LIMIT user '%s' is over max-bytes=1024" % name)
+            self.assertError(c("PING"), "LIMIT User '%s' exceeded max-bytes=1024" % name)
         c = self.user("+@all max-bytes=1kb")
         c.pipeline([["PING"]] * 2000)  # the refusals alone would be the bytes of minutes
         wait_until(lambda: c("PING") == b"PONG")

@@ -362,7 +362,7 @@ class NodeSettings(harness.JudgedTest):
 
         def refused():
             reply = self.c[2]("CONFIG", "SET", "list-compress-depth", "4")
-            return isinstance(reply, harness.ReplyError) and "changed nothing: node %s is down" % down.addr in reply.text
+            return isinstance(reply, harness.ReplyError) and "made no changes because node %s is down" % down.addr in reply.text
 
         harness.wait_until(refused, 20, "the proxy to know")
         self.c[2]("CONFIG", "SET", "list-compress-depth", "5")

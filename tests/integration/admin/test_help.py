@@ -23,7 +23,7 @@ VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<
           "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Answers that say that the form is wrong. Others are about the state of things: no such record, no quorum.
-REFUSALS = re.compile(r"unknown|wrong number|syntax|does not pass|takes|must be|is not|invalid|expected|usage", re.I)
+REFUSALS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not|invalid|expected|usage", re.I)
 
 
 def forms(line):

@@ -125,7 +125,7 @@ class Frozen(Base):
         replica.thaw()
         self.assertError(reply, "INDOUBT")
         self.assertGreater(spent, self.TIMEOUT_MS / 1000 * 0.8)
-        self.assertIn("only 0 of 1 replicas have it", reply.text)
+        self.assertIn("only 0 of 1 replicas confirmed it", reply.text)
 
     def test_every_kind_of_write(self):
         key, list_key = self.key("k"), self.key("list")

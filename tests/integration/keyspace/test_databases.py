@@ -181,7 +181,7 @@ class Databases(harness.ProxyTest):
     def test_names_of_others_are_refused(self):
         self.c.ok("SET", "a", 1)
         for command in (["GET", "{db3q}a"], ["MGET", "b", "{db3q}a"], ["SET", "{db3q}a", BIG], ["EVAL", "return 1", 1, "{db3q}a"]):
-            self.assertError(self.other(*command), "ERR names that begin with '{db3q}'")
+            self.assertError(self.other(*command), "ERR Key names that begin with '{db3q}'")
         self.assertError(self.other.pipeline([("MULTI",), ("GET", "{db3q}a"), ("EXEC",)])[-1], "EXECABORT")
         self.assertEqual(self.c("GET", "a"), b"1")
 
@@ -205,7 +205,7 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("FCALL", "kw_fenced", 2, "a", "fence", 5, "SET", BIG), b"OK")
         self.assertEqual(c("STRLEN", "a"), len(BIG))
         for inner in (["RENAME", "b"], ["BLPOP", 0], ["SORT", "STORE", "b"], ["GEORADIUS", 0, 0, 1, "m", "STORE", "b"], ["XREAD"], ["nosuch"]):
-            self.assertError(c("FCALL", "kw_FENCED", 2, "a", "fence", 6, *inner), "ERR kw_fenced runs only commands with one key")
+            self.assertError(c("FCALL", "kw_FENCED", 2, "a", "fence", 6, *inner), "ERR In databases 1 to 15, kw_fenced supports only single-key")
 
     def test_functions_that_make_names(self):
         library = """#!lua name=mine
@@ -273,7 +273,7 @@ class Databases(harness.ProxyTest):
 
     def test_scripts_that_run_other_code(self):
         for text in ("return loadstring('return 1')()", "return _G.redis.call('GET', 'a')", "local f = {load}"):
-            self.assertError(self.c("EVAL", text, 0), "ERR the script uses")
+            self.assertError(self.c("EVAL", text, 0), "ERR The script uses")
         for text in ("local load = 1 return load", "return 'load' -- loadstring", "local t = {load = 2} return t.load"):
             self.assertNotIsInstance(self.c("EVAL", text, 0), harness.ReplyError)
 
@@ -378,7 +378,7 @@ class Spread(harness.ProxyTest):
         for i in range(4):
             self.assertIn("db%d:keys=%d," % (i, 30 + i), keyspace)
         self.assertEqual([(row[3], row[7]) for row in self.zero("KEYWAY", "DATABASES")[:3]], [(30, b"all"), (31, b"all"), (32, b"all")])
-        self.assertError(self.zero("GET", "<db1h>n1"), "ERR names that begin with '<db1h>'")
+        self.assertError(self.zero("GET", "<db1h>n1"), "ERR Key names that begin with '<db1h>'")
         self.c.ok("FLUSHDB")
         self.assertEqual([c("DBSIZE") for c in (self.zero, self.c, two, three)], [30, 0, 32, 33])
         self.zero.ok("FLUSHDB")
@@ -391,7 +391,7 @@ class Spread(harness.ProxyTest):
         self.assertEqual(c("EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "{a}")[0], b"{a}")
         self.assertEqual(c("EVAL", "return redis.call('GET',KEYS[1])", 1, "{a}"), b"v")
         self.assertEqual(c("EVAL", "return 7", 0), 7)
-        self.assertError(c("EVAL", "return redis.call('GET','a'..'b')", 0), "ERR a script that uses keys must declare one")
+        self.assertError(c("EVAL", "return redis.call('GET','a'..'b')", 0), "ERR In a distributed database")
         self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", "0" * 40, 0), ("EXEC",)])[-1][0].text[:8], "NOSCRIPT")
 
     def test_names_in_news_and_logs(self):

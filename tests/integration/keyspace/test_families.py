@@ -89,9 +89,9 @@ class Families(harness.ProxyTest):
     def test_refused_names(self):
         self.c.ok("SET", "rq:a", 1)
         for command in (["GET", "{rq}:a"], ["MGET", "x", "{rq}:a"], ["EVAL", "return 1", 1, "{rq}:a"], ["MOVE", "{rq}:a", 3]):
-            self.assertError(self.c(*command), "ERR '{rq}:a' is how the key 'rq:a' of a family is stored")
+            self.assertError(self.c(*command), "ERR '{rq}:a' is a stored key name that belongs to a key family. Use 'rq:a'")
         for command in (["GET", "board:7:top"], ["ZADD", "board:7:top", 1, "m"]):
-            self.assertError(self.c(*command), "NOTAG 'board:7:top' has no hash tag, which family 'board' requires: 'board:{7}:top'")
+            self.assertError(self.c(*command), "NOTAG Key 'board:7:top' has no hash tag, but family 'board' requires one. Use 'board:{7}:top'")
         self.assertError(self.c.pipeline([("MULTI",), ("GET", "{rq}:a"), ("EXEC",)])[-1], "EXECABORT")
 
     def test_functions_and_fences(self):
@@ -104,7 +104,7 @@ class Families(harness.ProxyTest):
     def test_unknown_commands_are_refused(self):
         for key in ("a", "rq:a"):
             self.assertError(self.c("FCALL", "none", 1, key), "ERR Function not found")
-        self.assertError(self.c("SORT", "rq:l", "BY", "w*"), "ERR SORT by other keys")
+        self.assertError(self.c("SORT", "rq:l", "BY", "w*"), "ERR SORT with BY or GET patterns")
 
     # ---- transactions, scripts, databases
 
@@ -136,7 +136,7 @@ class Families(harness.ProxyTest):
                 self.assertEqual(c("EVALSHA", digest, *arguments), want)
                 self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", digest, *arguments), ("EXEC",)])[-1], [want])
         self.assertError(c("EVALSHA", "f" * 40, 1, "rq:a"), "NOSCRIPT")
-        self.assertError(c("EVAL", "return loadstring('return 1')()", 1, "rq:a"), "ERR the script uses 'loadstring'")
+        self.assertError(c("EVAL", "return loadstring('return 1')()", 1, "rq:a"), "ERR The script uses 'loadstring'")
         self.assertIn("cannot be used", c("EVAL", "return redis.call('GET', '{rq}:a')", 1, "rq:b").text)
 
     def test_other_databases(self):
@@ -200,7 +200,7 @@ class Families(harness.ProxyTest):
         self.other.ok("SET", "limiter:1:a", 1)
         self.assertEqual(c.read(5), [b"invalidate", [b"limiter:1:a"]])
         all_of = self.resp3()
-        self.assertError(all_of("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR this PREFIX ends inside")
+        self.assertError(all_of("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR This PREFIX ends inside")
         all_of.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:")
         self.other.ok("SET", "limiter:2:b", 1)
         self.other.ok("SET", "limiter:1:b", 1)
@@ -265,14 +265,14 @@ class Live(harness.ProxyTest):
         self.assertEqual(c("GET", "limiter:1:a"), b"1")
         self.assertEqual(self.stored(), [b"limiter:{1}:a"])
         self.assertEqual([pairs(f) for f in other("KEYWAY", "FAMILY", "LIST")], [{"name": "l", "pattern": "limiter:{*}:*", "options": ""}])
-        self.assertError(c("KEYWAY", "FAMILY", "DEL", "l"), "ERR nothing was changed: the key 'limiter:{1}:a' is there")
-        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}"), "ERR nothing was changed: the key")
+        self.assertError(c("KEYWAY", "FAMILY", "DEL", "l"), "ERR Cannot update the families: existing key 'limiter:{1}:a'")
+        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}"), "ERR Cannot update the families: existing key")
         self.assertEqual(other("GET", "limiter:1:a"), b"1")
         c.ok("DEL", "limiter:1:a")
         c.ok("KEYWAY", "FAMILY", "DEL", "l")
         other.ok("SET", "limiter:1:a", 1)
         self.assertEqual(self.stored(), [b"limiter:1:a"])
-        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR nothing was changed: the key 'limiter:1:a' is there")
+        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR Cannot update the families: existing key 'limiter:1:a'")
         c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*", "FORCE")
         self.assertIsNone(other("GET", "limiter:1:a"))
 
@@ -333,7 +333,7 @@ class Live(harness.ProxyTest):
         self.assertEqual([stats[n] for n in ("calls", "untagged", "long_members", "slow_scripts")], [6, 3, 2, 1])
         self.assertEqual((stats["untagged_example"], stats["long_members_example"]), ("board:1:top", "z" * 79))
         self.assertEqual(len(stats["slow_scripts_example"]), 40)
-        self.assertError(c("KEYWAY", "FAMILY", "STATS", "x"), "ERR there is no such family")
+        self.assertError(c("KEYWAY", "FAMILY", "STATS", "x"), "ERR No such family")
 
     def test_counts_of_all_proxies(self):
         c = self.c
@@ -376,7 +376,7 @@ class Live(harness.ProxyTest):
         listed = self.cli("list", *at)
         self.assertRegex(listed, r"q +jobs:\{\*\}:\* +1200 +-\n")
         self.assertIn("b: 1 commands with a key that has no hash tag, the last one board:7:top", listed)
-        self.assertIn("nothing was changed: the key 'jobs:{mail}", self.cli("del", "q", *at, code=1))
+        self.assertIn("existing key 'jobs:{mail}", self.cli("del", "q", *at, code=1))
         self.cli("set", "o", "old:{*}:*", "--force", *at)
         self.meta.nodes[0]("KEYWAY", "ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         self.addCleanup(self.meta.nodes[0], "KEYWAY", "DETACH")
@@ -504,7 +504,7 @@ class Live(harness.ProxyTest):
                 self.assertEqual(self.names(c), ["l"])
         different = harness.Proxy(self.cluster, dict(self.directives, family=FAMILIES[3:5]), wait=False)
         self.assertEqual(different.wait(), 1)
-        self.assertRegex(different.log(), "only here: 'family rq {rq}:\\*'; only there: 'family l limiter")
+        self.assertRegex(different.log(), "only on this proxy: 'family rq {rq}:\\*'; only in the cluster: 'family l limiter")
 
     def test_a_proxy_that_does_not_answer(self):
         """Its clients are served by the old names, or will be: so these stay."""

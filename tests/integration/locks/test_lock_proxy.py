@@ -128,7 +128,7 @@ class Commands(LockProxyTest):
         self.addCleanup(proxy.stop)
         with Client(proxy.port) as c:
             for words in (("LOCK", "LIST"), ("SESSION", "OPEN", "PX", 9)):
-                self.assertError(c(*words), "ERR no metadata service is configured")
+                self.assertError(c(*words), "ERR No metadata service is configured")
 
 
 @pytest.mark.asan
@@ -308,7 +308,7 @@ class Fenced(LockProxyTest):
         self.assertEqual(self.c("FENCED", "l", 7, "SET", "k", "seven"), b"OK")
         self.assertEqual(self.c("FENCED", "l", 7, "APPEND", "k", "!"), 6)
         self.assertEqual(self.c("FENCED", "l", 9, "GET", "k"), b"seven!")
-        self.assertError(self.c("FENCED", "l", 7, "SET", "k", "late"), "STALETOKEN 7 is behind 9")
+        self.assertError(self.c("FENCED", "l", 7, "SET", "k", "late"), "STALETOKEN 7 is lower than 9")
         self.assertEqual(self.c("FENCED", "other", 7, "SET", "k", "x"), b"OK")
         self.assertEqual(self.c("RANDOMKEY"), b"k")
         self.assertEqual(self.c("SCAN", 0, "COUNT", 1000), [b"0", [b"k"]])
@@ -336,10 +336,10 @@ class Fenced(LockProxyTest):
 
     def test_what_cannot_be_fenced(self):
         for words, error in (
-            ("0 SET k v", "ERR the token is the number"),
-            ("1 BLPOP k 0", "ERR 'blpop' cannot be fenced: it blocks"),
-            ("1 EVAL return 0", "ERR 'eval' cannot be fenced: no script may run it"),
-            ("1 MSET a 1 b 2", "ERR 'mset' cannot be fenced: its keys are in several slots"),
+            ("0 SET k v", "ERR The fencing token must be"),
+            ("1 BLPOP k 0", "ERR 'blpop' cannot be fenced: blocking commands"),
+            ("1 EVAL return 0", "ERR 'eval' cannot be fenced: it is not allowed in scripts"),
+            ("1 MSET a 1 b 2", "ERR 'mset' cannot be fenced: its keys are in different slots"),
             ("1 PUBLISH a b", "ERR 'publish' cannot be fenced"),
             ("1 DBSIZE x", "ERR wrong number of arguments for 'dbsize' command"),
             ("1 NONE x", "ERR unknown command 'NONE'"),

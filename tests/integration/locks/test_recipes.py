@@ -108,7 +108,7 @@ class Commands(RecipeTest):
             self.assertIsInstance(self.c(*words), ReplyError, words[:2])
         self.assertRefused(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not served on the lock prefix 'lock: *:lock'")
         self.c.ok("MULTI")
-        self.assertRefused(self.c("SET", "lock:x", "1"), "not in MULTI")
+        self.assertRefused(self.c("SET", "lock:x", "1"), "MULTI cannot contain")
         self.assertRefused(self.c("EXEC"), "EXECABORT")
         self.assertEqual(self.c("EXISTS", "lock:x"), 0)
 

@@ -118,7 +118,7 @@ class OneNode(FollowTest):
         c = self.client()
         self.serves(c, "alone")
         wait_until(lambda: isinstance(c("KEYWAY", "STATUS"), ReplyError), 15, "the loss to be said")
-        self.assertError(c("KEYWAY", "STATUS"), "ERR no metadata node answers")
+        self.assertError(c("KEYWAY", "STATUS"), "ERR No metadata node is reachable")
         meta.start()
         wait_until(lambda: self.fact("meta_link") == "up", 15, "it to be followed again")
         self.serves(c, "again")
@@ -150,7 +150,7 @@ class NoService(harness.ProxyTest):
     def test_without_meta_nodes(self):
         c = self.client()
         for words in (["STATUS"], ["LINEAR", "STATUS"], ["CONFIG", "SET", "a", "b"], ["nonsense"]):
-            self.assertError(c("KEYWAY", *words), "ERR no metadata service is configured (directive meta-nodes)")
+            self.assertError(c("KEYWAY", *words), "ERR No metadata service is configured. Set 'meta-nodes'")
         self.assertError(c("KEYWAY"), "ERR wrong number of arguments for 'keyway' command")
         info = self.proxy.info("metadata")
         self.assertEqual((set(info), info["meta_configured"]), ({"proxy_id", "meta_configured"}, "0"))
@@ -291,7 +291,7 @@ class ThreeNodes(FollowTest):
         self.assertIn("WRONGPASS", info["meta_last_error"])
         with proxy.client() as c:
             self.serves(c, "by-seeds")
-            self.assertError(c("KEYWAY", "STATUS"), "ERR no metadata node answers")
+            self.assertError(c("KEYWAY", "STATUS"), "ERR No metadata node is reachable")
 
     def test_no_secret(self):
         proxy = self.start({"meta-secret": None}, nodes=self.cluster)
@@ -373,7 +373,7 @@ class Asking(FollowTest):
                       ["LINEAR", "CONFIG", "SET", "a", "b"], ["ID", "0" * 32, "CONFIG", "SET", "a", "b"]):
             with self.subTest(words=words):
                 reply = c("KEYWAY", *words)
-                self.assertError(reply, "ERR KEYWAY %s does not pass through the proxy" % (words[1] if words[0] == "LINEAR" else words[0]))
+                self.assertError(reply, "ERR KEYWAY %s is not available through the proxy" % (words[1] if words[0] == "LINEAR" else words[0]))
                 self.assertIn("keyway-cli", reply.text)
 
     def test_in_multi(self):

@@ -238,7 +238,7 @@ class Replies(Emulation):
             with self.subTest(words=words):
                 reply = c("CLUSTER", *words)
                 self.assertError(reply, "ERR 'cluster|%s' is not supported through Keyway: " % words[0].lower())
-                self.assertIn("send it to a node itself", reply.text)
+                self.assertIn("run it directly on a Redis node", reply.text)
         self.cluster.wait_ok()
 
     def test_keys_are_counted_where_the_slot_lives(self):

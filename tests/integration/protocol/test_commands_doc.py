@@ -45,7 +45,7 @@ class Rows:
                 reply = self.try_row(words)
                 error = reply.text if isinstance(reply, harness.ReplyError) else ""
                 self.assertFalse(error.startswith("ERR unknown"), error)
-                if served == "refused":
+                if served == "Unsupported":
                     self.assertTrue(text)
                     self.assertEqual(error, "ERR '%s' %s: %s" % ("|".join(words).lower(), NOT_SUPPORTED, text))
                 else:
@@ -86,7 +86,7 @@ class RowsBeforeValkey(Rows, harness.ProxyTest):
 
 
 class Differences(harness.ProxyTest):
-    """What the page says is different for all, one by one."""
+    """Checks the general differences that docs/reference/limitations.md lists."""
 
     DIRECTIVES = {"workers": 2}
 

@@ -191,7 +191,7 @@ class EveryCommand(harness.ProxyTest):
             for argv in (["SCRIPT", "DEBUG", "NO"], ["SCRIPT", "DEBUG", "maybe"], ["SCRIPT", "DEBUG"]):
                 self.assertEqual(ours(*argv), theirs(*argv), argv)
             for word in ("YES", "SYNC"):
-                self.assertError(ours("SCRIPT", "DEBUG", word), "ERR The script debugger needs")
+                self.assertError(ours("SCRIPT", "DEBUG", word), "ERR The script debugger is not available")
             self.assertEqual(ours("EVAL", "return 1", 0), 1)
 
     def test_config_rewrite(self):

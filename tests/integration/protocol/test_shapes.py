@@ -20,7 +20,7 @@ from harness import encode
 from command_reference import ROW, printed
 
 END = b"this is the end"
-OURS = ("by the proxy", "every shard", "split by slot", "the shard where")
+OURS = ("Proxy", "All shards", "Split by slot", "Shard of the channel")
 TODAY = "0" * 40
 
 # What is sent on a connection of its own, by command. A string is one program of one command; a list is a program of

@@ -648,8 +648,8 @@ class Scripts(Wide):
                 for command in (["GET", key], ["SET", key, "v"], ["DBSIZE"], ["FLUSHALL"], ["KEYS", "*"], ["RANDOMKEY"], ["SCAN", "0"]):
                     self.assertError(self.c[resp](*command), "BUSY Redis is busy running a script")
             reply = self.c[2]("CONFIG", "SET", "maxmemory-samples", "6", "slowlog-max-len", "99")
-            self.assertError(reply, "ERR CONFIG SET failed at node %s (BUSY " % node.addr)
-            self.assertIn("2 of 3 nodes have the new values, Keyway's own settings are as before", reply.text)
+            self.assertError(reply, "ERR CONFIG SET failed on node %s (BUSY " % node.addr)
+            self.assertIn("2 of 3 nodes have the new values. Keyway's own settings were not changed", reply.text)
             self.assertEqual(self.c[2]("CONFIG", "GET", "slowlog-max-len")[1], b"128")
             self.assertIn(node.addr, self.c[2]("CONFIG", "RESETSTAT").text)
         finally:

@@ -77,7 +77,7 @@ class Strangers(unittest.TestCase):
         with proxy.client() as c:
             reply = c("GET", "k")
         self.assertIsInstance(reply, ReplyError)
-        self.assertTrue(reply.text.startswith("CLUSTERDOWN cluster-nodes names no Redis node"), reply)
+        self.assertTrue(reply.text.startswith("CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node"), reply)
 
     def test_itself(self):
         """By any address of the machine at which it listens, and by either port."""

@@ -276,16 +276,16 @@ class Across(random_commands.DifferentialTest):
         stored = next(key for node in self.cluster.nodes for key in node("KEYS", "*secret"))
         for name in (stored, b"keyway:{" + tag(slot_of(self.a)).encode() + b"}l"):
             for command in (("GET", name), ("MGET", self.a, name), ("RENAME", name, self.b), ("EVAL", "return 1", 2, self.b, name), ("WATCH", self.b, name)):
-                self.assertError(self.c(*command), "ERR names that begin with")
+                self.assertError(self.c(*command), "ERR Key names that begin with")
                 self.c.ok("MULTI")
                 self.c.ok("GET", self.b)
                 if command[0] != "WATCH":
-                    self.assertError(self.c(*command), "ERR names that begin with")
+                    self.assertError(self.c(*command), "ERR Key names that begin with")
                 self.c("DISCARD")
 
     def test_what_is_refused(self):
         replies = self.c.pipeline([("MULTI",), ("SET", self.a, 1), ("DBSIZE",), ("SET", self.b, 1), ("EXEC",)])
-        self.assertError(replies[-2], "ERR 'dbsize' concerns all shards")
+        self.assertError(replies[-2], "ERR 'dbsize' affects all shards")
         self.assertError(replies[-1], "EXECABORT")
         alone = self.start_proxy({"cross-slot": "on"})
         with alone.client() as c:

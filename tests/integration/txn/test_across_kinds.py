@@ -151,7 +151,7 @@ class Across(harness.JudgedTest):
         text = "return redis.call('APPEND', KEYS[1], 'x') + redis.call('APPEND', KEYS[2], 'x') + redis.call('APPEND', KEYS[3], 'x')"
         self.assertEqual(self.c("EVAL", text, 3, "a", "c", "b"), 250004)
         self.c.ok("SET", "c", os.urandom(200000))
-        self.assertIn("larger than cross-slot-max-bytes", self.c("EVAL", text, 3, "a", "c", "b").text)
+        self.assertIn("exceed 'cross-slot-max-bytes'", self.c("EVAL", text, 3, "a", "c", "b").text)
         self.assertEqual((self.c("GET", "a"), self.c("DBSIZE")), (b"1x", 3))
 
     def test_many_keys_among_busy_ones(self):
