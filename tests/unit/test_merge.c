@@ -23,7 +23,7 @@
 #include "proxy/thread/request.h"
 #include "proxy/thread/worker.h"
 
-static const char unexpected[] = "-ERR a node answered in an unexpected shape\r\n";
+static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
 
 enum { KEYS_MAX = 8 };
 
@@ -310,9 +310,10 @@ static void test_a_write_that_ran_in_part_is_in_doubt(void **state KW_UNUSED) {
         stage.parent->flags |= KW_REQF_LOCAL; /* not counted: there are no statistics here */
         answer(&stage, 0, all_failed ? "-CLUSTERDOWN that neither\r\n" : "+OK\r\n");
         answer(&stage, 1, "-CLUSTERDOWN this did not run\r\n");
-        stage_expect_text(&stage, all_failed ? "-CLUSTERDOWN that neither\r\n"
-                                             : "-INDOUBT Only some shards did their part of the command; another: "
-                                               "CLUSTERDOWN this did not run\r\n");
+        stage_expect_text(&stage, all_failed
+                                      ? "-CLUSTERDOWN that neither\r\n"
+                                      : "-INDOUBT The command ran on only some shards. Another shard failed with: "
+                                        "CLUSTERDOWN this did not run\r\n");
     }
 }
 
