@@ -40,7 +40,7 @@ static void test_edit(void **state) {
         {"a x:{*}:*", "a", ""},
         {"a x:{*}:*", "b", "family 'b' does not exist"},
         {"a x:{*}:*", "b y",
-         "family 'b': its pattern needs the part that becomes the hash tag in braces, such as "
+         "family 'b': the pattern must mark the hash tag with braces, as in "
          "limiter:{*}:*"},
         {"", "a \"q\":{*}:*", "a \"\\x22q\\x22:{*}:*\""},
     };

@@ -265,11 +265,11 @@ static void test_refused_commands_say_why(void **state KW_UNUSED) {
                    "-ERR 'debug' is not supported through Keyway: run it directly on the Redis node\r\n");
     /* A container's row holds for its subcommands. */
     assert_refused("MODULE UNLOAD x",
-                   "-ERR 'module|unload' is not supported through Keyway: modules are loaded by each node, from its "
-                   "configuration file\r\n");
+                   "-ERR 'module|unload' is not supported through Keyway: load modules in the configuration "
+                   "file of each Redis node\r\n");
     /* Refused whatever the keys. */
     assert_refused("MIGRATE host 6379 foo 0 100",
-                   "-ERR 'migrate' is not supported through Keyway: slots are moved by the cluster's own tools\r\n");
+                   "-ERR 'migrate' is not supported through Keyway: use keyway-cli reshard to migrate slots\r\n");
 }
 
 static void test_slots_named_as_arguments(void **state KW_UNUSED) {

@@ -347,7 +347,7 @@ class Shared(UsersTest):
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
         blind = self.connect(self.new_proxy({"cluster-nodes": ""}))  # it cannot ask the shards either
         for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
-            self.assertError(blind(*text.split()), "NOQUORUM Keyway has not read the users")
+            self.assertError(blind(*text.split()), "NOQUORUM Keyway has not loaded the users")
         node.start()
         self.assertClosed(blind)
         wait_until(lambda: c("PING") == b"PONG")

@@ -147,7 +147,7 @@ class Families(harness.ProxyTest):
         self.assertEqual(three("KEYS", "*"), [b"limiter:1:b"])
         self.assertEqual(three("MOVE", "limiter:1:b", 0), 1)
         self.assertEqual(c("GET", "limiter:1:b"), b"1")
-        self.assertError(three("COPY", "x", "{rq}:a", "DB", 0), "ERR '{rq}:a' is how")
+        self.assertError(three("COPY", "x", "{rq}:a", "DB", 0), "ERR '{rq}:a' is a stored key name")
         three.ok("SET", "{rq}:a", 1)
         three.ok("SELECT", 0)
         self.assertEqual(three("GET", "limiter:1:b"), b"1")
@@ -286,12 +286,12 @@ class Live(harness.ProxyTest):
         self.assertError(self.other("GET", "bb:1:x"), "NOTAG")
         for words, error in (
             (("SET", "d"), "ERR wrong number"),
-            (("SET", "d", "x"), "ERR family 'd': its pattern needs"),
-            (("DEL", "d"), "ERR there is no family 'd'"),
+            (("SET", "d", "x"), "ERR family 'd': the pattern must mark"),
+            (("DEL", "d"), "ERR family 'd' does not exist"),
             (("DEL",), "ERR wrong number"),
         ):
             self.assertError(c("KEYWAY", "FAMILY", *words), error)
-        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR there is no family")
+        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR family 'a' does not exist")
 
     def stats(self, name):
         return pairs(self.c.ok("KEYWAY", "FAMILY", "STATS", name)[0])
@@ -458,7 +458,7 @@ class Live(harness.ProxyTest):
         c.cmd("SELECT", 1)  # other databases are not concerned
         self.assertEqual(c.read(5), b"OK")
         c.ok("SET", "limiter:1:a", 3)
-        self.assertError(self.client()("KEYWAY", "FAMILY", "DEL", "l"), "ERR there is no family")
+        self.assertError(self.client()("KEYWAY", "FAMILY", "DEL", "l"), "ERR family 'l' does not exist")
         self.assertFalse(select.select([other.sock], [], [], 0.1)[0])
         self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
         self.assertEqual(other.read(5), b"1")
