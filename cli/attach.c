@@ -48,7 +48,8 @@ static int parse(struct kw_cli_attach_request *request, int argc, char **argv, b
         }
     }
     if (request->addresses.len == 0) {
-        kw_report_error("which cluster? It is `keyway-cli attach HOST:PORT`, any of its nodes");
+        kw_report_error("Missing node address. Run `keyway-cli attach HOST:PORT` with the address of any Redis node in "
+                        "the cluster.");
         return KW_EXIT_USAGE;
     }
     if (!kw_cli_login_complete(&request->login)) return KW_EXIT_USAGE;
@@ -62,7 +63,7 @@ static int cluster_look(const struct kw_cli_attach_request *request, struct kw_s
     struct kw_seed *nodes = NULL;
     int count = kw_seeds_parse(&nodes, request->addresses.data, why, sizeof(why));
     if (count < 0) {
-        kw_report_error("%s", why);
+        kw_report_error("Invalid node address: %s", why);
         return KW_EINVALID;
     }
     int rc = KW_EUNREACHABLE;
@@ -77,7 +78,8 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
     unsigned rows;
     redisReply *shards = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "SHARDS", NULL);
     redisReply *nodes = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "NODES", NULL);
-    (void)printf("Attached: %zu shards, %zu nodes, map %lld.\n\n", kw_cli_list_len(shards), kw_cli_list_len(nodes),
+    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_cli_list_len(shards),
+                 KW_CLI_PLURAL(kw_cli_list_len(shards)), kw_cli_list_len(nodes), KW_CLI_PLURAL(kw_cli_list_len(nodes)),
                  version);
     kw_cli_grid_terminal(&columns, &rows);
     kw_cli_status_shards_print(shards, nodes, columns, &out);
@@ -99,8 +101,8 @@ static int hand_over(const struct kw_cli_attach_request *request, const struct k
         code = shards_show(link, kw_cli_reply_int(reply, 0));
         freeReplyObject(reply);
         if (request->login.password != NULL)
-            (void)printf(
-                "\nThe metadata nodes need a login there, too: their cluster-username and cluster-password.\n");
+            (void)printf("\nThe metadata nodes must also authenticate to Redis. Check that 'cluster-password' (and "
+                         "'cluster-username', if you use one) is set on each of them.\n");
     }
     kw_cli_meta_link_free(link);
     return code;

@@ -27,12 +27,15 @@ static int whole_check(const struct kw_cli_redis_node *node) {
     long long assigned = kw_cli_info_number(info->str, "cluster_slots_assigned");
     freeReplyObject(info);
     if (assigned != KW_SLOT_COUNT) {
-        kw_report_error("%s: %lld of %d slots have an owner: assign the others first", node->name, assigned,
-                        KW_SLOT_COUNT);
+        kw_report_error("Cannot attach the cluster: node %s reports that only %lld of %d slots are assigned. Assign "
+                        "the remaining slots first.",
+                        node->name, assigned, KW_SLOT_COUNT);
         return KW_EINVALID;
     }
     if (ok) return 0;
-    kw_report_error("%s says that its cluster is down (cluster_state is not ok): mend it first", node->name);
+    kw_report_error("Cannot attach the cluster: node %s reports that it is down (cluster_state is not ok). Run "
+                    "`CLUSTER NODES` on that node to find the failed nodes, and restart them first.",
+                    node->name);
     return KW_EINVALID;
 }
 
@@ -64,7 +67,7 @@ static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_logi
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         if (link != NULL) redisFree(link);
         if (good) continue;
-        kw_report_error("warning: node %s (%s) cannot be reached from here: %s", node->addr,
+        kw_report_error("Warning: Redis node %s (%s) is unreachable from this host: %s", node->addr,
                         node->failed    ? "failed"
                         : node->primary ? "primary"
                                         : "replica",

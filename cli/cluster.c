@@ -25,7 +25,7 @@ bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link
         return false;
     }
     if (kw_cli_list_len(cluster->nodes) > 0) return true;
-    kw_report_error("%s: no cluster is attached: `keyway-cli attach HOST:PORT` does that", what);
+    kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", what);
     return false;
 }
 
@@ -104,7 +104,9 @@ const redisReply *kw_cli_cluster_find(const struct kw_cli_cluster *cluster, cons
 const redisReply *kw_cli_cluster_need(const struct kw_cli_cluster *cluster, const char *name) {
     const redisReply *node = kw_cli_cluster_find(cluster, name);
     if (node == NULL)
-        kw_report_error("the cluster has no node '%s': `keyway-cli status` shows addresses, ids and numbers", name);
+        kw_report_error(
+            "The cluster has no node '%s'. Run `keyway-cli status` to list node addresses, IDs and shard numbers.",
+            name);
     return node;
 }
 

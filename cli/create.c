@@ -65,8 +65,9 @@ static bool look(const struct creation *create, struct member *member) {
     if (view == NULL) return false;
     bool good = view->node_count == 1 || is_among_us(create, view);
     if (!good) {
-        kw_report_error("%s belongs to a cluster with other nodes: `keyway-cli attach %s` adopts it", member->at.name,
-                        member->at.name);
+        kw_report_error("Node %s already belongs to a cluster with other nodes. To manage that cluster, run "
+                        "`keyway-cli attach %s`.",
+                        member->at.name, member->at.name);
     }
     member->bus_port = kw_cli_node_bus_port(text.data, view->nodes[self].id);
     member->slots = view->nodes[self].slot_count;
@@ -81,7 +82,8 @@ static bool has_no_keys(const struct member *member) {
     redisReply *info = kw_cli_redis_node_text(&member->at, "INFO keyspace");
     bool good = info != NULL && strstr(info->str, "\ndb0:") == NULL;
     if (info != NULL && !good)
-        kw_report_error("%s holds keys, and a new node must have none: `keyway-cli import` brings them in later",
+        kw_report_error("Node %s contains keys, but new nodes must be empty. Create the cluster from empty nodes, then "
+                        "copy the data with `keyway-cli import`.",
                         member->at.name);
     if (info != NULL) freeReplyObject(info);
     return good;
@@ -105,7 +107,7 @@ static bool give_slots(const struct creation *create, unsigned index) {
     unsigned first = KW_SLOT_COUNT * index / create->count, last = KW_SLOT_COUNT * (index + 1) / create->count - 1;
     if (member->slots > 0) return true;
     bool good = kw_cli_link_succeeds(member->at.link, error, sizeof(error), "CLUSTER ADDSLOTSRANGE %u %u", first, last);
-    if (!good) kw_report_error("%s: CLUSTER ADDSLOTSRANGE: %s", member->at.name, error);
+    if (!good) kw_report_error("CLUSTER ADDSLOTSRANGE failed on node %s: %s", member->at.name, error);
     (void)kw_cli_link_succeeds(member->at.link, error, sizeof(error), "CLUSTER SET-CONFIG-EPOCH %u", index + 1);
     return good;
 }
@@ -119,7 +121,7 @@ static bool meet(const struct creation *create) {
             if (kw_cli_link_succeeds(at->link, error, sizeof(error), "CLUSTER MEET %s %u %u", to->at.host, to->at.port,
                                      to->bus_port))
                 continue;
-            kw_report_error("%s: CLUSTER MEET: %s", at->name, error);
+            kw_report_error("CLUSTER MEET failed on node %s: %s", at->name, error);
             return false;
         }
     }
@@ -147,7 +149,7 @@ static bool become_whole(struct creation *create) {
             if (!meet(create)) return false;
             meet_at = kw_clock_ms() + MEET_AGAIN_MS;
         }
-        if (!kw_cli_node_wait(create->deadline_ms, member->at.name, "it meets the others")) return false;
+        if (!kw_cli_node_wait(create->deadline_ms, member->at.name, "to join the cluster")) return false;
     }
     return true;
 }
@@ -163,7 +165,8 @@ static bool shut_locked_slots(const struct creation *create) {
         if (kw_cli_link_succeeds(at->link, error, sizeof(error), "EVAL %s 0 - %s 0 %d",
                                  kw_across_text(KW_ACROSS_SWEEP)->text, kw_across_tags(), KW_SLOT_COUNT - 1))
             continue;
-        kw_report_error("%s cannot be searched for locks: %s", at->name, error);
+        kw_report_error("Cannot check node %s for keys locked by unfinished cross-slot transactions: %s", at->name,
+                        error);
         return false;
     }
     return true;
@@ -201,12 +204,13 @@ static int parse(struct creation *create, int argc, char **argv, bool *leave) {
         }
     }
     if (create->attach.addresses.len == 0) {
-        kw_report_error("of which nodes? It is `keyway-cli create HOST:PORT ...`, one for each shard");
+        kw_report_error(
+            "Missing node addresses. Run `keyway-cli create HOST:PORT ...` with one Redis node for each shard.");
         return KW_EXIT_USAGE;
     }
     int count = kw_seeds_parse(&create->seeds, create->attach.addresses.data, why, sizeof(why));
     if (count < 0) {
-        kw_report_error("%s", why);
+        kw_report_error("Invalid node address: %s", why);
         return KW_EXIT_USAGE;
     }
     create->count = (unsigned)count;

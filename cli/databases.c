@@ -26,13 +26,13 @@ static void print(const redisReply *databases) {
         kw_cli_grid_number(&grid, (long long)i);
         kw_cli_grid_number(&grid, keys);
         kw_cli_grid_text(&grid, kw_cli_map_text(row, "shard"));
-        kw_cli_grid_format(&grid, "%lld %%", share);
+        kw_cli_grid_format(&grid, "%lld%%", share);
         kw_cli_grid_number(&grid, kw_cli_map_int(row, "commands", 0));
         bool spread = strcmp(kw_cli_map_text(row, "shard"), "all") == 0;
         if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,
-                          "Database %zu has most of the keys of its shard. A cache belongs in database 0, or in one of "
-                          "databases-spread.\n",
+                          "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
+                          "it in 'databases-spread' to distribute it across all shards.\n",
                           i);
         }
     }

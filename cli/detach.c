@@ -52,7 +52,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
         case OPT_NODES: request->nodes = args.value; break;
         case OPT_USER: request->login.user = args.value; break;
         case KW_CLI_ARGS_WORD:
-            kw_report_error("'%s' is one word too many; see `keyway-cli detach --help`", args.value);
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli detach --help`.", args.value);
             return KW_EXIT_USAGE;
         default: return KW_EXIT_USAGE;
         }
@@ -65,14 +65,16 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
 /* True when the answer is yes. */
 static bool confirm(const redisReply *status) {
     char answer[16] = "";
-    (void)printf("Detach cluster %s (%lld shards, %lld nodes)? Proxies will no longer be told of its changes. [y/N] ",
-                 kw_cli_map_text(status, "cluster"), kw_cli_map_int(status, "shards", 0),
-                 kw_cli_map_int(status, "nodes", 0));
+    long long shards = kw_cli_map_int(status, "shards", 0), nodes = kw_cli_map_int(status, "nodes", 0);
+    (void)printf("Detach cluster %s (%lld shard%s, %lld node%s)? The metadata service will stop managing its failover "
+                 "and sending its slot map to the proxies. [y/N] ",
+                 kw_cli_map_text(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
     (void)fflush(stdout);
     bool answered = fgets(answer, sizeof(answer), stdin) != NULL;
     answer[strcspn(answer, "\r\n")] = '\0';
     if (strcasecmp(answer, "y") == 0 || strcasecmp(answer, "yes") == 0) return true;
-    (void)printf("%sNothing was changed%s.\n", answered ? "" : "\n", answered ? "" : "; --yes does not ask");
+    (void)printf("%sNo changes were made%s.\n", answered ? "" : "\n",
+                 answered ? "" : ". Pass --yes to skip the confirmation");
     return false;
 }
 
@@ -81,14 +83,14 @@ static int run(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *t
     if (status == NULL) return kw_cli_meta_failed(link, target, "detach");
     int code = KW_EXIT_FAILED;
     if (kw_cli_map_int(status, "attached", 0) == 0) {
-        kw_report_error("no cluster is attached");
+        kw_report_error("Cannot detach: no cluster is attached.");
     } else if (yes || confirm(status)) {
         redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "DETACH", NULL);
         if (reply == NULL) {
             code = kw_cli_meta_failed(link, target, "detach");
         } else {
-            (void)printf("Detached. The cluster runs on, and its nodes elect their primaries themselves; `keyway-cli "
-                         "attach HOST:PORT` takes it back.\n");
+            (void)printf("Detached the cluster. It is still running and now uses Redis Cluster's built-in failover.\n"
+                         "To attach it again, run `keyway-cli attach HOST:PORT`.\n");
             freeReplyObject(reply);
             code = KW_EXIT_OK;
         }
@@ -110,7 +112,8 @@ static bool is_served(const struct kw_cli_meta_target *target, const struct kw_t
         served = kw_cli_cluster_by_id(&cluster, topo->nodes[i].id) != NULL;
     }
     if (served)
-        kw_report_error("the metadata service (%s) answers and has this cluster: detach without --nodes",
+        kw_report_error("The metadata service at %s is still running and manages this cluster. Run `keyway-cli detach` "
+                        "without --nodes.",
                         kw_cli_meta_link_node(link));
     kw_cli_cluster_deinit(&cluster);
     kw_cli_meta_link_free(link);
@@ -127,8 +130,8 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
         released += kw_cli_redis_node_release(&node);
         kw_cli_redis_node_close(&node);
     }
-    (void)printf("%u of %u nodes take part in elections again.%s\n", released, topo->node_count,
-                 released < topo->node_count ? " Run this again when the others are back." : "");
+    (void)printf("Restored Redis Cluster's built-in failover on %u of %u nodes.%s\n", released, topo->node_count,
+                 released < topo->node_count ? " Run this command again when the other nodes are reachable." : "");
     return released < topo->node_count ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 

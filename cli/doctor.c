@@ -38,7 +38,8 @@ static void service_look(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
     struct kw_str line = {0};
     if (doctor->fleet.meta == NULL) {
-        kw_cli_doctor_unseen(doctor, "metadata nodes and proxies: a Redis node was named, which knows of none");
+        kw_cli_doctor_unseen(doctor,
+                             "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
         return;
     }
     kw_cli_status_read_service(&status, doctor->fleet.meta, &doctor->fleet.target->meta);

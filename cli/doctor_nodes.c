@@ -43,7 +43,7 @@ static void saving_judge(struct kw_cli_doctor *doctor, unsigned node, const redi
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
     if (!at->at->primary || at->shard == 0 || number(doctor, node, "aof_enabled") != 0) return;
     if (kw_cli_list_len(save) < 2)
-        kw_cli_doctor_unseen(doctor, "whether %s saves its keys: CONFIG GET is not allowed there", at->at->addr);
+        kw_cli_doctor_unseen(doctor, "Persistence on %s, because CONFIG GET is denied on that node.", at->at->addr);
     else if (points[0] == '\0')
         kw_cli_doctor_add_node(doctor, KW_FAULT_NOT_SAVED, node, NULL, "CONFIG SET appendonly yes");
 }
@@ -76,7 +76,7 @@ static void machine_judge(struct kw_cli_doctor *doctor, unsigned node) {
     unsigned long long has = (unsigned long long)number(doctor, node, "total_system_memory");
     double percent = kw_cli_amount_percent(used, has);
     if (!is_first_there(doctor, node) || percent < MACHINE_FULL_PERCENT) return;
-    (void)snprintf(detail, sizeof(detail), "Redis takes %.0f %% of %s", percent, kw_cli_amount_bytes(size, has));
+    (void)snprintf(detail, sizeof(detail), "Redis uses %.0f%% of %s", percent, kw_cli_amount_bytes(size, has));
     kw_cli_doctor_add(doctor, KW_FAULT_MACHINE_FULL, doctor->fleet.nodes[node].at->host, detail, NULL);
 }
 
@@ -108,7 +108,7 @@ static void memory_judge(struct kw_cli_doctor *doctor, unsigned node) {
     }
     eviction_judge(doctor, node);
     if (percent < FULL_PERCENT) return;
-    (void)snprintf(detail, sizeof(detail), "%.0f %% of %s", percent, kw_cli_amount_bytes(size, most));
+    (void)snprintf(detail, sizeof(detail), "%.0f%% of %s", percent, kw_cli_amount_bytes(size, most));
     kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, "CONFIG SET maxmemory %llumb", most / MEGABYTE * 3 / 2);
 }
 
@@ -123,13 +123,14 @@ static void process_judge(struct kw_cli_doctor *doctor, unsigned node, const red
         kw_cli_doctor_add_node(doctor, KW_FAULT_CLIENTS, node, detail, "CONFIG SET maxclients %lld", most * 2);
     }
     if (fork_us >= FORK_US) {
-        (void)snprintf(detail, sizeof(detail), "%lld ms", fork_us / 1000);
+        (void)snprintf(detail, sizeof(detail), "%lldms", fork_us / 1000);
         kw_cli_doctor_add_node(doctor, KW_FAULT_FORK, node, detail, NULL);
     }
     /* `yes`: the process keeps them away by itself. */
     if (strcmp(kw_cli_reply_text(kw_cli_list_at(huge_pages, 1)), "no") == 0)
-        kw_cli_doctor_add(doctor, KW_FAULT_HUGE_PAGES, doctor->fleet.nodes[node].at->addr, NULL,
-                          "echo never > /sys/kernel/mm/transparent_hugepage/enabled   # there, then restart the node");
+        kw_cli_doctor_add(
+            doctor, KW_FAULT_HUGE_PAGES, doctor->fleet.nodes[node].at->addr, NULL,
+            "echo never > /sys/kernel/mm/transparent_hugepage/enabled   # on that host; then restart Redis");
 }
 
 /* ---- clocks */
@@ -174,8 +175,8 @@ static void clocks_judge(struct kw_cli_doctor *doctor) {
         char detail[TEXT_SIZE];
         long long away_us = clocks[i].ahead_us - clocks[count / 2].ahead_us;
         if (llabs(away_us) < CLOCK_US + clocks[i].unsure_us + clocks[count / 2].unsure_us) continue;
-        (void)snprintf(detail, sizeof(detail), "%.1f s %s", (double)llabs(away_us) / 1e6,
-                       away_us > 0 ? "ahead" : "late");
+        (void)snprintf(detail, sizeof(detail), "%.1fs %s", (double)llabs(away_us) / 1e6,
+                       away_us > 0 ? "ahead" : "behind");
         kw_cli_doctor_add(doctor, KW_FAULT_CLOCK, doctor->fleet.nodes[clocks[i].node].at->addr, detail, NULL);
     }
     kw_free(clocks);

@@ -8,84 +8,103 @@
 #include "cli/doctor.h"
 #include "cli/json.h"
 #include "cli/paragraph.h"
+#include "cli/report.h"
 
 enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counted */
 
 static const struct words {
     const char *code, *one, *several, *why;
 } words[KW_FAULTS] = {
-    [KW_FAULT_METADATA] = {"metadata", "", "", "Without a majority of its nodes nobody replaces a dead primary."},
-    [KW_FAULT_NO_OWNER] = {"slots-without-owner", "has no owner", "have no owner",
-                           "Commands on keys there are answered -CLUSTERDOWN, and perhaps all others, too."},
-    [KW_FAULT_NO_ANSWER] = {"no-answer", "does not answer", "do not answer",
-                            "Start it. As long as it is gone its shard has a copy of the data less, or none."},
-    [KW_FAULT_NO_REPLICA] = {"no-replica", "has no replica", "have no replica",
-                             "Nobody takes over when it dies: its part of the keys is down, or lost."},
-    [KW_FAULT_NOT_SAVED] = {"not-saved", "writes nothing to its disk", "write nothing to their disks",
-                            "After a restart the keys are gone, and a primary that starts empty empties its replicas. "
-                            "Right for a cache only."},
-    [KW_FAULT_SAVE_FAILED] = {"save-failed", "could not write to its disk", "could not write to their disks",
-                              "Until that works again the node may refuse all writes. The disk is full, or the "
-                              "machine gave no memory for the fork (vm.overcommit_memory should be 1)."},
-    [KW_FAULT_NO_LINK] = {"replica-cut-off", "has no link to its primary", "have no link to their primaries",
-                          "What is written now would be lost with the primary. The replica's log says why, often "
-                          "`masterauth`."},
-    [KW_FAULT_COPYING] = {"replica-copying", "still copies the data of its primary",
-                          "still copy the data of their primaries", "It cannot take over before that is done. Wait."},
-    [KW_FAULT_BEHIND] = {"replica-behind", "is far behind its primary", "are far behind their primaries",
-                         "What is missing there would be lost with the primary. See the replica's processor, disk and "
-                         "network."},
-    [KW_FAULT_OPEN_SLOT] = {"slot-open", "is half moved, and nothing moves it",
-                            "are half moved, and nothing moves them",
-                            "Some of their keys are at one shard, some at another; commands with several keys fail."},
-    [KW_FAULT_FULL] = {"memory-full", "is nearly full", "are nearly full",
-                       "At its maxmemory a node refuses writes (-OOM), or evicts keys. Give it more, or add a shard: "
-                       "`keyway-cli shard add`."},
-    [KW_FAULT_MACHINE_FULL] = {"machine-full", "has hardly any memory left", "have hardly any memory left",
-                               "The kernel ends the process that takes the last of it, or swaps, which is as bad."},
-    [KW_FAULT_EVICTS_WORK] =
-        {"evicts-work", "may evict queues, locks or limits", "may evict queues, locks or limits",
-         "When memory is full jobs vanish unseen, and a lock is given to a second owner. Keep such "
-         "keys where nothing is evicted."},
-    [KW_FAULT_CLIENTS] = {"clients-full", "has hardly any connection left", "have hardly any connections left",
-                          "New connections will be refused, those of proxies and replicas, too."},
-    [KW_FAULT_CLOCK] = {"clock", "has another time than the others", "have another time than the others",
-                        "After a failover or a move keys expire too early or too late. See to NTP there: `chronyc "
-                        "tracking`."},
-    [KW_FAULT_SAME_MACHINE] = {"same-machine", "has all its replicas on its own machine",
-                               "have all their replicas on their own machines",
-                               "The shard is gone with that machine. Put a replica on another one."},
+    [KW_FAULT_METADATA] =
+        {"metadata", "", "",
+         "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},
+    [KW_FAULT_NO_OWNER] = {"slots-without-owner", "is unassigned", "are unassigned",
+                           "Commands on keys in unassigned slots fail with CLUSTERDOWN. With "
+                           "'cluster-require-full-coverage yes', all other keys are unavailable too."},
+    [KW_FAULT_NO_ANSWER] = {"no-answer", "is unreachable", "are unreachable",
+                            "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
+                            "the node, or check the network and the password."},
+    [KW_FAULT_NO_REPLICA] =
+        {"no-replica", "has no replica", "have no replica",
+         "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a replica."},
+    [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
+                            "A restart loses all keys, and a primary that restarts empty also empties its replicas. "
+                            "Enable persistence unless the data is only a cache."},
+    [KW_FAULT_SAVE_FAILED] = {"save-failed", "failed to write to disk", "failed to write to disk",
+                              "The node may reject all writes until a save succeeds. Check that the disk has free "
+                              "space and that Redis can fork (set vm.overcommit_memory to 1)."},
+    [KW_FAULT_NO_LINK] = {"replica-cut-off", "is disconnected from its primary",
+                          "are disconnected from their primaries",
+                          "New writes are not replicated and would be lost if the primary failed. Check the replica's "
+                          "log. A wrong 'masterauth' is a common cause."},
+    [KW_FAULT_COPYING] =
+        {"replica-copying", "is still synchronizing with its primary", "are still synchronizing with their primaries",
+         "A replica cannot be promoted until its full synchronization finishes. Wait for it to finish."},
+    [KW_FAULT_BEHIND] =
+        {"replica-behind", "has high replication lag", "have high replication lag",
+         "Unreplicated writes would be lost if the primary failed. Check the replica's CPU, disk and network."},
+    [KW_FAULT_OPEN_SLOT] =
+        {"slot-open", "is partially migrated, but no migration is running",
+         "are partially migrated, but no migration is running",
+         "The keys of such a slot are split between two shards, so multi-key commands on it can fail."},
+    [KW_FAULT_FULL] = {"memory-full", "is close to its memory limit", "are close to their memory limits",
+                       "At 'maxmemory', a node rejects writes with OOM or evicts keys. Raise the limit, or add a shard "
+                       "with `keyway-cli shard add`."},
+    [KW_FAULT_MACHINE_FULL] =
+        {"machine-full", "is almost out of memory", "are almost out of memory",
+         "The kernel may OOM-kill Redis or start swapping. Add memory to the host, or move data to other hosts."},
+    [KW_FAULT_EVICTS_WORK] = {"evicts-work", "may evict queues, locks or rate limit counters",
+                              "may evict queues, locks or rate limit counters",
+                              "When memory is full, jobs can disappear without an error and a second client can "
+                              "acquire a held lock. Store these keys on nodes that do not evict."},
+    [KW_FAULT_CLIENTS] =
+        {"clients-full", "is close to its connection limit", "are close to their connection limits",
+         "At 'maxclients', a node rejects new connections, including those from proxies and replicas."},
+    [KW_FAULT_CLOCK] = {"clock", "has a clock that differs from the other nodes",
+                        "have clocks that differ from the other nodes",
+                        "Keys may expire too early or too late after a failover or slot migration. Check NTP on the "
+                        "host with `chronyc tracking`."},
+    [KW_FAULT_SAME_MACHINE] = {"same-machine", "is on the same host as all of its replicas",
+                               "are on the same hosts as all of their replicas",
+                               "If that host fails, the shard is unavailable. Add a replica on another host."},
     [KW_FAULT_EVICTS] = {"evicts", "may evict keys", "may evict keys",
-                         "Right for a cache. Queues, locks and counters of limiters would go, too."},
-    [KW_FAULT_NO_LIMIT] = {"no-maxmemory", "has no maxmemory", "have no maxmemory",
-                           "It grows until the kernel ends it. With a limit it refuses writes, and goes on serving "
-                           "reads."},
-    [KW_FAULT_UNEVEN_SLOTS] = {"uneven-slots", "has far more slots than others", "have far more slots than others",
-                               "It is busy and full before the others are."},
-    [KW_FAULT_UNEVEN_KEYS] = {"uneven-keys", "has far more keys than others", "have far more keys than others",
-                              "Hash tags put keys into one slot, and a slot cannot be divided. See which."},
-    [KW_FAULT_UNEVEN_MEMORY] = {"uneven-memory", "holds far more data than others", "hold far more data than others",
-                                "Large keys, or hash tags that put many into one slot. See which."},
-    [KW_FAULT_BIG_KEY] = {"big-key", "is a very large key", "are very large keys",
-                          "While it is read whole, deleted or moved its shard stands still for all others."},
-    [KW_FAULT_LIMITER] = {"limiter-without-ttl", "looks like a counter of a limiter, and has no TTL",
-                          "look like counters of a limiter, and have no TTL",
-                          "Who has reached the limit stays locked out for ever. Often INCR ran and EXPIRE did not: let "
-                          "one script do both, or a function of the library (`keyway-cli library list`)."},
-    [KW_FAULT_LOCK] = {"lock-without-ttl", "looks like a lock, and has no TTL", "look like locks, and have no TTL",
-                       "If its holder died nobody ever gets it. Take locks with SET NX PX, or LOCK ACQUIRE."},
-    [KW_FAULT_SERVER_VERSION] = {"server-version", "runs an older server than others",
-                                 "run an older server than others",
-                                 "It cannot copy a newer primary's data, nor run its commands. Upgrade replicas first, "
-                                 "then `keyway-cli failover` and the rest."},
-    [KW_FAULT_PROXY_VERSION] = {"proxy-version", "is a proxy of another version than this keyway-cli (" KW_VERSION ")",
-                                "are proxies of another version than this keyway-cli (" KW_VERSION ")",
-                                "Fine during an upgrade. Afterwards clients get different answers from each."},
-    [KW_FAULT_FORK] = {"slow-fork", "stood still to fork", "stood still to fork",
-                       "That happens at each save and each new replica. Smaller shards fork faster; so does a kernel "
-                       "without transparent huge pages."},
+                         "Eviction is fine for a cache, but it can also delete queues, locks and rate limit counters."},
+    [KW_FAULT_NO_LIMIT] = {"no-maxmemory", "has no 'maxmemory' limit", "have no 'maxmemory' limit",
+                           "Memory use is unbounded, so the kernel may OOM-kill Redis. With a limit, a full node "
+                           "rejects writes and keeps serving reads."},
+    [KW_FAULT_UNEVEN_SLOTS] =
+        {"uneven-slots", "has far more slots than average", "have far more slots than average",
+         "An oversized shard runs out of CPU and memory before the others. Rebalance the cluster."},
+    [KW_FAULT_UNEVEN_KEYS] = {"uneven-keys", "has far more keys than average", "have far more keys than average",
+                              "The usual cause is a hash tag that puts many keys in one slot, which cannot be split. "
+                              "List the largest slots to find it."},
+    [KW_FAULT_UNEVEN_MEMORY] =
+        {"uneven-memory", "uses far more memory than average", "use far more memory than average",
+         "The usual causes are large keys and hash tags that put many keys in one slot. List the largest keys first."},
+    [KW_FAULT_BIG_KEY] =
+        {"big-key", "is a very large key", "are very large keys",
+         "Reading all of a large key, deleting it or migrating it blocks every other client of its shard."},
+    [KW_FAULT_LIMITER] =
+        {"limiter-without-ttl", "looks like a rate limit counter but has no TTL",
+         "look like rate limit counters but have no TTL",
+         "A client that reaches the limit stays blocked forever. This often happens when INCR succeeds and EXPIRE "
+         "never runs. Run both in one script, or use a built-in function (`keyway-cli library list`)."},
+    [KW_FAULT_LOCK] =
+        {"lock-without-ttl", "looks like a lock but has no TTL", "look like locks but have no TTL",
+         "If the holder crashes, the lock is never released. Acquire locks with SET NX PX or LOCK ACQUIRE."},
+    [KW_FAULT_SERVER_VERSION] = {"server-version", "runs an older server version than other nodes",
+                                 "run an older server version than other nodes",
+                                 "An older server may be unable to replicate from a newer primary. Upgrade the "
+                                 "replicas first, run `keyway-cli failover`, then upgrade the former primaries."},
+    [KW_FAULT_PROXY_VERSION] =
+        {"proxy-version", "is a proxy whose version differs from this keyway-cli (" KW_VERSION ")",
+         "are proxies whose versions differ from this keyway-cli (" KW_VERSION ")",
+         "This is expected during an upgrade. Finish the upgrade so that all proxies behave the same way."},
+    [KW_FAULT_FORK] = {"slow-fork", "was blocked by a slow fork", "were blocked by slow forks",
+                       "Redis forks for every background save and full synchronization. To shorten the pause, use "
+                       "smaller shards and disable transparent huge pages."},
     [KW_FAULT_HUGE_PAGES] = {"huge-pages", "uses transparent huge pages", "use transparent huge pages",
-                             "They make it stand still after each fork, and take more memory."},
+                             "Transparent huge pages increase latency and memory use after each fork."},
 };
 
 /* ---- collecting */
@@ -175,7 +194,7 @@ static void group_make(struct group *group, const struct kw_cli_doctor *doctor, 
     }
     if (group->count > NAMED_MAX) kw_str_printf(&group->text, " and %zu more", group->count - NAMED_MAX);
     if (group->count > 0)
-        kw_str_printf(&group->text, " %s", group->count > 1 ? words[fault].several : words[fault].one);
+        kw_str_printf(&group->text, " %s.", group->count > 1 ? words[fault].several : words[fault].one);
 }
 
 static void faults_each(const struct kw_cli_doctor *doctor, void *ctx,
@@ -229,13 +248,13 @@ static void fault_print(void *ctx, enum kw_cli_fault fault, const struct group *
     if (command[0] == '\0') return;
     kw_str_printf(page->out, "      %s", command);
     if (group->count > 1 && strncmp(command, "redis-cli", 9) == 0)
-        kw_str_printf(page->out, "   # and at the other%s", group->count > 2 ? "s" : "");
+        kw_str_printf(page->out, "   # repeat for the other%s", group->count > 2 ? "s" : "");
     kw_str_append_text(page->out, "\n");
 }
 
 static void unseen_print(const struct kw_cli_doctor *doctor, const struct page *page) {
     const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : "";
-    if (*at != '\0') kw_str_append_text(page->out, "\nNot looked at:\n");
+    if (*at != '\0') kw_str_append_text(page->out, "\nNot checked:\n");
     for (size_t len; *at != '\0'; at += len + 1) {
         len = strcspn(at, "\n");
         kw_cli_paragraph_print(page->out, "  ? ", at, len, page->width);
@@ -250,11 +269,11 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, str
     struct counts counts = {0};
     struct page page = {out, width};
     faults_each(doctor, &counts, count_see);
-    if (counts.grave == 0) kw_str_append_text(out, "Nothing has to be mended");
-    if (counts.grave > 0) amount_put(out, counts.grave, "fault");
-    if (counts.advice > 0) kw_str_append_text(out, counts.grave > 0 ? ", and " : "; ");
-    if (counts.advice > 0) kw_str_printf(out, "%u to consider", counts.advice);
-    kw_str_append_text(out, ". Looked at ");
+    if (counts.grave == 0) kw_str_append_text(out, "No problems found");
+    if (counts.grave > 0) amount_put(out, counts.grave, "problem");
+    if (counts.grave > 0) kw_str_append_text(out, " found");
+    if (counts.advice > 0) kw_str_printf(out, ", %u recommendation%s", counts.advice, KW_CLI_PLURAL(counts.advice));
+    kw_str_append_text(out, ". Checked ");
     amount_put(out, doctor->fleet.shard_count, "shard");
     kw_str_append_text(out, ", ");
     amount_put(out, doctor->fleet.count, "node");
@@ -262,7 +281,7 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, str
         kw_str_append_text(out, ", ");
         kw_str_printf(out, "%u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     }
-    kw_str_printf(out, ", and %llu of ", doctor->sampled);
+    kw_str_printf(out, " and %llu of ", doctor->sampled);
     amount_put(out, doctor->keys, "key");
     kw_str_append_text(out, ".\n");
     faults_each(doctor, &page, fault_print);

@@ -37,13 +37,13 @@ static void slots_judge(struct kw_cli_doctor *doctor) {
     bool moving = moves_run(doctor);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && lost > 0; slot++) {
         if (topology->owner[slot] >= 0) continue;
-        (void)snprintf(subject, sizeof(subject), lost > 1 ? "slot %u and %u more" : "slot %u", slot, lost - 1);
+        (void)snprintf(subject, sizeof(subject), lost > 1 ? "Slot %u and %u more" : "Slot %u", slot, lost - 1);
         kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, "redis-cli --cluster fix %s", any);
         break;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && !moving; slot++) {
         if (!kw_topology_slot_open(topology, slot)) continue;
-        (void)snprintf(subject, sizeof(subject), "slot %u", slot);
+        (void)snprintf(subject, sizeof(subject), "Slot %u", slot);
         kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, subject, NULL, "redis-cli --cluster fix %s", any);
     }
 }

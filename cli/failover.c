@@ -47,7 +47,7 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
         case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case KW_CLI_ARGS_WORD:
             if (request->shard != NULL) {
-                kw_report_error("'%s' is one word too many; see `keyway-cli failover --help`", args.value);
+                kw_report_error("Unexpected argument '%s'. See `keyway-cli failover --help`.", args.value);
                 return KW_EXIT_USAGE;
             }
             request->shard = args.value;
@@ -59,7 +59,8 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
         }
     }
     if (request->shard == NULL) {
-        kw_report_error("which shard? It is `keyway-cli failover SHARD`, the address of any of its nodes");
+        kw_report_error("Missing shard. Run `keyway-cli failover SHARD` with a shard number or the address of any node "
+                        "in the shard.");
         return KW_EXIT_USAGE;
     }
     *leave = false;
@@ -72,28 +73,43 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
 static const struct {
     const char *sign, *advice;
 } advices[] = {
-    {"without FORCE",
-     "A dead primary is replaced by itself; --force does it at once, and what its replica lacks is lost"},
-    {"no replica", "`keyway-cli node add HOST:PORT --replica-of NODE` adds one"},
-    {"do not answer", "Start one of them"},
-    {"loading", "Wait until they have it"},
-    {"in sync", "Wait until one of them is; its log says how it goes"},
-    {"catch up", "Try again when fewer writes come"},
+    {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
+                      "unreplicated writes, pass --force"},
+    {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},
+    {"do not answer", "Restart a replica of this shard"},
+    {"loading", "Wait for a replica to finish loading its data, then try again"},
+    {"in sync", "Wait for a replica to synchronize, then try again. The replica's log shows the progress"},
+    {"catch up", "Try again when the write load is lower"},
     {"another failover", "Try again in a moment"},
-    {"priority", "`CONFIG SET replica-priority 100` at one allows it"},
-    {"maxmemory", "Raise it there"},
-    {"failover no", "Or set `failover yes` at the metadata nodes"},
-    {"", "`keyway-cli status` shows how it stands"}, /* the last: fits all */
+    {"priority", "To allow promotion, run `CONFIG SET replica-priority 100` on a replica"},
+    {"maxmemory", "Raise 'maxmemory' on a replica"},
+    {"failover no", "To let Keyway manage failover, set 'failover yes' on the metadata nodes"},
+    {"", "Run `keyway-cli status` to check the shard"}, /* the last: fits all */
 };
 
-static int refused(struct kw_cli_meta_link *link, const struct request *request, const char *primary) {
+static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const redisReply *primary) {
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
+        bool is_replica = node != primary && kw_cli_cluster_primary(cluster, node) == primary;
+        if (is_replica && kw_cli_map_int(node, "reachable", -1) != 0) return true;
+    }
+    return false;
+}
+
+static int refused(struct kw_cli_meta_link *link, const struct request *request, const char *primary,
+                   bool can_promote) {
     const char *why = kw_cli_meta_link_error(link);
     const char *begin = "no failover: ";
     size_t row = 0;
     if (kw_cli_meta_link_code(link) != KW_EPROTOCOL) return kw_cli_meta_failed(link, &request->target, "failover");
     while (strstr(why, advices[row].sign) == NULL) row++;
     if (strncmp(why, begin, strlen(begin)) == 0) why += strlen(begin);
-    kw_report_error("%s stays the primary: %s. %s", primary, why, advices[row].advice);
+    const char *advice = advices[row].advice;
+    if (!can_promote && strstr(advice, "--force") != NULL)
+        advice = "The shard has no reachable replica to promote. Restart the primary";
+    int why_len = (int)strlen(why);
+    if (why_len > 0 && why[why_len - 1] == '.') why_len--;
+    kw_report_error("Failover failed, and %s is still the primary: %.*s. %s.", primary, why_len, why, advice);
     return KW_EXIT_FAILED;
 }
 
@@ -109,7 +125,7 @@ static void succeeded(const struct request *request, const char *old, const char
         (void)fputs(out.data, stdout);
         kw_str_deinit(&out);
     } else {
-        (void)printf("%s is the primary now, in place of %s. Writes waited for less than %llu ms.\n", fresh, old,
+        (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", fresh, old,
                      took_ms + 1);
     }
 }
@@ -136,12 +152,14 @@ static int replace(struct kw_cli_meta_link *link, const struct request *request,
     uint64_t begun_ms = kw_clock_ms();
     redisReply *reply = ask(link, primary, to, request->force);
     uint64_t took_ms = kw_clock_ms() - begun_ms;
-    if (reply == NULL) return refused(link, request, old);
+    if (reply == NULL) return refused(link, request, old, has_reachable_replica(cluster, primary));
     freeReplyObject(reply);
     int code = KW_EXIT_FAILED;
-    if (kw_cli_cluster_read(&now, link, &request->target, "failover: done, but who is the primary now")) {
+    if (kw_cli_cluster_read(&now, link, &request->target, "failover")) {
         succeeded(request, old, kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(cluster, primary)), took_ms);
         code = KW_EXIT_OK;
+    } else {
+        kw_report_error("The failover itself completed. Run `keyway-cli status` to find the new primary.");
     }
     kw_cli_cluster_deinit(&now);
     return code;
@@ -157,7 +175,9 @@ static int run(struct kw_cli_meta_link *link, const struct request *request) {
     if (request->to != NULL) to = kw_cli_cluster_need(&cluster, request->to);
     if (primary == NULL || (request->to != NULL && to == NULL)) goto out;
     if (to != NULL && (to == primary || kw_cli_cluster_primary(&cluster, to) != primary)) {
-        kw_report_error(to == primary ? "%s is the primary already" : "%s is no replica of that shard",
+        kw_report_error(to == primary
+                            ? "Node %s is already the primary."
+                            : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",
                         kw_cli_map_text(to, "address"));
         goto out;
     }

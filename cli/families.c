@@ -48,17 +48,17 @@ static void complain(const redisReply *stats, struct kw_str *out) {
     static const struct {
         const char *field, *what;
     } kinds[] = {
-        {"untagged", "commands with a key that has no hash tag"},
-        {"long_members", "members that are longer than member-max"},
-        {"slow_scripts", "scripts that took longer than script-budget"},
+        {"untagged", "Commands on keys without a hash tag"},
+        {"long_members", "Members longer than 'member-max'"},
+        {"slow_scripts", "Scripts slower than 'script-budget'"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(kinds); i++) {
         long long count = kw_cli_map_int(stats, kinds[i].field, 0);
         char example[40];
         (void)snprintf(example, sizeof(example), "%s_example", kinds[i].field);
         if (count > 0)
-            kw_str_printf(out, "%s: %lld %s, the last one %s\n", kw_cli_map_text(stats, "name"), count, kinds[i].what,
-                          kw_cli_map_text(stats, example));
+            kw_str_printf(out, "%s in family '%s': %lld (most recent: %s)\n", kinds[i].what,
+                          kw_cli_map_text(stats, "name"), count, kw_cli_map_text(stats, example));
     }
 }
 
@@ -77,7 +77,7 @@ static void print(const redisReply *families, const redisReply *stats) {
     if (grid.cells > 0)
         kw_cli_grid_print(&grid, 0, &out);
     else
-        kw_str_append_text(&out, "There are none.\n");
+        kw_str_append_text(&out, "No key families are defined.\n");
     for (size_t i = 0; i < kw_cli_list_len(stats); i++) complain(kw_cli_list_at(stats, i), &out);
     (void)fputs(out.data, stdout);
     kw_cli_grid_deinit(&grid);
@@ -87,9 +87,9 @@ static void print(const redisReply *families, const redisReply *stats) {
 /* ---- asking the proxy */
 
 static int fail(const struct call *call, const redisReply *reply) {
-    const char *why = reply && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer";
+    const char *why = reply && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response";
     if (strncmp(why, "ERR ", 4) == 0) why += 4;
-    kw_report_error("%s:%u: %s", call->host, (unsigned)call->port, why);
+    kw_report_error("Request to proxy %s:%u failed: %s", call->host, (unsigned)call->port, why);
     return KW_EXIT_FAILED;
 }
 
@@ -112,7 +112,9 @@ static int change(const struct call *call, redisContext *link) {
     redisReply *reply = redisCommandArgv(link, count, words, NULL);
     bool ok = reply && reply->type == REDIS_REPLY_STATUS;
     int code = ok ? KW_EXIT_OK : fail(call, reply);
-    if (ok) (void)printf("All proxies have it.\n");
+    if (ok)
+        (void)printf("Family '%s' is now %s all proxies.\n", call->words[0],
+                     call->action == SET ? "active on" : "removed from");
     if (reply) freeReplyObject(reply);
     return code;
 }
@@ -122,7 +124,7 @@ static int run(const struct call *call) {
     redisContext *link = kw_cli_link_open_proxy_at(call->host, (unsigned)call->port, call->password,
                                                    call->action == LIST ? ASK_MS : CHANGE_MS, error, sizeof(error));
     if (!link) {
-        kw_report_error("no proxy answers at %s:%u: %s", call->host, (unsigned)call->port, error);
+        kw_report_error("Cannot connect to the proxy at %s:%u: %s", call->host, (unsigned)call->port, error);
         return KW_EXIT_FAILED;
     }
     int code = call->action == LIST ? list(call, link) : change(call, link);
@@ -142,7 +144,7 @@ static bool take_word(struct call *call, const char *word) {
         call->words[call->count++] = word;
         return true;
     }
-    kw_report_error("'%s' is one word too many; see `keyway-cli families --help`", word);
+    kw_report_error("Unexpected argument '%s'. See `keyway-cli families --help`.", word);
     return false;
 }
 
@@ -169,11 +171,11 @@ static int read_and_run(int argc, char **argv, unsigned action) {
         if (!good) return KW_EXIT_USAGE;
     }
     if (action == SET && call.count < 2) {
-        kw_report_error("`families set` takes a name and a pattern; see `keyway-cli families --help`");
+        kw_report_error("`families set` requires a name and a pattern. See `keyway-cli families --help`.");
         return KW_EXIT_USAGE;
     }
     if (action == DEL && call.count != 1) {
-        kw_report_error("`families del` takes one name");
+        kw_report_error("`families del` requires exactly one family name.");
         return KW_EXIT_USAGE;
     }
     return run(&call);

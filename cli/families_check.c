@@ -120,8 +120,8 @@ static unsigned tell_skew(const struct check *check, size_t family, unsigned wid
         double percent = kw_cli_amount_percent(keys, all);
         if (percent < SKEW_PERCENT) continue;
         tell(out, width,
-             "Slot %u has %.0f %% of its shard's keys, %u of them by one hash tag of '%s': more shards do not help. A "
-             "pattern whose {*} ends later spreads them.",
+             "Slot %u holds %.0f%% of its shard's keys, including %u keys of family '%s'. Adding shards does not split "
+             "a slot. To distribute these keys, use a pattern whose {*} covers more of the key name.",
              slot, percent, (unsigned)keys, kw_families_name(check->families, family));
         found++;
     }
@@ -133,12 +133,12 @@ static unsigned tell_family(const struct check *check, size_t family, unsigned w
     const char *name = kw_families_name(check->families, family);
     if (judged->plain.count)
         tell(out, width,
-             "Keys of '%s' without a hash tag: %llu, such as %s. Those that belong together are on any shard.", name,
-             judged->plain.count, judged->plain.example);
+             "Keys in family '%s' without a hash tag: %llu, for example %s. Related keys may be on different shards.",
+             name, judged->plain.count, judged->plain.example);
     if (judged->lost.count)
         tell(out, width,
-             "Keys with names from before '%s' was set: %llu, such as %s. No application finds them: rename or delete "
-             "them at their nodes.",
+             "Keys stored before family '%s' was defined: %llu, for example %s. Applications cannot access them "
+             "through a proxy. Rename or delete them directly on the Redis nodes.",
              name, judged->lost.count, judged->lost.example);
     unsigned found = judged->plain.count > 0;
     found += judged->lost.count > 0;
@@ -146,7 +146,7 @@ static unsigned tell_family(const struct check *check, size_t family, unsigned w
 }
 
 static int print(const struct check *check) {
-    static const char *const titles[] = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">NOT FOUND"};
+    static const char *const titles[] = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"};
     struct kw_cli_grid grid;
     struct kw_str out = {0}, faults = {0};
     unsigned columns, rows, found = 0;
@@ -186,9 +186,9 @@ static bool families_read(struct check *check) {
     check->families = kw_families_new(lines.len ? lines.data : "", why, sizeof(why));
     kw_str_deinit(&lines);
     if (!check->families) {
-        kw_report_error("%s", why);
+        kw_report_error("Invalid family definition: %s", why);
     } else if (!kw_families_count(check->families)) {
-        kw_report_error("there are no families; --family 'NAME PATTERN' says what one would find");
+        kw_report_error("No key families are defined. To test one before you define it, pass --family 'NAME PATTERN'.");
     } else {
         return true;
     }

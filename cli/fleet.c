@@ -37,7 +37,7 @@ bool kw_cli_fleet_target_take(struct kw_cli_fleet_target *target, int id, const 
             target->address = value;
             return true;
         }
-        kw_report_error("'%s' is one word too many: one node of the cluster is enough", value);
+        kw_report_error("Unexpected argument '%s'. Pass the address of only one Redis node.", value);
         return false;
     default: return false;
     }
@@ -63,7 +63,7 @@ redisReply *kw_cli_fleet_reply(struct kw_cli_fleet_node *node) {
     if (node->link == NULL) return NULL;
     if (redisGetReply(node->link, &reply) == REDIS_OK && reply != NULL) return reply;
     bool silent = node->link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
-    lose(node, silent ? "it is silent" : node->link->errstr);
+    lose(node, silent ? "timed out" : node->link->errstr);
     return NULL;
 }
 
@@ -124,7 +124,8 @@ bool kw_cli_fleet_complain(const struct kw_cli_fleet *fleet) {
     for (unsigned i = 0; i < fleet->shard_count; i++) {
         const struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[i]];
         if (node->link != NULL) continue;
-        kw_report_error("shard %u is missing here: %s does not answer: %s", i + 1, node->at->addr, node->error);
+        kw_report_error("The results do not include shard %u, because its primary %s is unreachable: %s", i + 1,
+                        node->at->addr, node->error);
         silent = true;
     }
     return silent;
@@ -245,8 +246,8 @@ static bool service_look(struct kw_cli_fleet *fleet, const redisReply *nodes) {
             return true;
         }
     }
-    kw_report_error("no Redis node tells of the cluster; where they have a password: " KW_CLI_PASSWORD_ENV
-                    " in the environment");
+    kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
+                    "require a password, set the " KW_CLI_PASSWORD_ENV " environment variable.");
     return false;
 }
 
@@ -267,9 +268,11 @@ static bool service_ask(struct kw_cli_fleet *fleet, struct kw_cli_meta_target *t
     bool good = false;
     if (nodes == NULL) {
         (void)kw_cli_meta_failed(fleet->meta, target, what);
-        kw_report_error("without the metadata service name any Redis node: `keyway-cli %s HOST:PORT`", what);
+        kw_report_error(
+            "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
+            what);
     } else if (kw_cli_list_len(nodes) == 0) {
-        kw_report_error("%s: no cluster is attached: `keyway-cli attach HOST:PORT` does that", what);
+        kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", what);
     } else {
         families_take(fleet);
         good = service_look(fleet, nodes);

@@ -28,13 +28,13 @@ static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
 }
 
 static void proxy_ask(struct kw_cli_hot *hot, const char *address, const char *subcommand, unsigned most) {
-    char error[128] = "no answer";
+    char error[128] = "no response";
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
     redisReply *reply = link != NULL ? kw_cli_link_command(link, "KEYWAY %s %u", subcommand, most + SPARE_ROWS) : NULL;
     if (reply != NULL && reply->type == REDIS_REPLY_ARRAY)
         hot->proxies++;
     else
-        kw_report_error("the samples of proxy %s are left out: %s", address,
+        kw_report_error("The results do not include samples from proxy %s: %s", address,
                         reply != NULL ? kw_cli_reply_text(reply) : error);
     for (size_t i = 0; i < kw_cli_list_len(reply); i++) row_add(hot, kw_cli_list_at(reply, i));
     if (reply != NULL) freeReplyObject(reply);

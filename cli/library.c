@@ -39,7 +39,7 @@ static redisContext *proxy_open(const struct request *request) {
     char why[256];
     unsigned port = (unsigned)request->port;
     redisContext *proxy = kw_cli_link_open_proxy_at(request->host, port, NULL, TIMEOUT_MS, why, sizeof(why));
-    if (proxy == NULL) kw_report_error("no proxy answers at %s:%u: %s", request->host, port, why);
+    if (proxy == NULL) kw_report_error("Cannot connect to the proxy at %s:%u: %s", request->host, port, why);
     return proxy;
 }
 
@@ -48,10 +48,10 @@ static redisContext *proxy_open(const struct request *request) {
 static int load(redisContext *proxy) {
     char why[512];
     if (!kw_cli_library_load(proxy, why, sizeof(why))) {
-        kw_report_error("the library is not loaded: %s", why);
+        kw_report_error("Cannot load the function library: %s", why);
         return KW_EXIT_FAILED;
     }
-    (void)puts("Every shard has the library. `keyway-cli library list` shows its functions.");
+    (void)puts("Loaded the function library on every shard. Run `keyway-cli library list` to list its functions.");
     return KW_EXIT_OK;
 }
 
@@ -70,13 +70,14 @@ static int list(redisContext *proxy) {
     bool same = strcmp(kw_cli_map_text(library, "library_code"), kw_library_text) == 0;
     int code = KW_EXIT_FAILED;
     if (found == NULL || found->type == REDIS_REPLY_ERROR)
-        kw_report_error("no answer: %s", found != NULL ? found->str : proxy->errstr);
+        kw_report_error("Cannot list the functions: %s", found != NULL ? found->str : proxy->errstr);
     else if (library == NULL)
-        kw_report_error("the library is not loaded; `keyway-cli library load` does it");
+        kw_report_error("The function library is not loaded. Run `keyway-cli library load` to load it.");
     else if (functions_print(proxy))
         code = KW_EXIT_OK;
     if (code == KW_EXIT_OK && !same)
-        (void)puts("\nThis is another version than that of this keyway-cli; `keyway-cli library load` replaces it.");
+        (void)puts("\nThe loaded library is a different version from the one in this keyway-cli. Run `keyway-cli "
+                   "library load` to replace it.");
     if (found != NULL) freeReplyObject(found);
     return code;
 }
@@ -101,7 +102,7 @@ static const struct action *action_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
         if (strcmp(actions[i].name, name) == 0) return &actions[i];
     }
-    kw_report_error("`library` knows load, list and print, not '%s'", name);
+    kw_report_error("Unknown subcommand 'library %s'. Use load, list or print.", name);
     return NULL;
 }
 
@@ -112,7 +113,7 @@ static bool take(struct request *request, int id, const char *value) {
     case OPT_PORT: return kw_cli_args_number("--port", value, 1, UINT16_MAX, &request->port);
     case KW_CLI_ARGS_WORD:
         if (request->action == NULL) return (request->action = action_find(value)) != NULL;
-        kw_report_error("'%s' is one word too many", value);
+        kw_report_error("Unexpected argument '%s'. See `keyway-cli library --help`.", value);
         return false;
     default: return false;
     }

@@ -41,7 +41,8 @@ static bool secure(redisContext *link, const char *host, struct timeval timeout,
         return true;
     }
     if (!kw_cli_tls_failure(error, error_size))
-        (void)snprintf(error, error_size, "no reply by TLS: it is silent, or this port is a plain one");
+        (void)snprintf(error, error_size,
+                       "no response over TLS (the server is unresponsive, or this port does not use TLS)");
     return false;
 }
 
@@ -109,7 +110,7 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
     va_end(args);
     if (reply == NULL) {
         bool silent = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
-        (void)snprintf(error, error_size, "no reply: %s", silent ? "it is silent" : link->errstr);
+        (void)snprintf(error, error_size, "no response: %s", silent ? "timed out" : link->errstr);
         return false;
     }
     bool good = reply->type != REDIS_REPLY_ERROR;

@@ -76,7 +76,7 @@ static bool meta_take(struct kw_cli_local_options *options, const char *text) {
     options->meta_given = true;
     if (!number_take("--meta", text, 0, KW_CLI_LOCAL_META_MAX, &options->meta)) return false;
     if (options->meta == 0 || options->meta % 2 == 1) return true;
-    kw_report_error("--meta takes 0, 1, 3 or 5: an even number of metadata nodes bears no more failures than one less");
+    kw_report_error("--meta must be 0, 1, 3 or 5. An even number of metadata nodes does not improve fault tolerance.");
     return false;
 }
 
@@ -85,7 +85,7 @@ static bool option_take(struct kw_cli_local_options *options, int id, const char
     switch (id) {
     case OPT_DIR:
         if (text[0] != '\0' && (size_t)snprintf(options->dir, sizeof(options->dir), "%s", text) < PATH_MAX) return true;
-        kw_report_error("--dir takes the path of a folder");
+        kw_report_error("--dir requires a directory path.");
         return false;
     case OPT_SHARDS:
         options->shards_given = true;
@@ -126,14 +126,14 @@ static bool options_parse(struct kw_cli_local_options *options, const struct act
             return false;
         }
         if (id == KW_CLI_ARGS_WORD) {
-            kw_report_error("'%s' is one word too many; see `keyway-cli local --help`", args.value);
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli local --help`.", args.value);
             return false;
         }
         if (!option_take(options, id, args.value)) return false;
     }
     if (options->shards * (1 + options->replicas) > KW_CLI_LOCAL_NODES_MAX) {
-        kw_report_error("%u shards with %u replicas each are more than %d nodes", options->shards, options->replicas,
-                        KW_CLI_LOCAL_NODES_MAX);
+        kw_report_error("Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
+                        options->shards, options->replicas, KW_CLI_LOCAL_NODES_MAX);
         return false;
     }
     return true;
@@ -160,7 +160,7 @@ int kw_cli_command_local(int argc, char **argv) {
         return actions[i].run(&options);
     }
     const char *near = kw_cli_args_nearest(argv[1], actions, KW_ARRAY_LEN(actions), sizeof(actions[0]));
-    kw_report_error("`local` knows up, down and status, not '%s'%s%s%s", argv[1],
-                    near != NULL ? "; did you mean '" : "", near != NULL ? near : "", near != NULL ? "'?" : "");
+    kw_report_error("Unknown subcommand 'local %s'. Use up, down or status.%s%s%s", argv[1],
+                    near != NULL ? " Did you mean '" : "", near != NULL ? near : "", near != NULL ? "'?" : "");
     return KW_EXIT_USAGE;
 }

@@ -35,14 +35,15 @@ static bool text_complete(const struct kw_cli_local_state *state, const char *te
 /* Sends what node 0 says of the cluster. False with the reason in `why`. */
 static bool hand_over(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
                       char why[KW_CLI_LOCAL_WHY_SIZE]) {
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "node %u does not answer", (unsigned)state->nodes[0].port);
+    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u is unreachable",
+                   (unsigned)state->nodes[0].port);
     redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_MS);
     if (node == NULL) return false;
     bool good = false;
     redisReply *text = kw_cli_link_command(node, "CLUSTER NODES");
     bool said = text != NULL && (text->type == REDIS_REPLY_STRING || text->type == REDIS_REPLY_STATUS);
     if (said && !text_complete(state, text->str)) {
-        (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "node %u does not know every replica",
+        (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u has not discovered all replicas yet",
                        (unsigned)state->nodes[0].port);
     } else if (said) {
         redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
@@ -66,7 +67,7 @@ static bool attach_step(const struct kw_cli_local_state *state, struct kw_cli_me
     bool attached = kw_cli_map_int(status, "attached", 0) != 0;
     bool whole = attached && kw_cli_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
     freeReplyObject(status);
-    if (attached) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "its map lacks slots");
+    if (attached) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the slot map is incomplete");
     if (!attached) (void)hand_over(state, link, why);
     return whole;
 }
@@ -110,7 +111,9 @@ static int repeat(const struct kw_cli_local_state *state, bool attach, uint64_t 
     }
     kw_cli_meta_link_free(link);
     if (rc != 0)
-        kw_report_error(attach ? "the metadata nodes have no map: %s" : "the metadata nodes lack the proxy: %s", why);
+        kw_report_error(attach ? "Timed out attaching the cluster to the metadata service: %s"
+                               : "Timed out waiting for the proxy to register with the metadata service: %s",
+                        why);
 out_after_target:
     kw_cli_meta_target_deinit(&target);
     return rc;

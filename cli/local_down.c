@@ -30,7 +30,9 @@ static int stop(struct kw_cli_local_state *state) {
     unsigned killed;
     int rc = kw_cli_local_stop_all(state, &stopped, &killed);
     if (rc != 0) {
-        kw_report_error("some processes of %s would not end, not even killed", state->dir);
+        kw_report_error(
+            "Some processes in %s did not exit, even after SIGKILL. Run `keyway-cli local status` to list them.",
+            state->dir);
         return rc;
     }
     kw_cli_local_state_forget(state);
@@ -39,8 +41,8 @@ static int stop(struct kw_cli_local_state *state) {
     if (stopped == 0)
         (void)printf("Nothing was running in %s.\n", state->dir);
     else
-        (void)printf("Stopped %u processes of %s", stopped, state->dir);
-    if (killed > 0) (void)printf(", %u of them had to be killed", killed);
+        (void)printf("Stopped %u process%s in %s", stopped, stopped == 1 ? "" : "es", state->dir);
+    if (killed > 0) (void)printf(" (%u required SIGKILL)", killed);
     if (stopped > 0) (void)printf(".\n");
     return 0;
 }
@@ -48,7 +50,7 @@ static int stop(struct kw_cli_local_state *state) {
 int kw_cli_local_down(const struct kw_cli_local_options *options) {
     struct kw_cli_local_state state;
     if (realpath(options->dir, state.dir) == NULL) {
-        (void)printf("Nothing is running: there is no folder %s.\n", options->dir);
+        (void)printf("Nothing is running: directory %s does not exist.\n", options->dir);
         return KW_EXIT_OK;
     }
     int rc = kw_cli_local_state_load(&state);
@@ -59,25 +61,26 @@ int kw_cli_local_down(const struct kw_cli_local_options *options) {
     pid_t holder;
     int lock = kw_cli_local_lock(state.dir, &holder);
     if (lock == KW_ELIMIT) {
-        kw_report_error("another keyway-cli (pid %d) is at work in %s", (int)holder, state.dir);
+        kw_report_error("Another keyway-cli process (PID %d) is using %s. Wait for it to finish.", (int)holder,
+                        state.dir);
         return KW_EXIT_FAILED;
     }
     if (lock < 0) {
-        kw_report_error("cannot lock %s: %s", state.dir, strerror(errno));
+        kw_report_error("Cannot lock %s: %s.", state.dir, strerror(errno));
         return KW_EXIT_FAILED;
     }
     rc = kw_cli_local_state_load(&state); /* again, now that it stands still */
     if (rc != 0) {
-        kw_report_error("the state file in %s cannot be read: %s", state.dir,
-                        rc == KW_EIO ? strerror(errno) : "it is not one of keyway-cli's");
+        kw_report_error("Cannot read the state file in %s: %s.", state.dir,
+                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
     }
     if (rc == 0) rc = stop(&state);
     if (rc == 0 && options->wipe) {
         rc = data_remove(&state);
         if (rc == 0)
-            (void)printf("Removed its data.\n");
+            (void)printf("Deleted the cluster's data.\n");
         else
-            kw_report_error("cannot remove the data in %s: %s", state.dir, strerror(errno));
+            kw_report_error("Cannot delete the data in %s: %s.", state.dir, strerror(errno));
     }
     close(lock);
     return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;

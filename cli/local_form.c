@@ -22,7 +22,7 @@ enum { COMMAND_TIMEOUT_MS = 2000, MEET_AGAIN_MS = 2000, POLL_MS = 50 };
 
 static redisContext *node_open(const struct kw_cli_local_state *state, unsigned index) {
     redisContext *link = kw_cli_link_open(state->nodes[index].port, COMMAND_TIMEOUT_MS);
-    if (link == NULL) kw_report_error("node %u does not answer", (unsigned)state->nodes[index].port);
+    if (link == NULL) kw_report_error("The Redis node on port %u is unreachable.", (unsigned)state->nodes[index].port);
     return link;
 }
 
@@ -35,7 +35,9 @@ static int slots_assign(const struct kw_cli_local_state *state, unsigned index) 
     redisContext *link = node_open(state, index);
     if (link == NULL) return KW_EUNREACHABLE;
     bool good = kw_cli_link_succeeds(link, error, sizeof(error), "CLUSTER ADDSLOTSRANGE %u %u", first, last);
-    if (!good) kw_report_error("node %u refused its slots: %s", (unsigned)state->nodes[index].port, error);
+    if (!good)
+        kw_report_error("Cannot assign slots to the Redis node on port %u: %s", (unsigned)state->nodes[index].port,
+                        error);
     (void)kw_cli_link_succeeds(link, error, sizeof(error), "CLUSTER SET-CONFIG-EPOCH %u", index + 1);
     redisFree(link);
     return good ? 0 : KW_EPROTOCOL;
@@ -50,7 +52,9 @@ static int meet_others(const struct kw_cli_local_state *state, unsigned index) {
         good = kw_cli_link_succeeds(link, error, sizeof(error), "CLUSTER MEET 127.0.0.1 %u",
                                     (unsigned)state->nodes[other].port);
     }
-    if (!good) kw_report_error("node %u refused to meet the others: %s", (unsigned)state->nodes[index].port, error);
+    if (!good)
+        kw_report_error("CLUSTER MEET failed on the Redis node on port %u: %s", (unsigned)state->nodes[index].port,
+                        error);
     redisFree(link);
     return good ? 0 : KW_EPROTOCOL;
 }
@@ -60,7 +64,9 @@ static int replica_attach(const struct kw_cli_local_state *state, unsigned index
     redisContext *link = node_open(state, index);
     if (link == NULL) return KW_EUNREACHABLE;
     bool good = kw_cli_link_succeeds(link, error, sizeof(error), "CLUSTER REPLICATE %s", primary_id);
-    if (!good) kw_report_error("node %u refused to be a replica: %s", (unsigned)state->nodes[index].port, error);
+    if (!good)
+        kw_report_error("Cannot configure the Redis node on port %u as a replica: %s",
+                        (unsigned)state->nodes[index].port, error);
     redisFree(link);
     return good ? 0 : KW_EPROTOCOL;
 }
@@ -69,7 +75,7 @@ static int replica_attach(const struct kw_cli_local_state *state, unsigned index
 static int view_need(struct kw_cli_local_view *view, const struct kw_cli_local_state *state, unsigned index) {
     kw_cli_local_view_read(view, state->nodes[index].port);
     if (view->answers && !view->loading) return 0;
-    kw_report_error("node %u does not answer%s%s", (unsigned)state->nodes[index].port,
+    kw_report_error("The Redis node on port %u is not ready%s%s", (unsigned)state->nodes[index].port,
                     view->refusal[0] != '\0' ? ": " : "", view->refusal);
     return KW_EUNREACHABLE;
 }
@@ -96,15 +102,15 @@ static unsigned first_not(const struct kw_cli_local_state *state, view_good_fn g
 /* Waits a little. Returns 0 to check again, or the error to give up with. */
 static int wait_step(const struct kw_cli_local_state *state, unsigned index, uint64_t deadline_ms, const char *what) {
     if (!kw_process_alive(&state->nodes[index].process)) {
-        kw_report_error("node %u ended", (unsigned)state->nodes[index].port);
+        kw_report_error("The Redis node on port %u exited.", (unsigned)state->nodes[index].port);
         kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
         return KW_ECLOSED;
     }
     if (kw_clock_ms() >= deadline_ms) {
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[index].port);
-        kw_report_error("node %u did not %s in time%s%s", (unsigned)state->nodes[index].port, what,
-                        view.refusal[0] != '\0' ? ": " : "", view.refusal);
+        kw_report_error("Timed out waiting for the Redis node on port %u to %s%s%s", (unsigned)state->nodes[index].port,
+                        what, view.refusal[0] != '\0' ? ": " : "", view.refusal);
         kw_cli_local_view_deinit(&view);
         kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
         return KW_ETIMEOUT;
@@ -125,7 +131,7 @@ static int meet_all(const struct kw_cli_local_state *state, uint64_t deadline_ms
                 if (rc != 0) return rc;
             }
         }
-        int rc = wait_step(state, index, deadline_ms, "meet the others");
+        int rc = wait_step(state, index, deadline_ms, "join the cluster");
         if (rc != 0) return rc;
     }
     return 0;
@@ -168,7 +174,7 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
 int kw_cli_local_converge(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     unsigned index;
     while ((index = first_not(state, kw_cli_local_view_settled)) < state->node_count) {
-        int rc = wait_step(state, index, deadline_ms, "see the cluster whole");
+        int rc = wait_step(state, index, deadline_ms, "report a healthy cluster");
         if (rc != 0) return rc;
     }
     return 0;

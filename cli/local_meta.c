@@ -43,12 +43,13 @@ static int secret_need(const struct kw_cli_local_state *state) {
     const char *path = kw_cli_local_path(state, KW_CLI_LOCAL_SECRET);
     if (access(path, F_OK) == 0) return 0;
     if (kw_cli_local_metas_alive(state) > 0) {
-        kw_report_error("%s is gone while metadata nodes run with it: `keyway-cli local down` and `up` make a new one",
+        kw_report_error("The secret file %s is missing, but the metadata nodes are still using that secret. To "
+                        "generate a new one, run `keyway-cli local down`, then `keyway-cli local up`.",
                         path);
         return KW_EIO;
     }
     if (getrandom(bytes, sizeof(bytes), 0) != (ssize_t)sizeof(bytes)) {
-        kw_report_error("cannot make a secret: %s", strerror(errno));
+        kw_report_error("Cannot generate a secret: %s.", strerror(errno));
         return KW_EIO;
     }
     for (unsigned i = 0; i < SECRET_BYTES; i++) (void)snprintf(text + 2 * (size_t)i, 3, "%02x", bytes[i]);
@@ -96,7 +97,7 @@ static int meta_start(struct kw_cli_local_state *state, unsigned index, char *pr
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_meta_path(state, index, LOG));
     if ((mkdir(dir, 0700) != 0 && errno != EEXIST) ||
         (mkdir(kw_cli_local_meta_path(state, index, "data"), 0700) != 0 && errno != EEXIST)) {
-        kw_report_error("cannot prepare %s: %s", dir, strerror(errno));
+        kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }
     int rc = conf_write(state, index);
@@ -113,15 +114,16 @@ static int lost_judge(const struct kw_cli_local_state *state) {
     unsigned lost = 0;
     for (unsigned i = 0; i < state->meta_count; i++) {
         if (!kw_cli_local_meta_lost(state, i)) continue;
-        kw_report_error("warning: metadata node %u has lost its data (%s) and is not started: empty, it would count as "
-                        "a member that has forgotten what it promised",
+        kw_report_error("Warning: Metadata node %u was not started because its data directory %s is missing or empty. "
+                        "A member that has lost its Raft log cannot safely vote.",
                         i + 1, kw_cli_local_meta_path(state, i, "data"));
         lost++;
     }
     if (lost == 0 || state->meta_count - lost > state->meta_count / 2) return 0;
-    kw_report_error("%u of %u metadata nodes are too few to go on: put the data back, or begin anew after "
-                    "`keyway-cli local down --wipe`",
-                    state->meta_count - lost, state->meta_count);
+    kw_report_error(
+        "Cannot start the metadata service: only %u of %u metadata nodes have their data, which is not a majority. "
+        "Restore the data directories, or delete the cluster with `keyway-cli local down --wipe`.",
+        state->meta_count - lost, state->meta_count);
     return KW_EIO;
 }
 
@@ -174,7 +176,7 @@ void kw_cli_local_meta_view_read(struct kw_cli_local_meta_view *view, uint16_t p
     view->answers = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
     if (!view->answers) {
         (void)snprintf(view->error, sizeof(view->error), "%.120s",
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
     }
     (void)snprintf(view->role, sizeof(view->role), "%s", kw_cli_map_text(reply, "role"));
     view->leader = kw_cli_map_int(reply, "leader", 0);
@@ -192,12 +194,12 @@ static bool follows(const struct kw_cli_local_state *state, unsigned index, cons
     kw_cli_local_meta_view_read(&view, state->metas[index].port, secret);
     if (strcmp(view.role, "leader") == 0) *leads = true;
     if (view.answers && view.leader != 0) return true;
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", view.answers ? "it knows no leader" : view.error);
+    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", view.answers ? "no leader has been elected" : view.error);
     return false;
 }
 
 static int gave_up(const struct kw_cli_local_state *state, unsigned index, const char *why, int code) {
-    kw_report_error("metadata node %u (port %u) %s", index + 1, (unsigned)state->metas[index].port, why);
+    kw_report_error("Metadata node %u (port %u) %s", index + 1, (unsigned)state->metas[index].port, why);
     kw_report_log_tail(kw_cli_local_meta_path(state, index, LOG));
     return code;
 }
@@ -210,8 +212,8 @@ static int out_judge(const struct kw_cli_local_state *state, unsigned index, con
     unsigned left = 0;
     for (unsigned i = 0; i < state->meta_count; i++) left += !out[i];
     if (kw_cli_local_meta_lost(state, index)) return 0; /* was judged before the start */
-    if (!state->meta_formed || left <= state->meta_count / 2) return gave_up(state, index, "ended", KW_ECLOSED);
-    return gave_up(state, index, "ended; the others go on without it", 0);
+    if (!state->meta_formed || left <= state->meta_count / 2) return gave_up(state, index, "exited.", KW_ECLOSED);
+    return gave_up(state, index, "exited. The remaining metadata nodes still have a majority.", 0);
 }
 
 /* Checks all nodes each time: the one that is waited for may know no leader because others have ended. */
@@ -244,11 +246,11 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
         if (out[i] || follows(state, i, secret, &leads, why)) {
             i++;
             if (i < state->meta_count || leads) continue;
-            (void)snprintf(why, sizeof(why), "it follows a leader that none of them is");
+            (void)snprintf(why, sizeof(why), "none of the metadata nodes reports that it is the leader");
         }
         if (kw_clock_ms() >= deadline_ms) {
-            char text[KW_CLI_LOCAL_WHY_SIZE + 32];
-            (void)snprintf(text, sizeof(text), "is not ready in time: %s", why);
+            char text[KW_CLI_LOCAL_WHY_SIZE + 48];
+            (void)snprintf(text, sizeof(text), "did not become ready in time: %s", why);
             return gave_up(state, i < state->meta_count ? i : 0, text, KW_ETIMEOUT);
         }
         kw_process_pause_ms(POLL_MS);

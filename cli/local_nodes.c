@@ -59,7 +59,7 @@ static int node_start(struct kw_cli_local_state *state, unsigned index) {
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_node_path(state, index, "node.log"));
     if ((mkdir(dir, 0755) != 0 && errno != EEXIST) ||
         conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port) != 0) {
-        kw_report_error("cannot prepare %s: %s", dir, strerror(errno));
+        kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }
 
@@ -72,7 +72,7 @@ int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
         uint16_t port = state->nodes[i].port;
-        int rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "node");
+        int rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node");
         if (rc != 0) return rc;
     }
     for (unsigned i = 0; i < state->node_count; i++) {
@@ -102,11 +102,12 @@ int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t dea
             kw_process_pause_ms(POLL_MS);
             continue;
         }
-        kw_report_error("node %u %s", (unsigned)state->nodes[i].port,
-                        !alive               ? "ended"
-                        : loading            ? "is still loading its data; give it more with --timeout"
-                        : refusal[0] != '\0' ? refusal
-                                             : "does not answer");
+        kw_report_error("The Redis node on port %u %s%s", (unsigned)state->nodes[i].port,
+                        !alive               ? "exited."
+                        : loading            ? "is still loading its data. Pass a larger --timeout to wait longer."
+                        : refusal[0] != '\0' ? "returned an error: "
+                                             : "is unreachable.",
+                        alive && !loading ? refusal : "");
         kw_report_log_tail(kw_cli_local_node_path(state, i, "node.log"));
         return alive ? KW_ETIMEOUT : KW_ECLOSED;
     }

@@ -40,7 +40,7 @@ static bool program_absolute(const char *path, char out[PATH_MAX]) {
 static int server_find(const char *name, char out[PATH_MAX]) {
     if (strchr(name, '/') != NULL) {
         if (program_usable(name) && program_absolute(name, out)) return 0;
-        kw_report_error("%s is not a program that can be run", name);
+        kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
         return KW_EUNKNOWN;
     }
     const char *path = getenv("PATH");
@@ -52,7 +52,9 @@ static int server_find(const char *name, char out[PATH_MAX]) {
         }
         at += len + (at[len] == ':');
     }
-    kw_report_error("%s is not in PATH: install it (apt install %s) or name another with --server", name, name);
+    kw_report_error(
+        "Cannot find '%s' in PATH. Install it with `apt install %s`, or choose another server with --server.", name,
+        name);
     return KW_EUNKNOWN;
 }
 
@@ -87,7 +89,7 @@ static int meta_ports_choose(struct kw_cli_local_state *state) {
     unsigned count = state->node_count + state->meta_count;
     if (state->meta_count == 0 || meta_ports_default(state)) return 0;
     if (kw_port_find_nodes(ports, count, dir_hash(state->dir), state->proxy_port) != 0) {
-        kw_report_error("there are not enough free ports for %u metadata nodes", state->meta_count);
+        kw_report_error("Cannot find enough free ports for the metadata nodes (%u needed).", state->meta_count);
         return KW_ELIMIT;
     }
     unsigned taken = 0;
@@ -101,7 +103,7 @@ static int meta_ports_choose(struct kw_cli_local_state *state) {
 static int ports_choose(struct kw_cli_local_state *state) {
     uint16_t ports[KW_CLI_LOCAL_NODES_MAX];
     if (kw_port_find_nodes(ports, state->node_count, dir_hash(state->dir), state->proxy_port) != 0) {
-        kw_report_error("there are not enough free ports for %u nodes", state->node_count);
+        kw_report_error("Cannot find enough free ports for the Redis nodes (%u needed).", state->node_count);
         return KW_ELIMIT;
     }
     for (unsigned i = 0; i < state->node_count; i++) state->nodes[i].port = ports[i];
@@ -111,7 +113,7 @@ static int ports_choose(struct kw_cli_local_state *state) {
 static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) {
     state->proxy_port = wanted != 0 ? wanted : kw_port_find_any();
     if (state->proxy_port != 0) return 0;
-    kw_report_error("there is no free port for the proxy");
+    kw_report_error("Cannot find a free port for the proxy.");
     return KW_ELIMIT;
 }
 
@@ -133,7 +135,9 @@ static int state_make(struct kw_cli_local_state *state, const struct kw_cli_loca
 /* Another port for a proxy that does not run. Reported; 0 or KW_EINVALID. */
 static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
     if (kw_process_alive(&state->proxy)) {
-        kw_report_error("the proxy of %s already runs on port %u", state->dir, (unsigned)state->proxy_port);
+        kw_report_error(
+            "The proxy in %s is already running on port %u. To change the port, run `keyway-cli local down` first.",
+            state->dir, (unsigned)state->proxy_port);
         return KW_EINVALID;
     }
     bool taken = false;
@@ -144,7 +148,8 @@ static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
         taken = taken || port == state->metas[i].port || port == state->metas[i].port + KW_PORT_RAFT_OFFSET;
     }
     if (taken) {
-        kw_report_error("port %u belongs to a node of this very cluster; choose another with --port", (unsigned)port);
+        kw_report_error("Port %u is reserved for a node of this cluster. Choose another port with --port.",
+                        (unsigned)port);
         return KW_EINVALID;
     }
     state->proxy_port = port;
@@ -159,21 +164,22 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
     bool wanted = options->meta > 0 && (options->meta_given || !state->meta_known);
     if (state->meta_count > 0) {
         if (!options->meta_given || options->meta == state->meta_count) return 0;
-        kw_report_error("%s holds a cluster with %u metadata node%s; use another --dir, or remove this one with "
-                        "`keyway-cli local down --wipe`",
+        kw_report_error("%s already contains a cluster with %u metadata node%s. Use another --dir, or delete that "
+                        "cluster with `keyway-cli local down --wipe`.",
                         state->dir, state->meta_count, state->meta_count == 1 ? "" : "s");
         return KW_EINVALID;
     }
     if (wanted && (kw_process_alive(&state->proxy) || kw_cli_local_nodes_alive(state) > 0)) {
-        (void)printf("It has no metadata nodes and goes on without; `keyway-cli local down`, then `up");
+        (void)printf("This cluster is running without metadata nodes. To add them, run `keyway-cli local down`, then "
+                     "`keyway-cli local up");
         if (state->meta_known) (void)printf(" --meta %u", options->meta);
-        (void)printf("`, adds them.\n");
+        (void)printf("`.\n");
         return 0;
     }
     if (!wanted && state->meta_known) return 0;
     state->meta_known = true;
     state->meta_count = options->meta;
-    if (wanted) (void)printf("This cluster had no metadata nodes: adding %u.\n", options->meta);
+    if (wanted) (void)printf("This cluster has no metadata nodes. Adding %u.\n", options->meta);
     int rc = meta_ports_choose(state);
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }
@@ -182,9 +188,10 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
 static int state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if ((options->shards_given && options->shards != state->shards) ||
         (options->replicas_given && options->replicas != state->replicas)) {
-        kw_report_error("%s holds a cluster of %u shards with %u replicas each; use another --dir, or remove this one "
-                        "with `keyway-cli local down --wipe`",
-                        state->dir, state->shards, state->replicas);
+        kw_report_error("%s already contains a cluster with %u shard%s and %u replica%s per shard. Use another --dir, "
+                        "or delete that cluster with `keyway-cli local down --wipe`.",
+                        state->dir, state->shards, KW_CLI_PLURAL(state->shards), state->replicas,
+                        KW_CLI_PLURAL(state->replicas));
         return KW_EINVALID;
     }
     char server[PATH_MAX];
@@ -192,11 +199,12 @@ static int state_match(struct kw_cli_local_state *state, const struct kw_cli_loc
         int rc = server_find(options->server, server);
         if (rc != 0) return rc;
         if (strcmp(server, state->server) != 0) {
-            kw_report_error("%s holds data of %s, not of %s; use another --dir", state->dir, state->server, server);
+            kw_report_error("The cluster in %s was created with %s, not %s. Use another --dir.", state->dir,
+                            state->server, server);
             return KW_EINVALID;
         }
     } else if (access(state->server, X_OK) != 0) {
-        kw_report_error("%s, with which this cluster was made, is gone: install it again", state->server);
+        kw_report_error("Cannot find %s, the server that this cluster was created with. Reinstall it.", state->server);
         return KW_EINVALID;
     }
     bool other_port = options->port_given && options->port != 0 && options->port != state->proxy_port;
@@ -208,14 +216,14 @@ int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_loca
     int rc = kw_cli_local_state_load(state);
     if (rc == KW_EUNKNOWN) return state_make(state, options);
     if (rc != 0) {
-        kw_report_error("the state file in %s cannot be read: %s", state->dir,
-                        rc == KW_EIO ? strerror(errno) : "it is not one of keyway-cli's");
+        kw_report_error("Cannot read the state file in %s: %s.", state->dir,
+                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
         return rc;
     }
     if (!state->formed && kw_cli_local_nodes_alive(state) + kw_cli_local_metas_alive(state) == 0) {
         /* An earlier `up` was cut off before there was a cluster: nothing is lost by a new beginning. */
         if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_metas_remove(state) != 0) {
-            kw_report_error("cannot clear %s: %s", state->dir, strerror(errno));
+            kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
             return KW_EIO;
         }
         state->node_count = 0;

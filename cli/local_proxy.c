@@ -90,7 +90,7 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state) {
     int rc = kw_cli_local_program(PROXY_NAME, path);
     if (rc != 0) return rc;
     if (!kw_port_free(state->proxy_port)) {
-        kw_report_error("port %u is in use by another process; choose another with --port",
+        kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                         (unsigned)state->proxy_port);
         return KW_ELIMIT;
     }
@@ -164,7 +164,7 @@ static bool probe_run(struct probe *probe, redisContext *proxy, redisContext *no
 static bool proxy_serves(const struct kw_cli_local_state *state, char *error, size_t error_size) {
     struct probe probe;
     bool good = false;
-    (void)snprintf(error, error_size, "it does not accept connections");
+    (void)snprintf(error, error_size, "it is not accepting connections");
     redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
     if (proxy == NULL) return false;
     redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_TIMEOUT_MS);
@@ -184,9 +184,9 @@ int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t dea
         if (alive && proxy_serves(state, error, sizeof(error))) return 0;
         if (!alive || kw_clock_ms() >= deadline_ms) {
             if (!alive)
-                kw_report_error("the proxy ended");
+                kw_report_error("The proxy exited.");
             else
-                kw_report_error("the proxy does not serve: %s", error);
+                kw_report_error("Timed out waiting for the proxy to serve requests: %s", error);
             kw_report_log_tail(kw_cli_local_path(state, LOG_NAME));
             return alive ? KW_ETIMEOUT : KW_ECLOSED;
         }

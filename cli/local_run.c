@@ -23,7 +23,7 @@ enum { STOP_TERM_MS = 15000, STOP_KILL_MS = 5000, NAME_MAX_LEN = 32 };
 
 int kw_cli_local_record(const struct kw_cli_local_state *state) {
     int rc = kw_cli_local_state_save(state);
-    if (rc != 0) kw_report_error("cannot write the state file in %s: %s", state->dir, strerror(errno));
+    if (rc != 0) kw_report_error("Cannot write the state file in %s: %s.", state->dir, strerror(errno));
     return rc;
 }
 
@@ -33,13 +33,13 @@ int kw_cli_local_program(const char *name, char path[PATH_MAX]) {
     self[len > 0 ? len : 0] = '\0';
     char *slash = strrchr(self, '/');
     if (slash == NULL) {
-        kw_report_error("cannot tell where keyway-cli lies, so not where %s does", name);
+        kw_report_error("Cannot locate %s, because the path of keyway-cli cannot be read from /proc/self/exe.", name);
         return KW_EUNKNOWN;
     }
     *slash = '\0';
     (void)snprintf(path, PATH_MAX, "%s/%s", self, name);
     if (access(path, X_OK) == 0) return 0;
-    kw_report_error("there is no %s beside keyway-cli (%s): build it first", name, path);
+    kw_report_error("Cannot find %s in the same directory as keyway-cli (%s). Build or install it first.", name, path);
     return KW_EUNKNOWN;
 }
 
@@ -47,7 +47,7 @@ int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *proces
                      const char *log_path) {
     struct kw_process_pending pending;
     if (kw_process_prepare(&pending, argv, cwd, log_path) != 0) {
-        kw_report_error("cannot start a process: %s", strerror(errno));
+        kw_report_error("Cannot start a process: %s.", strerror(errno));
         return KW_EIO;
     }
     *process = pending.process;
@@ -56,7 +56,7 @@ int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *proces
         return KW_EIO;
     }
     if (kw_process_release(&pending) != 0) {
-        kw_report_error("cannot run %s: %s", argv[0], strerror(errno));
+        kw_report_error("Cannot run %s: %s.", argv[0], strerror(errno));
         return KW_EIO;
     }
     return 0;
@@ -76,7 +76,7 @@ int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
         errno = saved;
     }
     if (good && rename(temporary, path) == 0) return 0;
-    kw_report_error("cannot write %s: %s", path, strerror(errno));
+    kw_report_error("Cannot write %s: %s.", path, strerror(errno));
     (void)unlink(temporary);
     return KW_EIO;
 }
@@ -84,8 +84,8 @@ int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
 int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
     uint16_t taken = !kw_port_free(port) ? port : !kw_port_free(other) ? other : 0;
     if (taken == 0) return 0;
-    kw_report_error("port %u, which belongs to %s %u of this cluster, is in use by another process", (unsigned)taken,
-                    what, (unsigned)port);
+    kw_report_error("Port %u is in use by another process, but the %s on port %u needs it. Stop that process first.",
+                    (unsigned)taken, what, (unsigned)port);
     return KW_ELIMIT;
 }
 

@@ -123,6 +123,11 @@ static const char *overall_word(const struct status *status) {
     return !status->running ? "not running" : status->healthy ? "running" : "degraded";
 }
 
+/* Returns the table's label for a state. The JSON output keeps the state itself. */
+static const char *state_label(const char *state) {
+    return strcmp(state, "silent") == 0 ? "unreachable" : state;
+}
+
 static void node_row_print(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
     char addr[32];
@@ -137,8 +142,9 @@ static void node_row_print(const struct status *status, unsigned index) {
     } else if (known) {
         (void)snprintf(detail, sizeof(detail), "%u replica%s", view->links, view->links == 1 ? "" : "s");
     }
-    (void)printf("%-9s %-16s %-8s %-10s %-22s %-12lld %s\n", role_word(view), addr, pid, node_word(status, index),
-                 detail, view->offset, view->slots.len > 0 ? view->slots.data : "-");
+    (void)printf("%-9s %-16s %-8s %-12s %-22s %-12lld %s\n", role_word(view), addr, pid,
+                 state_label(node_word(status, index)), detail, view->offset,
+                 view->slots.len > 0 ? view->slots.data : "-");
     if (view->refusal[0] != '\0') (void)printf("%-9s %s\n", "", view->refusal);
 }
 
@@ -154,24 +160,25 @@ static void meta_row_print(const struct status *status, unsigned index) {
         (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
         (void)snprintf(applied, sizeof(applied), "%lld", view->applied_index);
     }
-    (void)printf("%-9s %-16s %-8s %-10s %-22s %s\n", "metadata", addr, pid, meta_word(status, index), detail, applied);
+    (void)printf("%-9s %-16s %-8s %-12s %-22s %s\n", "metadata", addr, pid, state_label(meta_word(status, index)),
+                 detail, applied);
 }
 
 static void table_print(const struct status *status) {
     char addr[32];
     char pid[16] = "-";
     (void)printf("%s: %s\n\n", status->state.dir, overall_word(status));
-    (void)printf("%-9s %-16s %-8s %-10s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION", "OFFSET",
+    (void)printf("%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION", "OFFSET",
                  "SLOTS");
     for (unsigned i = 0; i < status->state.node_count; i++) node_row_print(status, i);
     for (unsigned i = 0; i < status->state.meta_count; i++) meta_row_print(status, i);
     (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.proxy_port);
     if (status->proxy_alive) (void)snprintf(pid, sizeof(pid), "%d", (int)status->state.proxy.pid);
-    (void)printf("%-9s %-16s %-8s %s\n", "proxy", addr, pid, proxy_word(status));
+    (void)printf("%-9s %-16s %-8s %s\n", "proxy", addr, pid, state_label(proxy_word(status)));
     if (status->proxy_refusal[0] != '\0') (void)printf("%-9s %s\n", "", status->proxy_refusal);
     if (status->state.cluster_port == 0) return;
     (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.cluster_port);
-    (void)printf("%-9s %-16s %-8s %-10s for cluster clients\n", "", addr, "", "");
+    (void)printf("%-9s %-16s %-8s %-12s for cluster clients\n", "", addr, "", "");
 }
 
 static void node_json(const struct status *status, unsigned index, struct kw_str *out) {
@@ -248,7 +255,7 @@ static int nothing_there(const struct kw_cli_local_options *options) {
     if (options->json)
         (void)puts("{\"state\": \"not running\"}");
     else
-        (void)printf("There is no local cluster in %s; `keyway-cli local up` makes one.\n", options->dir);
+        (void)printf("There is no local cluster in %s. Run `keyway-cli local up` to create one.\n", options->dir);
     return KW_EXIT_NOT_RUNNING;
 }
 
@@ -258,8 +265,8 @@ int kw_cli_local_status(const struct kw_cli_local_options *options) {
     int rc = kw_cli_local_state_load(&status.state);
     if (rc == KW_EUNKNOWN) return nothing_there(options);
     if (rc != 0) {
-        kw_report_error("the state file in %s cannot be read: %s", status.state.dir,
-                        rc == KW_EIO ? strerror(errno) : "it is not one of keyway-cli's");
+        kw_report_error("Cannot read the state file in %s: %s.", status.state.dir,
+                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
         return KW_EXIT_FAILED;
     }
     status_read(&status);

@@ -48,9 +48,9 @@ static int folder_lock(const char *dir) {
     pid_t holder;
     int lock = kw_cli_local_lock(dir, &holder);
     if (lock == KW_ELIMIT) {
-        kw_report_error("another keyway-cli (pid %d) is at work in %s", (int)holder, dir);
+        kw_report_error("Another keyway-cli process (PID %d) is using %s. Wait for it to finish.", (int)holder, dir);
     } else if (lock < 0) {
-        kw_report_error("cannot write in %s: %s", dir, strerror(errno));
+        kw_report_error("Cannot write to %s: %s.", dir, strerror(errno));
     }
     return lock;
 }
@@ -91,7 +91,7 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
         (void)printf("Running in %s: %u of %u nodes started (%s), ", state->dir, started->nodes, state->node_count,
                      base != NULL ? base + 1 : state->server);
         if (state->meta_count > 0) (void)printf("%u of %u metadata nodes, ", started->metas, state->meta_count);
-        (void)printf("proxy %s.\n", started->proxy ? "started" : "kept");
+        (void)printf("proxy %s.\n", started->proxy ? "started" : "already running");
     }
     (void)printf("\n  proxy     127.0.0.1:%u", (unsigned)state->proxy_port);
     if (state->cluster_port != 0) (void)printf("; for cluster clients 127.0.0.1:%u", (unsigned)state->cluster_port);
@@ -117,10 +117,11 @@ static int parts_start(struct kw_cli_local_state *state, struct started *started
 
 /* The cluster is of use without it, so a failure is only told. */
 static void library_load(const struct kw_cli_local_state *state) {
-    char why[512] = "no connection to the proxy";
+    char why[512] = "cannot connect to the proxy";
     redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
     if (proxy == NULL || !kw_cli_library_load(proxy, why, sizeof(why)))
-        kw_report_error("the library of functions is not loaded: %s", why);
+        kw_report_error("Warning: Cannot load the function library, so the built-in functions are unavailable: %s",
+                        why);
     if (proxy != NULL) redisFree(proxy);
 }
 
@@ -130,7 +131,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     uint64_t since_ms = 0; /* a proxy that ran before has registered at any time */
     struct started started = {.proxy = !kw_process_alive(&state->proxy)};
     if (started.proxy && !kw_port_free(state->proxy_port)) {
-        kw_report_error("port %u is in use by another process; choose another with --port",
+        kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                         (unsigned)state->proxy_port);
         return KW_ELIMIT;
     }
@@ -150,7 +151,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
 int kw_cli_local_up(const struct kw_cli_local_options *options) {
     struct kw_cli_local_state state = {0};
     if (dir_make(options->dir) != 0 || realpath(options->dir, state.dir) == NULL) {
-        kw_report_error("cannot make the folder %s: %s", options->dir, strerror(errno));
+        kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
         return KW_EXIT_FAILED;
     }
     int lock = folder_lock(state.dir);

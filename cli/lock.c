@@ -116,16 +116,16 @@ static int list(struct kw_cli_meta_link *link, const struct options *options) {
 
 /* ---- info ---- */
 
-static const char *const info_titles[] = {"OWNER", ">TOKEN", ">LEASE", ">TIMES", ">SESSION"};
+static const char *const info_titles[] = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"};
 
 /* Milliseconds as people read them; "-" for none. */
 static void cell_ms(struct kw_cli_grid *grid, long long ms) {
     if (ms <= 0)
         kw_cli_grid_text(grid, "");
     else if (ms < 10000)
-        kw_cli_grid_format(grid, "%lld ms", ms);
+        kw_cli_grid_format(grid, "%lldms", ms);
     else
-        kw_cli_grid_format(grid, "%lld s", ms / 1000);
+        kw_cli_grid_format(grid, "%llds", ms / 1000);
 }
 
 static void info_rows(struct kw_cli_grid *grid, const redisReply *claims) {
@@ -154,8 +154,9 @@ static void info_print(const redisReply *lock, struct kw_str *out) {
     kw_cli_grid_init(&grid, info_titles, KW_ARRAY_LEN(info_titles));
     info_rows(&grid, kw_cli_map_get(lock, "held_by"));
     info_rows(&grid, kw_cli_map_get(lock, "queue"));
-    kw_str_printf(out, "%s; held by %lld, %lld waiting\n\n", kw_cli_map_text(lock, "kind"),
-                  kw_cli_map_int(lock, "holders", 0), kw_cli_map_int(lock, "waiters", 0));
+    long long holders = kw_cli_map_int(lock, "holders", 0);
+    kw_str_printf(out, "%s: %lld holder%s, %lld waiting\n\n", kw_cli_map_text(lock, "kind"), holders,
+                  KW_CLI_PLURAL(holders), kw_cli_map_int(lock, "waiters", 0));
     kw_cli_grid_print(&grid, columns, out);
     kw_cli_grid_deinit(&grid);
 }
@@ -180,7 +181,7 @@ static int info(struct kw_cli_meta_link *link, const struct options *options) {
     else if (options->json)
         info_json(lock, &out);
     else if (lock->type == REDIS_REPLY_NIL)
-        kw_str_append_text(&out, "free; nobody waits\n");
+        kw_str_append_text(&out, "The lock is free and has no waiters.\n");
     else
         info_print(lock, &out);
     (void)fputs(out.data, stdout);
@@ -197,9 +198,9 @@ static bool take_from(struct kw_cli_meta_link *link, const char *name, const cha
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
     redisReply *reply = ask(link, words, lens, KW_ARRAY_LEN(words));
     if (reply == NULL) return false;
-    (void)printf("%s: released, it was held or waited for by ", name);
+    (void)printf("Released lock '%s' for owner '", name);
     (void)fwrite(owner, 1, owner_len, stdout);
-    (void)fputs("\n", stdout);
+    (void)fputs("'.\n", stdout);
     freeReplyObject(reply);
     return true;
 }
@@ -231,7 +232,8 @@ static int release(struct kw_cli_meta_link *link, const struct options *options)
     freeReplyObject(lock);
     if (count < 0) return kw_cli_meta_failed(link, &options->target, "lock release");
     if (count > 0) return KW_EXIT_OK;
-    kw_report_error(options->owner != NULL ? "%s is neither held nor waited for by %s" : "%s is not held by anybody",
+    kw_report_error(options->owner != NULL ? "Lock '%s' has no holder or waiter with owner '%s'."
+                                           : "Lock '%s' is not held.",
                     options->name, options->owner);
     return KW_EXIT_FAILED;
 }
@@ -267,7 +269,7 @@ static int watch(struct kw_cli_meta_link *link, const struct options *options) {
         redisReply *lock = ask_info(link, options->name);
         line.len = 0;
         if (lock == NULL)
-            kw_str_printf(&line, "not known: %s", kw_cli_meta_link_error(link));
+            kw_str_printf(&line, "unknown: %s", kw_cli_meta_link_error(link));
         else
             state_line(lock, &line);
         if (lock != NULL) freeReplyObject(lock);
@@ -339,7 +341,8 @@ static int parse(struct options *options, const struct action *action, int argc,
     }
     *leave = words != (action->named ? 1 : 0);
     if (*leave)
-        kw_report_error("it is `keyway-cli lock %s%s%s`", action->name, action->named ? " " : "", action->words);
+        kw_report_error("Wrong number of arguments. Usage: `keyway-cli lock %s%s%s`.", action->name,
+                        action->named ? " " : "", action->words);
     return *leave ? KW_EXIT_USAGE : KW_EXIT_OK;
 }
 

@@ -67,7 +67,8 @@ static bool option_take(struct kw_cli_meta_options *options, int id, const char 
 }
 
 static int words_wrong(const struct action *action) {
-    kw_report_error("it is `keyway-cli meta %s%s%s`", action->name, action->words[0] != '\0' ? " " : "", action->words);
+    kw_report_error("Wrong number of arguments. Usage: `keyway-cli meta %s%s%s`.", action->name,
+                    action->words[0] != '\0' ? " " : "", action->words);
     return KW_EXIT_USAGE;
 }
 
@@ -112,13 +113,21 @@ void kw_cli_meta_close(struct kw_cli_meta_link *link, struct kw_cli_meta_target 
 int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, const char *what) {
     const char *error = kw_cli_meta_link_error(link);
     switch (kw_cli_meta_link_code(link)) {
-    case KW_EUNREACHABLE: kw_report_error("%s: no metadata node answers (%s): %s", what, target->origin, error); break;
+    case KW_EUNREACHABLE:
+        kw_report_error("Command '%s' failed: cannot reach any metadata node (%s). Last error: %s", what,
+                        target->origin, error);
+        break;
     case KW_EINDOUBT:
-        kw_report_error("%s: the answer was lost, so it may have been done or not: look with `keyway-cli status` (%s)",
+        kw_report_error("Command '%s' may or may not have taken effect, because its response was lost. Run `keyway-cli "
+                        "status` to check. Last error: %s",
                         what, error);
         break;
-    case KW_ENOTLEADER: kw_report_error("%s: the metadata service has no leader now (%s)", what, error); break;
-    default: kw_report_error("%s: %s", what, error); break;
+    case KW_ENOTLEADER:
+        kw_report_error("Command '%s' failed: the metadata service has no leader. Check that a majority of the "
+                        "metadata nodes are running. Last error: %s",
+                        what, error);
+        break;
+    default: kw_report_error("Command '%s' failed: %s", what, error); break;
     }
     return KW_EXIT_FAILED;
 }

@@ -79,7 +79,7 @@ static int file_replace(const char *path, const char *bytes, size_t len, bool fo
 }
 
 static int exists_refuse(const char *path) {
-    kw_report_error("%s is there already: name another file, or overwrite it with --force", path);
+    kw_report_error("File '%s' already exists. Choose another name, or pass --force to overwrite it.", path);
     return KW_EXIT_FAILED;
 }
 
@@ -94,15 +94,16 @@ int kw_cli_meta_backup(struct kw_cli_meta_link *link, const struct kw_cli_meta_o
     if (image == NULL) return kw_cli_meta_failed(link, &options->target, "meta backup");
     int code = KW_EXIT_FAILED;
     if (image->type != REDIS_REPLY_STRING || image->len == 0) {
-        kw_report_error("meta backup: %s answered something that is no backup", kw_cli_meta_link_node(link));
+        kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.",
+                        kw_cli_meta_link_node(link));
     } else if (file_replace(path, image->str, image->len, options->force) == 0) {
-        (void)printf("%s: %zu bytes, everything up to index %lld (of %s)\n", path, (size_t)image->len, index,
-                     kw_cli_meta_link_node(link));
+        (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path,
+                     (size_t)image->len, index, kw_cli_meta_link_node(link));
         code = KW_EXIT_OK;
     } else if (errno == EEXIST) {
         code = exists_refuse(path);
     } else {
-        kw_report_error("cannot write %s: %s", path, strerror(errno));
+        kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
     }
     freeReplyObject(image);
     return code;
@@ -113,21 +114,21 @@ static char *file_read(const char *path, size_t *len) {
     struct stat info;
     FILE *file = fopen(path, "re");
     if (file == NULL || fstat(fileno(file), &info) != 0) {
-        kw_report_error("cannot read %s: %s", path, strerror(errno));
+        kw_report_error("Cannot read '%s': %s.", path, strerror(errno));
         if (file != NULL) (void)fclose(file);
         return NULL;
     }
     char *bytes = NULL;
     if (!S_ISREG(info.st_mode) || info.st_size == 0 || info.st_size > FILE_MAX_BYTES) {
-        kw_report_error("%s is no backup: %s", path,
-                        !S_ISREG(info.st_mode) ? "not a file"
+        kw_report_error("'%s' is not a valid backup: %s.", path,
+                        !S_ISREG(info.st_mode) ? "it is not a regular file"
                         : info.st_size == 0    ? "it is empty"
                                                : "it is too large");
     } else {
         *len = (size_t)info.st_size;
         bytes = kw_malloc_try(*len);
         if (bytes == NULL || fread(bytes, 1, *len, file) != *len) {
-            kw_report_error("cannot read %s: %s", path, bytes == NULL ? "out of memory" : "it ended early");
+            kw_report_error("Cannot read '%s': %s.", path, bytes == NULL ? "out of memory" : "unexpected end of file");
             kw_free(bytes);
             bytes = NULL;
         }
@@ -152,17 +153,18 @@ static void tables_print(struct kw_cli_meta_link *link) {
 }
 
 static int result_print(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options, size_t len) {
-    (void)printf("Restored %zu bytes of %s.\n", len, options->words[0]);
+    (void)printf("Restored %zu bytes from %s.\n", len, options->words[0]);
     redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
         (void)fflush(stdout);
-        kw_report_error("what it holds cannot be shown: %s", kw_cli_meta_link_error(link));
+        kw_report_error("The restore succeeded, but the summary is unavailable: %s", kw_cli_meta_link_error(link));
         return KW_EXIT_OK;
     }
     (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_cli_map_text(status, "cluster"),
                  kw_cli_map_int(status, "recovery_epoch", 0), kw_cli_map_int(status, "applied_index", 0));
-    (void)printf("  %lld shards, %lld nodes, %lld slots, map %lld\n", kw_cli_map_int(status, "shards", 0),
-                 kw_cli_map_int(status, "nodes", 0), kw_cli_map_int(status, "slots", 0),
+    long long shards = kw_cli_map_int(status, "shards", 0), nodes = kw_cli_map_int(status, "nodes", 0);
+    (void)printf("  %lld shard%s, %lld node%s, %lld slots, slot map version %lld\n", shards, KW_CLI_PLURAL(shards),
+                 nodes, KW_CLI_PLURAL(nodes), kw_cli_map_int(status, "slots", 0),
                  kw_cli_map_int(status, "map_version", 0));
     freeReplyObject(status);
     tables_print(link);

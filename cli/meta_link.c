@@ -109,8 +109,10 @@ static bool connect_next(struct kw_cli_meta_link *link) {
                                         sizeof(error));
     if (link->context != NULL) return true;
     bool refused = strncmp(error, "WRONGPASS", 9) == 0;
-    char text[sizeof(link->node) + sizeof(error) + 32];
-    (void)snprintf(text, sizeof(text), refused ? "%s does not take the secret" : "%s: %s", link->node, error);
+    char text[sizeof(link->node) + sizeof(error) + 96];
+    (void)snprintf(text, sizeof(text),
+                   refused ? "%s rejected the secret. Check KEYWAY_SECRET or --secret-file." : "%s: %s", link->node,
+                   error);
     fail(link, refused ? KW_EINVALID : KW_EUNREACHABLE, text);
     return false;
 }
@@ -144,8 +146,8 @@ static enum verdict error_judge(struct kw_cli_meta_link *link, const char *text)
         if (row->code == KW_EINVALID)
             fail(link, row->code,
                  link->target->secret[0] == '\0'
-                     ? "it wants a secret: give --secret-file, or KEYWAY_SECRET in the environment"
-                     : "it does not take the secret");
+                     ? "the metadata service requires a secret. Set KEYWAY_SECRET or pass --secret-file."
+                     : "the metadata service rejected the secret. Check KEYWAY_SECRET or --secret-file.");
         else
             fail(link, row->code, text);
         if (row->verdict == GO_ON && text[len] == ' ') hint_take(link, text + len + 1);
@@ -168,7 +170,7 @@ static enum verdict attempt(struct kw_cli_meta_link *link, bool once, uint64_t d
     if (*reply == NULL) {
         char text[sizeof(link->error)];
         bool late = kw_clock_ms() - now >= left_ms;
-        (void)snprintf(text, sizeof(text), "%s: %s", link->node, late ? "no answer in time" : link->context->errstr);
+        (void)snprintf(text, sizeof(text), "%s: %s", link->node, late ? "timed out" : link->context->errstr);
         fail(link, KW_EUNREACHABLE, text);
         return UNSURE;
     }

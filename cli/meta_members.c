@@ -35,12 +35,13 @@ static bool address_check(const char *text) {
     const char *second = first != NULL ? strchr(first + 1, ':') : NULL;
     size_t len = second != NULL ? (size_t)(second - text) : strlen(text);
     if (len >= sizeof(host_port) || strpbrk(text, ", \t\n") != NULL || first == NULL) {
-        kw_report_error("'%s' is no address: it is HOST:PORT or HOST:PORT:RAFTPORT, an IPv6 host in brackets", text);
+        kw_report_error("Invalid address '%s'. Use HOST:PORT or HOST:PORT:RAFTPORT, and put an IPv6 host in brackets.",
+                        text);
         return false;
     }
     (void)snprintf(host_port, sizeof(host_port), "%.*s", (int)len, text);
     if (kw_seeds_parse(NULL, host_port, why, sizeof(why)) < 0) {
-        kw_report_error("'%s' is no address: %s", text, why);
+        kw_report_error("Invalid address '%s': %s", text, why);
         return false;
     }
     return second == NULL || kw_cli_args_number("RAFTPORT", second + 1, 1, UINT16_MAX, &port);
@@ -60,7 +61,8 @@ int kw_cli_meta_list(struct kw_cli_meta_link *link, const struct kw_cli_meta_opt
         kw_str_append_text(&out, "\n");
     } else {
         kw_cli_status_members_print(&status, columns, &out);
-        if (kw_cli_map_int(status.status, "leader", 0) == 0) kw_str_append_text(&out, "\nThere is no leader now.\n");
+        if (kw_cli_map_int(status.status, "leader", 0) == 0)
+            kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
     }
     (void)fputs(out.data, stdout);
     kw_str_deinit(&out);
@@ -81,7 +83,7 @@ int kw_cli_meta_add(struct kw_cli_meta_link *link, const struct kw_cli_meta_opti
     if (!id_parse(options->words[0], id) || !address_check(options->words[1])) return KW_EXIT_USAGE;
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_ONCE, "META", "ADD", id, options->words[1], NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, &options->target, "meta add");
-    (void)printf("Metadata node %s (%s) is a voter now.\n\n", id, options->words[1]);
+    (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, options->words[1]);
     return done(link, options, reply);
 }
 
@@ -90,7 +92,7 @@ int kw_cli_meta_remove(struct kw_cli_meta_link *link, const struct kw_cli_meta_o
     if (!id_parse(options->words[0], id)) return KW_EXIT_USAGE;
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, &options->target, "meta remove");
-    (void)printf("Metadata node %s is out; its process can be ended, and its id is spent.\n\n", id);
+    (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
     return done(link, options, reply);
 }
 
@@ -102,8 +104,8 @@ int kw_cli_meta_transfer(struct kw_cli_meta_link *link, const struct kw_cli_meta
         kw_cli_meta_ask(link, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, &options->target, "meta transfer");
     if (named)
-        (void)printf("Metadata node %s leads now.\n\n", id);
+        (void)printf("Metadata node %s is now the leader.\n\n", id);
     else
-        (void)printf("Another metadata node leads now.\n\n");
+        (void)printf("Transferred leadership to another metadata node.\n\n");
     return done(link, options, reply);
 }

@@ -37,7 +37,7 @@ bool kw_cli_meta_target_option(struct kw_cli_meta_target *target, int id, const 
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
     FILE *file = fopen(path, "re");
     if (file == NULL) {
-        kw_report_error("cannot read the secret in %s: %s", path, strerror(errno));
+        kw_report_error("Cannot read the secret file '%s': %s.", path, strerror(errno));
         return KW_EIO;
     }
     size_t len = fread(secret, 1, KW_CLI_SECRET_MAX - 1, file);
@@ -46,7 +46,7 @@ int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
     secret[len] = '\0';
     secret[strcspn(secret, "\r\n")] = '\0';
     if (!failed && secret[0] != '\0') return 0;
-    kw_report_error("%s holds no secret: its first line is what counts", path);
+    kw_report_error("The secret file '%s' has no secret on its first line.", path);
     return KW_EINVALID;
 }
 
@@ -54,7 +54,7 @@ static int addresses_take(struct kw_cli_meta_target *target, const char *text) {
     char why[256];
     int count = kw_seeds_parse(&target->nodes, text, why, sizeof(why));
     if (count < 0) {
-        kw_report_error("--meta %s: %s", text, why);
+        kw_report_error("Invalid --meta value '%s': %s", text, why);
         return KW_EINVALID;
     }
     target->node_count = (unsigned)count;
@@ -90,7 +90,7 @@ static bool local_find(struct kw_cli_local_state *state, const char *dir) {
 int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
     const char *said = getenv("KEYWAY_SECRET");
     if (target->meta != NULL && target->dir != NULL) {
-        kw_report_error("--meta and --dir both say which nodes: give one of them");
+        kw_report_error("Pass either --meta or --dir, not both.");
         return KW_EINVALID;
     }
     if (target->secret_file != NULL) {
@@ -100,7 +100,7 @@ int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
         (void)snprintf(target->secret, sizeof(target->secret), "%s", said);
     }
     if (target->meta != NULL) {
-        (void)snprintf(target->origin, sizeof(target->origin), "--meta");
+        (void)snprintf(target->origin, sizeof(target->origin), "from --meta");
         return addresses_take(target, target->meta);
     }
     struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
@@ -108,10 +108,10 @@ int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
     if (local_find(state, target->dir)) {
         rc = local_take(target, state);
     } else if (target->dir != NULL) {
-        kw_report_error("there is no local cluster with metadata nodes in %s", target->dir);
+        kw_report_error("There is no local cluster with metadata nodes in %s.", target->dir);
         rc = KW_EUNKNOWN;
     } else {
-        (void)snprintf(target->origin, sizeof(target->origin), "the default; name others with --meta");
+        (void)snprintf(target->origin, sizeof(target->origin), "using the default address; pass --meta to change it");
         rc = addresses_take(target, DEFAULT_ADDRESS);
     }
     kw_free(state);

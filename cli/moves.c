@@ -87,10 +87,10 @@ static void plan_print_json(const redisReply *plan) {
 static bool plan_is_accepted(const struct kw_cli_moves_order *order) {
     char answer[16];
     if (order->yes || order->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
-    (void)fputs("Move these slots? [y/N] ", stdout);
+    (void)fputs("Migrate these slots? [y/N] ", stdout);
     (void)fflush(stdout);
     if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
-    kw_report_error("no slot has moved");
+    kw_report_error("Canceled. No slots were migrated.");
     return false;
 }
 
@@ -131,15 +131,15 @@ static void bar_print(unsigned long long done, unsigned long long total) {
 
 void kw_cli_moves_describe(struct kw_str *out, const char *text) {
     const char *waits = strstr(text, " waits=");
-    kw_str_printf(out, "%llu of %llu slots, %llu keys", slots_of(text), kw_cli_moves_number(text, "total"),
-                  keys_of(text));
+    kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), kw_cli_moves_number(text, "total"),
+                  keys_of(text), KW_CLI_PLURAL(keys_of(text)));
     if (strstr(text, " paused=yes") != NULL)
-        kw_str_append_text(out, "; paused, `keyway-cli ops resume` goes on");
+        kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
     else if (strstr(text, " cancelled=yes") != NULL)
-        kw_str_append_text(out, "; cancelled, slots that are half moved are finished");
+        kw_str_append_text(out, "; canceled, finishing partially migrated slots");
     unsigned long long pace = kw_cli_moves_number(text, "pace");
-    if (pace > 0) kw_str_printf(out, "; slowed to %llu %% for the clients' sake", pace);
-    if (waits != NULL) kw_str_printf(out, "; it waits: %s", waits + strlen(" waits="));
+    if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
+    if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
 }
 
 static void progress_print(const struct progress *progress, const char *text) {
@@ -149,9 +149,10 @@ static void progress_print(const struct progress *progress, const char *text) {
     kw_cli_moves_describe(&out, text);
     (void)fputs(out.data, stdout);
     kw_str_deinit(&out);
-    if (keys > progress->keys && took_ms > 0) (void)printf("; %llu a second", (keys - progress->keys) * 1000 / took_ms);
+    if (keys > progress->keys && took_ms > 0)
+        (void)printf("; %llu keys per second", (keys - progress->keys) * 1000 / took_ms);
     if (done > progress->slots && total > done)
-        (void)printf(", about %llu s left", took_ms * (total - done) / (done - progress->slots) / 1000 + 1);
+        (void)printf(", about %llus left", took_ms * (total - done) / (done - progress->slots) / 1000 + 1);
 }
 
 /* On a terminal one line that changes, otherwise a line every few seconds. */
@@ -193,13 +194,13 @@ static int outcome(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
     if (json) {
         outcome_print_json(text, why);
     } else if (text[0] == '\0') {
-        (void)printf("Nothing is moving.\n");
+        (void)printf("No slot migration is running.\n");
     } else {
-        (void)printf("%llu of %llu slots have moved, with %llu keys.\n", kw_cli_moves_number(text, "moved"),
-                     kw_cli_moves_number(text, "total"), kw_cli_moves_number(text, "keys"));
+        (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", kw_cli_moves_number(text, "moved"),
+                     kw_cli_moves_number(text, "total"), kw_cli_moves_number(text, "keys"),
+                     KW_CLI_PLURAL(kw_cli_moves_number(text, "keys")));
         if (left > 0)
-            kw_report_error("%llu %s: %s", left, left == 1 ? "slot stays where it was" : "slots stay where they were",
-                            why);
+            kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
     }
     freeReplyObject(reply);
     return left > 0 ? KW_EXIT_FAILED : KW_EXIT_OK;
@@ -224,7 +225,7 @@ static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
     }
     kw_cli_screen_unwatch();
     if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs(runs ? "\n" : "\r\033[K", stdout);
-    if (runs && !json) (void)printf("The slots go on moving; `keyway-cli ops watch` looks on again.\n");
+    if (runs && !json) (void)printf("The slot migration is still running. Run `keyway-cli ops watch` to follow it.\n");
     return runs ? KW_EXIT_LEFT : KW_EXIT_OK;
 }
 
@@ -240,14 +241,14 @@ int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_
     bool runs = text[0] != '\0';
     freeReplyObject(reply);
     if (!runs) return KW_EXIT_OK;
-    kw_report_progress("Slots are moving already. First that:");
+    kw_report_progress("A slot migration is already running. Waiting for it to finish.");
     return look_on(link, target, json);
 }
 
 /* ---- all together */
 
 int kw_cli_moves_none(const struct kw_cli_moves_order *order) {
-    (void)fputs(!order->json     ? "Nothing has to move.\n"
+    (void)fputs(!order->json     ? "No slots need to be migrated.\n"
                 : order->dry_run ? "[]\n"
                                  : "{\"total\": 0, \"moved\": 0, \"left\": 0, \"keys\": 0, \"why\": \"\"}\n",
                 stdout);
@@ -270,8 +271,8 @@ int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_moves_or
     if (begun == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
     freeReplyObject(begun);
     if (!order->json)
-        (void)printf(
-            "The slots move. Ctrl-C does not stop that; `keyway-cli ops watch` looks on, `ops cancel` ends it.\n");
+        (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
+                     "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
     (void)fflush(stdout);
     return order->no_watch ? KW_EXIT_OK : kw_cli_moves_watch(link, order->target, order->json);
 }

@@ -83,7 +83,7 @@ static int parse(struct kw_cli_node_options *options, const struct action *actio
         }
     }
     if (words != 1 || (action->mask == ON_ADD && options->replica_of == NULL)) {
-        kw_report_error("it is `keyway-cli node %s %s`", action->name, action->form);
+        kw_report_error("Missing or unexpected arguments. Usage: `keyway-cli node %s %s`.", action->name, action->form);
         return KW_EXIT_USAGE;
     }
     if (!kw_cli_login_complete(&options->login)) return KW_EXIT_USAGE;
@@ -96,7 +96,7 @@ bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *wha
         kw_process_pause_ms(KW_CLI_NODE_POLL_MS);
         return true;
     }
-    kw_report_error("%s: the time is over while %s. Run the same command again: it goes on from there", address, what);
+    kw_report_error("Timed out waiting for node %s %s. Run the same command again to continue.", address, what);
     return false;
 }
 
@@ -120,6 +120,6 @@ int kw_cli_command_node(int argc, char **argv) {
     for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
         if (strcmp(argv[1], actions[i].name) == 0) return run(&actions[i], argc - 1, argv + 1);
     }
-    kw_report_error("there is no `node %s`; it is `node add` or `node remove`", argv[1]);
+    kw_report_error("Unknown subcommand 'node %s'. Use add or remove.", argv[1]);
     return KW_EXIT_USAGE;
 }

@@ -53,8 +53,8 @@ static bool version_check(const struct addition *add, const char *info, const ch
     static const char *const fields[] = {"redis_version", "valkey_version"};
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
         if (version_of(info, fields[i]) >= version_of(primary_info, fields[i])) continue;
-        kw_report_error("%s is of an older version than its primary would be (%s), and could not read its data: take "
-                        "the same version, or a newer one",
+        kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be unable "
+                        "to replicate. Install the same version or a newer one.",
                         add->fresh.name, fields[i]);
         return false;
     }
@@ -65,8 +65,8 @@ static bool version_check(const struct addition *add, const char *info, const ch
 static redisReply *setting_get(const struct addition *add, const char *name) {
     redisReply *reply = kw_cli_link_command(add->fresh.link, "CONFIG GET %s", name);
     if (kw_cli_list_len(reply) == 2) return reply;
-    kw_report_error("%s: CONFIG GET %s: %s", add->fresh.name, name,
-                    reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+    kw_report_error("Node %s did not return its '%s' setting: %s", add->fresh.name, name,
+                    reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
     if (reply != NULL) freeReplyObject(reply);
     return NULL;
 }
@@ -84,8 +84,9 @@ static bool password_check(const struct addition *add, const struct kw_seed *pri
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
     if (link != NULL) redisFree(link);
     if (!good)
-        kw_report_error("%s could not log in at its primary %s (%s): set `masterauth` there", add->fresh.name,
-                        primary_address(add), error);
+        kw_report_error(
+            "Node %s would be unable to authenticate to its primary %s (%s). Set 'masterauth' on the new node.",
+            add->fresh.name, primary_address(add), error);
 out:
     if (user != NULL) freeReplyObject(user);
     if (password != NULL) freeReplyObject(password);
@@ -98,13 +99,15 @@ static bool is_loopback(const char *host) {
 
 static bool place_check(const struct addition *add, const struct kw_seed *primary) {
     if (is_loopback(add->fresh.host) && !is_loopback(primary->host)) {
-        kw_report_error("%s is an address that the other nodes cannot reach: name the one in their network",
-                        add->fresh.name);
+        kw_report_error(
+            "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
+            add->fresh.name);
         return false;
     }
     if (!is_loopback(primary->host) && strcmp(add->fresh.host, primary->host) == 0)
-        kw_report_error("warning: %s runs on the machine of its primary %s: when that dies, both are gone",
-                        add->fresh.name, primary_address(add));
+        kw_report_error(
+            "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
+            add->fresh.name, primary_address(add));
     return true;
 }
 
@@ -128,17 +131,19 @@ static bool role_check(struct addition *add, const struct kw_topology *view, uns
     const struct kw_topo_node *node = &view->nodes[self];
     const char *name = add->fresh.name;
     if (add->primary == NULL && !node->primary) {
-        kw_report_error("%s is a replica: `keyway-cli node remove %s` first", name, name);
+        kw_report_error("Node %s is already a replica. Run `keyway-cli node remove %s` first.", name, name);
     } else if (strcmp(node->id, kw_cli_map_text(add->primary, "id")) == 0) {
-        kw_report_error("%s is the primary of that shard itself: name another, new node", name);
+        kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
     } else if (view->node_count > 1 && !kw_cli_cluster_is_seen(&add->cluster, view, self)) {
-        kw_report_error("%s belongs to another cluster: `CLUSTER RESET HARD` takes it out, and a replica's keys away",
+        kw_report_error("Node %s belongs to another cluster. To remove it from that cluster, run `CLUSTER RESET HARD` "
+                        "on it. On a replica, this also deletes all keys.",
                         name);
     } else if (node->slot_count > 0 && add->primary != NULL) {
-        kw_report_error("%s owns %u slots: it is a shard of its own, not a new node", name, node->slot_count);
+        kw_report_error("Node %s already owns %u slot%s. Pass the address of a new, empty node.", name,
+                        node->slot_count, KW_CLI_PLURAL(node->slot_count));
     } else if (!node->primary && node->primary_index >= 0 &&
                strcmp(view->nodes[node->primary_index].id, kw_cli_map_text(add->primary, "id")) != 0) {
-        kw_report_error("%s is a replica of %s: `keyway-cli node remove %s` first", name,
+        kw_report_error("Node %s is already a replica of %s. Run `keyway-cli node remove %s` first.", name,
                         view->nodes[node->primary_index].addr, name);
     } else {
         add->is_there = !node->primary || node->slot_count > 0;
@@ -168,7 +173,9 @@ static bool fresh_check(struct addition *add) {
     redisReply *info = kw_cli_redis_node_text(&add->fresh, "INFO");
     if (info == NULL) return false;
     if (strstr(info->str, "\ndb0:") != NULL) {
-        kw_report_error("%s holds keys, and a new node must have none: FLUSHALL there if they may go", add->fresh.name);
+        kw_report_error(
+            "Node %s contains keys, but new nodes must be empty. If you do not need its data, run `FLUSHALL` on it.",
+            add->fresh.name);
         good = false;
     }
     good = good && (add->primary == NULL || pair_check(add, info->str));
@@ -189,10 +196,10 @@ static bool introduce(const struct addition *add, const struct kw_cli_redis_node
         if (done) return true;
         if (!kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", add->fresh.host,
                                   add->fresh.port, add->bus_port)) {
-            kw_report_error("%s: CLUSTER MEET: %s", node->name, error);
+            kw_report_error("CLUSTER MEET failed on node %s: %s", node->name, error);
             return false;
         }
-        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "the nodes of the cluster meet it")) return false;
+        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "to join the cluster")) return false;
     }
 }
 
@@ -220,10 +227,10 @@ static bool follow(const struct addition *add) {
     while (!kw_cli_link_succeeds(add->fresh.link, error, sizeof(error), "CLUSTER REPLICATE %s",
                                  kw_cli_map_text(add->primary, "id"))) {
         if (strstr(error, "Unknown node") == NULL) {
-            kw_report_error("%s: CLUSTER REPLICATE: %s", add->fresh.name, error);
+            kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->fresh.name, error);
             return false;
         }
-        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "it meets its primary")) return false;
+        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "to discover its primary")) return false;
     }
     return true;
 }
@@ -242,10 +249,12 @@ static bool copy(const struct addition *add) {
         freeReplyObject(info);
         if (done) return true;
         if (kw_clock_ms() - said_ms >= SAY_MS) {
-            kw_report_progress("%s copies %s: %lld MB so far", add->fresh.name, primary_address(add), bytes / MEGABYTE);
+            kw_report_progress("Node %s is synchronizing with %s: %lld MB received.", add->fresh.name,
+                               primary_address(add), bytes / MEGABYTE);
             said_ms = kw_clock_ms();
         }
-        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "it copies the data; its log says how it goes"))
+        if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name,
+                              "to synchronize with its primary (its log shows the progress)"))
             return false;
     }
 }
@@ -283,8 +292,7 @@ static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
         if (!kw_cli_cluster_read(&now, link, &add->options->target, "node add")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
         seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
-        if (!seen && !kw_cli_node_wait(add->deadline_ms, add->fresh.name, "the metadata service takes note of it"))
-            break;
+        if (!seen && !kw_cli_node_wait(add->deadline_ms, add->fresh.name, "to appear in the metadata service")) break;
     }
     kw_cli_cluster_deinit(&now);
     return seen;
@@ -295,15 +303,15 @@ static bool work_alone(struct addition *add, struct kw_cli_meta_link *link) {
     if (!fresh_check(add) || !join(add)) return false;
     open_early(add);
     if (!be_seen(add, link)) return false;
-    kw_report_progress("%s belongs to the cluster now.", add->fresh.name);
+    kw_report_progress("Node %s joined the cluster.", add->fresh.name);
     return true;
 }
 
 static bool work(struct addition *add, struct kw_cli_meta_link *link) {
     if (!fresh_check(add)) return false;
-    kw_report_progress("%s joins the cluster and copies %s ...", add->fresh.name, primary_address(add));
+    kw_report_progress("Adding node %s as a replica of %s...", add->fresh.name, primary_address(add));
     if (!join(add) || (!add->is_there && !follow(add)) || !copy(add) || !be_seen(add, link)) return false;
-    kw_report_progress("%s is a replica of %s now, and has all data.", add->fresh.name, primary_address(add));
+    kw_report_progress("Node %s is now a replica of %s and is in sync.", add->fresh.name, primary_address(add));
     return true;
 }
 

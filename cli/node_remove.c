@@ -36,23 +36,22 @@ static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node,
     long long slots = kw_cli_map_int(node, "slots", 0);
     const redisReply *primary = kw_cli_cluster_primary(cluster, node);
     if (slots > 0) {
-        kw_report_error(
-            "%s is the primary of %lld slots: make a replica of it first (`keyway-cli failover %s`), or move "
-            "its slots",
-            address, slots, address);
+        kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas with "
+                        "`keyway-cli failover %s`, or migrate its slots first.",
+                        address, slots, KW_CLI_PLURAL(slots), address);
         return false;
     }
     const redisReply *replica = kw_cli_cluster_replica_of(cluster, node);
     if (replica != NULL) {
-        kw_report_error(
-            "%s replicates %s, and cannot forget it: remove that first, or both by `keyway-cli shard remove`",
-            kw_cli_map_text(replica, "address"), address);
+        kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with `keyway-cli "
+                        "shard remove`.",
+                        kw_cli_map_text(replica, "address"), address);
         return false;
     }
     if (yes || primary == node || primary == NULL || others_count(cluster, node) > 0) return true;
-    kw_report_error("%s is the last replica of %s: without it nobody takes over when that dies. --yes removes it all "
-                    "the same",
-                    address, kw_cli_map_text(primary, "address"));
+    kw_report_error(
+        "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
+        address, kw_cli_map_text(primary, "address"));
     return false;
 }
 
@@ -83,7 +82,7 @@ static bool forget_at(const redisReply *at, const struct kw_cli_login *login, co
         return false;
     bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
                 strstr(error, "Unknown node") != NULL;
-    if (!good) kw_report_error("%s: CLUSTER FORGET: %s", node.name, error);
+    if (!good) kw_report_error("CLUSTER FORGET failed on node %s: %s", node.name, error);
     kw_cli_redis_node_close(&node);
     return good;
 }
@@ -106,7 +105,7 @@ static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
     if (view == NULL) return false;
     bool may = strcmp(view->nodes[self].id, id) == 0 || (view->node_count == 1 && view->nodes[self].slot_count == 0);
     if (!may)
-        kw_report_progress("Another node answers at %s now, %s: it is left as it is.", node->name,
+        kw_report_progress("A different node is now running at %s (ID %s). It was not reset.", node->name,
                            view->nodes[self].id);
     kw_topology_unref(view);
     return may;
@@ -126,7 +125,7 @@ static bool reset(const char *address, const char *id, const struct kw_cli_login
     if (good)
         (void)kw_cli_redis_node_release(&node);
     else
-        kw_report_error("%s: CLUSTER RESET: %s", node.name, error);
+        kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
     kw_cli_redis_node_close(&node);
     return good;
 }
@@ -142,10 +141,11 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
     if (ours && reset(options->address, NULL, &options->login)) {
-        kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", options->address);
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.",
+                           options->address);
         return KW_EXIT_OK;
     }
-    if (!ours) kw_report_error("%s is no node of the cluster: there is nothing to remove", options->address);
+    if (!ours) kw_report_error("Cannot remove node %s: it is not part of the cluster.", options->address);
     return KW_EXIT_FAILED;
 }
 
@@ -178,7 +178,7 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
             forget_again(&now, &options->login, id);
             again_ms = kw_clock_ms() + AGAIN_MS;
         }
-        if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "the metadata service takes note")) break;
+        if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
     }
     kw_cli_cluster_deinit(&now);
     return gone;
@@ -208,13 +208,15 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied)
-        kw_report_progress("%s is out of the cluster, and empty: its process can be ended.", address);
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
     else
-        kw_report_progress(
-            "%s is out of the cluster. It did not answer: if it is started again, empty its folder first.", address);
+        kw_report_progress("Removed node %s from the cluster, but could not reset it. Empty its data directory before "
+                           "you start it again.",
+                           address);
     if (missed > 0)
-        kw_report_error(
-            "warning: %u nodes have not forgotten it. If they come back, it does, too: then remove it again", missed);
+        kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
+                        "does, remove it again.",
+                        missed, KW_CLI_PLURAL(missed));
     return KW_EXIT_OK;
 }
 

@@ -53,7 +53,7 @@ static int list(struct kw_cli_meta_link *link, const struct request *request) {
     } else if (kw_cli_list_len(ops) > 0) {
         kw_cli_grid_print(&grid, columns, &out);
     } else {
-        kw_str_append_text(&out, "Nothing is running.\n");
+        kw_str_append_text(&out, "No operations are running.\n");
     }
     (void)fputs(out.data, stdout);
     kw_str_deinit(&out);
@@ -75,7 +75,7 @@ static int change(struct kw_cli_meta_link *link, const struct request *request, 
         if (reply == NULL && strstr(kw_cli_meta_link_error(link), "version that stands") == NULL) break;
     }
     if (reply == NULL && strncmp(kw_cli_meta_link_error(link), "NOTFOUND", 8) == 0) {
-        kw_report_error("no slots are moving");
+        kw_report_error("No slot migration is running.");
         return KW_EXIT_FAILED;
     }
     if (reply == NULL) return kw_cli_meta_failed(link, &request->target, "ops");
@@ -85,15 +85,15 @@ static int change(struct kw_cli_meta_link *link, const struct request *request, 
 }
 
 static int cancel(struct kw_cli_meta_link *link, const struct request *request) {
-    return change(link, request, "CANCEL", "No more slots will move; those that are half moved are finished first.");
+    return change(link, request, "CANCEL", "Canceled the slot migration. Partially migrated slots will finish first.");
 }
 
 static int halt(struct kw_cli_meta_link *link, const struct request *request) {
-    return change(link, request, "PAUSE", "No further slots move until `keyway-cli ops resume`.");
+    return change(link, request, "PAUSE", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
 }
 
 static int go_on(struct kw_cli_meta_link *link, const struct request *request) {
-    return change(link, request, "RESUME", "The slots move again.");
+    return change(link, request, "RESUME", "Resumed the slot migration.");
 }
 
 static const struct action {
@@ -105,7 +105,7 @@ static const struct action *action_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(actions); i++) {
         if (strcmp(actions[i].name, name) == 0) return &actions[i];
     }
-    kw_report_error("there is no `ops %s`; it is `ops list`, `watch`, `pause`, `resume` or `cancel`", name);
+    kw_report_error("Unknown subcommand 'ops %s'. Use list, watch, pause, resume or cancel.", name);
     return NULL;
 }
 

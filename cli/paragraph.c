@@ -36,11 +36,11 @@ const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long
 
 const char *kw_cli_amount_time(char out[KW_CLI_AMOUNT_SIZE], double us) {
     if (us < 1000)
-        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.0f us", us);
+        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.0fus", us);
     else if (us < 1000000)
-        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, us < 10000 ? "%.1f ms" : "%.0f ms", us / 1000);
+        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, us < 10000 ? "%.1fms" : "%.0fms", us / 1000);
     else
-        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.1f s", us / 1000000);
+        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.1fs", us / 1000000);
     return out;
 }
 

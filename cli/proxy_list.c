@@ -37,7 +37,7 @@ static int ask(const struct kw_cli_proxy_list *command, const struct proxy *prox
     redisContext *link = kw_cli_link_open_proxy_at(proxy->host, (unsigned)proxy->port, proxy->password, TIMEOUT_MS,
                                                    error, sizeof(error));
     if (!link) {
-        kw_report_error("no proxy answers at %s:%u: %s", proxy->host, (unsigned)proxy->port, error);
+        kw_report_error("Cannot connect to the proxy at %s:%u: %s", proxy->host, (unsigned)proxy->port, error);
         return KW_EXIT_FAILED;
     }
     redisReply *reply = kw_cli_link_command(link, "KEYWAY %s", command->name);
@@ -50,8 +50,8 @@ static int ask(const struct kw_cli_proxy_list *command, const struct proxy *prox
     } else if (ok) {
         command->print(reply);
     } else {
-        kw_report_error("%s:%u does not tell its %s: %s", proxy->host, (unsigned)proxy->port, command->name,
-                        reply && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+        kw_report_error("The proxy at %s:%u did not return its %s: %s", proxy->host, (unsigned)proxy->port,
+                        command->name, reply && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
     }
     if (reply) freeReplyObject(reply);
     redisFree(link);
@@ -76,7 +76,7 @@ int kw_cli_proxy_list(const struct kw_cli_proxy_list *command, int argc, char **
             if (!kw_cli_args_number("--port", args.value, 1, 65535, &proxy.port)) return KW_EXIT_USAGE;
             break;
         case KW_CLI_ARGS_WORD:
-            kw_report_error("'%s' is one word too many; see `keyway-cli %s --help`", args.value, command->name);
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli %s --help`.", args.value, command->name);
             return KW_EXIT_USAGE;
         default: return KW_EXIT_USAGE;
         }

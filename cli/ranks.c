@@ -88,9 +88,9 @@ static void progress(void *ctx, unsigned long long seen) {
     if (!ranks->terminal || now_ms - ranks->told_ms < PROGRESS_MS) return;
     ranks->told_ms = now_ms;
     (void)printf("\r%llu of %llu keys", seen, ranks->keys);
-    if (took_ms > 0) (void)printf(", %llu a second", seen * 1000 / took_ms);
+    if (took_ms > 0) (void)printf(", %llu per second", seen * 1000 / took_ms);
     if (seen > 0 && seen < ranks->keys)
-        (void)printf(", about %llu s left", took_ms * (ranks->keys - seen) / seen / 1000 + 1);
+        (void)printf(", about %llus left", took_ms * (ranks->keys - seen) / seen / 1000 + 1);
     (void)fputs("\033[K", stdout);
     (void)fflush(stdout);
 }
@@ -149,7 +149,7 @@ static void ttl_cell(struct kw_cli_grid *grid, long long ttl_ms) {
     if (ttl_ms < 0)
         kw_cli_grid_text(grid, "");
     else
-        kw_cli_grid_format(grid, "%lld s", ttl_ms / 1000);
+        kw_cli_grid_format(grid, "%llds", ttl_ms / 1000);
 }
 
 static void print(const struct ranks *ranks, unsigned width, struct kw_str *out) {
@@ -176,11 +176,11 @@ static void print(const struct ranks *ranks, unsigned width, struct kw_str *out)
     if (ranks->count > 0) kw_cli_grid_print(&grid, width, out);
     kw_cli_grid_deinit(&grid);
     if (ranks->proxies > 0)
-        kw_str_printf(out, "%s in the samples of %u %s, over the last minute.\n",
-                      ranks->count > 0 ? "\nAs seen" : "No key stands out", ranks->proxies,
+        kw_str_printf(out, "%s samples from %u %s over the last minute.\n",
+                      ranks->count > 0 ? "\nBased on" : "No hot keys found in", ranks->proxies,
                       ranks->proxies == 1 ? "proxy" : "proxies");
     else
-        kw_str_printf(out, "%sLooked at %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
+        kw_str_printf(out, "%sScanned %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
 }
 
 static void json(const struct ranks *ranks, struct kw_str *out) {
@@ -219,13 +219,15 @@ static int tell(struct ranks *ranks) {
 /* `node`: one of the `count` that do not count uses. */
 static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count, bool evicts) {
     const struct kw_topo_node *at = ranks->fleet.nodes[node].at;
-    kw_report_error("%u of %u shards do not count how often keys are used: that takes an LFU policy. %s", count,
-                    ranks->fleet.shard_count,
-                    evicts ? "A node that has reached its maxmemory then evicts keys with a TTL"
-                           : "They have no maxmemory, so that nothing is evicted");
+    kw_report_error("Key access frequency is unavailable on %u of %u shards, because Redis tracks it only with an LFU "
+                    "eviction policy. %s To enable it, run:",
+                    count, ranks->fleet.shard_count,
+                    evicts ? "With that policy, a node that reaches 'maxmemory' evicts keys that have a TTL."
+                           : "These shards have no 'maxmemory' limit, so the policy will not evict any keys.");
     (void)fprintf(stderr, "      redis-cli -h %s -p %u CONFIG SET maxmemory-policy volatile-lfu%s\n", at->host,
-                  at->port, count > 1 ? "   # and at the others" : "");
-    (void)fprintf(stderr, "Look again some minutes later. Proxies need no such policy: name one with --proxy.\n");
+                  at->port, count > 1 ? "   # repeat for the other shards" : "");
+    (void)fprintf(stderr, "Then wait a few minutes and try again. Alternatively, pass --proxy to use a proxy's "
+                          "samples, which work with any policy.\n");
 }
 
 /* Leaves only those that do. */

@@ -64,7 +64,7 @@ static bool by_take(struct request *request, const char *value) {
         request->by = (enum kw_cli_cost)i;
         return true;
     }
-    kw_report_error("--by takes slots, keys, bytes or load, not '%s'", value);
+    kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
     return false;
 }
 
@@ -75,8 +75,9 @@ static bool weights_take(struct request *request, const char *value) {
         struct weight *weight = &request->weights[request->weight_count];
         if (sign == NULL || request->weight_count == WEIGHTS_MAX ||
             !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight)) {
-            kw_report_error("--weights takes shards with numbers up to 1000, such as 1=2,3=0.5, not '%.*s'", (int)len,
-                            value);
+            kw_report_error(
+                "Invalid --weights entry '%.*s'. Use SHARD=WEIGHT with weights of up to 1000, such as 1=2,3=0.5.",
+                (int)len, value);
             return false;
         }
         weight->name = kw_strndup(value, (size_t)(sign - value));
@@ -97,7 +98,8 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (id == KW_CLI_ARGS_WORD) kw_report_error("'%s' is one word too many", args.value);
+        if (id == KW_CLI_ARGS_WORD)
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli rebalance --help`.", args.value);
         bool good = id == OPT_BY        ? by_take(request, args.value)
                     : id == OPT_WEIGHTS ? weights_take(request, args.value)
                                         : kw_cli_moves_option(&request->order, id) ||
@@ -215,8 +217,8 @@ static void shares_print(const struct plan *plan, const char *what) {
         }
         kw_cli_grid_number(&grid, i + 1);
         kw_cli_grid_text(&grid, plan->addresses[i]);
-        kw_cli_grid_format(&grid, "%.1f %%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
-        kw_cli_grid_format(&grid, "%.1f %%", all > 0 ? 100.0 * (double)then / (double)all : 0.0);
+        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
+        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)then / (double)all : 0.0);
     }
     kw_cli_grid_print(&grid, 0, &out);
     (void)printf("%s\n", out.data);
@@ -229,7 +231,8 @@ static int plan_run(struct kw_cli_meta_link *link, struct request *request, cons
     struct kw_str *ranges = kw_calloc(op->leg_count + 1, sizeof(*ranges));
     int code = KW_EXIT_FAILED;
     if (op->leg_count * LEG_WORDS + 1 > KW_CLI_MOVES_WORDS_MAX) {
-        kw_report_error("the plan has too many pieces: move the slots of a few shards at a time, with `reshard`");
+        kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
+                        "between a few shards at a time.");
     } else if (op->leg_count == 0) {
         code = kw_cli_moves_none(&request->order);
     } else {

@@ -15,7 +15,7 @@
 bool kw_cli_login_complete(struct kw_cli_login *login) {
     login->password = getenv(KW_CLI_PASSWORD_ENV);
     if (login->user == NULL || login->password != NULL) return true;
-    kw_report_error("--username goes with a password: put it into " KW_CLI_PASSWORD_ENV " in the environment");
+    kw_report_error("--username requires a password. Set the " KW_CLI_PASSWORD_ENV " environment variable.");
     return false;
 }
 
@@ -28,14 +28,14 @@ static bool peer_read(struct kw_cli_redis_node *node) {
 
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed *at, const struct kw_cli_login *login,
                            unsigned timeout_ms) {
-    char error[256] = "the connection has ended";
+    char error[256] = "the connection was closed";
     (void)snprintf(node->name, sizeof(node->name), strchr(at->host, ':') != NULL ? "[%s]:%u" : "%s:%u", at->host,
                    at->port);
     node->port = at->port;
     node->link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, timeout_ms, error,
                                      sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
-    kw_report_error("%s: %s", node->name, error);
+    kw_report_error("Cannot connect to Redis node %s: %s", node->name, error);
     kw_cli_redis_node_close(node);
     return KW_EUNREACHABLE;
 }
@@ -46,7 +46,7 @@ int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *addres
     struct kw_seed *seeds = NULL;
     int count = kw_seeds_parse(&seeds, address, why, sizeof(why));
     if (count != 1) {
-        kw_report_error("'%s' is no address of a node: %s", address, count < 0 ? why : "it is one HOST:PORT");
+        kw_report_error("Invalid node address '%s': %s", address, count < 0 ? why : "expected exactly one HOST:PORT");
         if (count > 0) kw_free(seeds);
         return KW_EINVALID;
     }
@@ -63,10 +63,14 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
     redisReply *reply = kw_cli_link_command(node->link, command);
     if (reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS)) return reply;
-    const char *said = reply == NULL ? "no answer" : reply->type == REDIS_REPLY_ERROR ? reply->str : "no text";
+    const char *said = reply == NULL                      ? "no response"
+                       : reply->type == REDIS_REPLY_ERROR ? reply->str
+                                                          : "unexpected reply type";
     bool login = strncmp(said, "NOAUTH", 6) == 0;
-    kw_report_error("%s: %s: %s", node->name, command,
-                    login ? "it wants a password: " KW_CLI_PASSWORD_ENV " in the environment (and --username)" : said);
+    kw_report_error("%s failed on node %s: %s", command, node->name,
+                    login ? "the node requires a password. Set " KW_CLI_PASSWORD_ENV
+                            ", and pass --username for an ACL user."
+                          : said);
     if (reply != NULL) freeReplyObject(reply);
     return NULL;
 }
@@ -90,7 +94,7 @@ int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_red
 }
 
 int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node) {
-    kw_report_error("%s is a process of Keyway, not a Redis node: name a node of the Redis Cluster itself", node->name);
+    kw_report_error("%s is a Keyway process, not a Redis node. Pass the address of a Redis node.", node->name);
     return KW_EINVALID;
 }
 
@@ -99,7 +103,7 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     int rc = kw_cli_redis_node_kind(node, &kind);
     if (rc != 0 || kind == KW_CLI_REDIS_CLUSTERED) return rc;
     if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(node);
-    kw_report_error("%s is no node of a Redis Cluster: it was started without `cluster-enabled yes`", node->name);
+    kw_report_error("Node %s is not in cluster mode. Restart it with 'cluster-enabled yes'.", node->name);
     return KW_EINVALID;
 }
 
@@ -113,7 +117,7 @@ struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *n
     if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
     if (index < 0) {
-        kw_report_error("%s: what CLUSTER NODES answers cannot be understood: %s", node->name,
+        kw_report_error("Cannot parse the CLUSTER NODES reply from node %s: %s", node->name,
                         kw_error_text(rc != 0 ? rc : KW_EPROTOCOL));
         kw_topology_unref(topo);
         topo = NULL;
@@ -130,6 +134,8 @@ bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
     char error[256];
     bool good = kw_cli_link_succeeds(node->link, error, sizeof(error), "CONFIG SET cluster-replica-no-failover no") &&
                 kw_cli_link_succeeds(node->link, error, sizeof(error), "CONFIG SET busy-reply-threshold 5000");
-    if (!good) kw_report_error("%s: CONFIG SET: %s", node->name, error);
+    if (!good)
+        kw_report_error("Cannot restore Redis Cluster's built-in failover on node %s, because CONFIG SET failed: %s",
+                        node->name, error);
     return good;
 }

@@ -49,7 +49,7 @@ void kw_report_log_tail(const char *path) {
     for (unsigned lines = 0; from > text; from--) {
         if (from[-1] == '\n' && ++lines == TAIL_LINES) break;
     }
-    (void)fprintf(stderr, "the last lines of %s:\n", path);
+    (void)fprintf(stderr, "Last lines of %s:\n", path);
     char *save = NULL;
     for (char *line = strtok_r(from, "\n", &save); line != NULL; line = strtok_r(NULL, "\n", &save)) {
         (void)fprintf(stderr, "    %s\n", line);

@@ -14,6 +14,9 @@ enum kw_exit {
     KW_EXIT_LEFT = 130       /* Ctrl-C ended the looking on; the work goes on, as the shell says it of others */
 };
 
+/* The suffix of a regular plural: "1 key", "2 keys". */
+#define KW_CLI_PLURAL(count) ((count) == 1 ? "" : "s")
+
 /* "keyway-cli: text" and a line end. */
 void kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
 

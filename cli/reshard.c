@@ -49,12 +49,12 @@ static int parse(struct request *request, int argc, char **argv, bool *leave) {
     *leave = true;
     while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
         if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (id == KW_CLI_ARGS_WORD) kw_report_error("'%s' is one word too many", args.value);
+        if (id == KW_CLI_ARGS_WORD)
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli reshard --help`.", args.value);
         if (!option_take(request, id, args.value)) return KW_EXIT_USAGE;
     }
     if ((request->slots == NULL) == (request->only == NULL) || request->from == NULL || request->to == NULL) {
-        kw_report_error("it is `keyway-cli reshard --slots N --from NODE --to NODE`, or --only RANGES in place of "
-                        "--slots");
+        kw_report_error("`keyway-cli reshard` requires --from NODE, --to NODE, and either --slots N or --only RANGES.");
         return KW_EXIT_USAGE;
     }
     *leave = request->slots != NULL && !kw_cli_args_number("--slots", request->slots, 1, KW_SLOT_COUNT, &slots);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "cli/process.h"
+#include "cli/report.h"
 
 enum { STEP_MS = 50 };
 
@@ -53,7 +54,8 @@ static void over_draw(const char *text, unsigned rows) {
         line++;
         at += len + (at[len] == '\n');
     }
-    if (hidden > 0) (void)printf("(%u more lines: make the window higher)\033[K", hidden);
+    if (hidden > 0)
+        (void)printf("(%u more line%s; enlarge the window to see everything)\033[K", hidden, KW_CLI_PLURAL(hidden));
     (void)fputs("\033[J", stdout);
 }
 

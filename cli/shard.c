@@ -106,7 +106,8 @@ static int leave(struct kw_cli_meta_link *link, struct request *request) {
     const redisReply *primary = node != NULL ? kw_cli_cluster_primary(&cluster, node) : NULL;
     if (primary == NULL) goto out;
     if (kw_cli_map_int(primary, "slots", 0) > 0 && kw_cli_list_len(cluster.shards) < 2) {
-        kw_report_error("%s is the only shard: nobody could take its slots", kw_cli_map_text(primary, "address"));
+        kw_report_error("Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
+                        kw_cli_map_text(primary, "address"));
         goto out;
     }
     code = kw_cli_map_int(primary, "slots", 0) > 0 ? rebalance(link, &request->order, kw_cli_map_text(primary, "id"))
@@ -186,7 +187,7 @@ static int parse(struct request *request, const struct action *action, int argc,
         }
     }
     if (words != action->words) {
-        kw_report_error("it is `keyway-cli shard %s`", action->form);
+        kw_report_error("Wrong number of arguments. Usage: `keyway-cli shard %s`.", action->form);
         return KW_EXIT_USAGE;
     }
     *done = !kw_cli_login_complete(&request->node.login);
@@ -213,6 +214,6 @@ int kw_cli_command_shard(int argc, char **argv) {
     bool asked =
         argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0 || strcmp(argv[1], "help") == 0);
     if (asked) return help();
-    kw_report_error("it is `keyway-cli shard add`, `remove` or `list`; see `keyway-cli shard --help`");
+    kw_report_error("Missing or unknown subcommand. Use add, remove or list. See `keyway-cli shard --help`.");
     return KW_EXIT_USAGE;
 }

@@ -59,8 +59,8 @@ static bool batch_read(struct kw_cli_fleet *fleet, unsigned shard, const struct 
     for (unsigned i = 0; good && i < batch->count; i++)
         costs[batch->slots[i]] = (uint64_t)kw_cli_reply_int(kw_cli_list_at(reply, i), 0);
     if (!good && reply != NULL)
-        kw_report_error("%s does not count its keys: %s", node->at->addr,
-                        reply->type == REDIS_REPLY_ERROR ? reply->str : "it answers something else");
+        kw_report_error("Cannot count the keys on node %s: %s", node->at->addr,
+                        reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
     if (reply != NULL) freeReplyObject(reply);
     return good;
 }
@@ -154,7 +154,8 @@ static bool load_weigh(struct kw_cli_fleet *fleet, uint64_t *costs) {
     }
     for (unsigned i = 0; i < fleet->shard_count; i++) all += times[i];
     if (good && all * 100 < (uint64_t)fleet->shard_count * LOOK_MS * 1000 * IDLE_PERCENT) {
-        kw_report_error("the nodes have next to nothing to do now: their load says nothing about their slots");
+        kw_report_error("Cannot rebalance by load: the nodes are almost idle. Try again under typical load, or pass "
+                        "--by keys or --by bytes.");
         good = false;
     }
     kw_free(times);

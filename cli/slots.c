@@ -171,7 +171,7 @@ static void ranges_print(const struct map *map, unsigned shard, struct kw_str *o
 }
 
 static void percent_cell(struct kw_cli_grid *grid, unsigned long long part, unsigned long long whole) {
-    kw_cli_grid_format(grid, "%.1f %%", kw_cli_amount_percent(part, whole));
+    kw_cli_grid_format(grid, "%.1f%%", kw_cli_amount_percent(part, whole));
 }
 
 static void shards_print(const struct map *map, unsigned width, struct kw_str *out) {
@@ -198,8 +198,8 @@ static void shards_print(const struct map *map, unsigned width, struct kw_str *o
 }
 
 static void top_print(const struct map *map, bool time, unsigned width, struct kw_str *out) {
-    static const char *const titles[2][5] = {{">SLOT", "SHARD", ">KEYS", ">OF SHARD", "ONE OF ITS KEYS"},
-                                             {">SLOT", "SHARD", ">TIME", ">OF SHARD", "ONE OF ITS KEYS"}};
+    static const char *const titles[2][5] = {{">SLOT", "SHARD", ">KEYS", ">OF SHARD", "EXAMPLE KEY"},
+                                             {">SLOT", "SHARD", ">TIME", ">OF SHARD", "EXAMPLE KEY"}};
     char amount[KW_CLI_AMOUNT_SIZE];
     struct kw_cli_grid grid;
     kw_cli_grid_init(&grid, titles[time], KW_ARRAY_LEN(titles[time]));
@@ -217,7 +217,7 @@ static void top_print(const struct map *map, bool time, unsigned width, struct k
         kw_cli_grid_text(&grid, slot->name != NULL ? slot->name : "");
     }
     if (grid.cells > 0) kw_cli_grid_print(&grid, width, out);
-    if (grid.cells == 0) kw_str_append_text(out, "There are none.\n");
+    if (grid.cells == 0) kw_str_append_text(out, "None.\n");
     kw_cli_grid_deinit(&grid);
 }
 
@@ -230,10 +230,12 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
         bool hot = time ? slot->us * 100 >= shard->us * HOT_TIME_PERCENT && slot->us > 0
                         : slot->keys >= HOT_KEYS && slot->keys * 100 >= shard->keys * HOT_PERCENT;
         if (!hot) continue;
-        kw_str_printf(out, "Slot %u %s %.0f %% of its shard's %s: more shards do not help, other hash tags do.\n",
-                      slot->slot, time ? "takes" : "has",
-                      kw_cli_amount_percent(time ? slot->us : slot->keys, time ? shard->us : shard->keys),
-                      time ? "time" : "keys");
+        kw_str_printf(
+            out,
+            "Slot %u %s %.0f%% of its shard's %s. Adding shards does not split a slot. Use more specific hash tags.\n",
+            slot->slot, time ? "uses" : "holds",
+            kw_cli_amount_percent(time ? slot->us : slot->keys, time ? shard->us : shard->keys),
+            time ? "CPU time" : "keys");
     }
 }
 
@@ -252,7 +254,7 @@ static void used_print(const struct map *map, unsigned width, struct kw_str *out
         kw_cli_grid_number(&grid, shard_of(map, row->slot));
         kw_cli_grid_number(&grid, row->per_second);
     }
-    kw_str_append_text(out, "\nSLOTS THAT ARE USED MOST (last minute; their keys: `keyway-cli hotkeys`)\n");
+    kw_str_append_text(out, "\nBUSIEST SLOTS (last minute; run `keyway-cli hotkeys` to see the keys)\n");
     kw_cli_grid_print(&grid, width, out);
     kw_cli_grid_deinit(&grid);
 }
@@ -263,15 +265,15 @@ static void print(struct map *map, struct kw_str *out) {
     kw_cli_grid_terminal(&columns, &rows);
     shards_print(map, columns, out);
     unsigned lost = KW_SLOT_COUNT - map->fleet.topology->owned_slots;
-    if (lost > 0) kw_str_printf(out, "%u slots have no owner: see `keyway-cli doctor`\n", lost);
-    kw_str_append_text(out, "\nSLOTS WITH MOST KEYS\n");
+    if (lost > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", lost);
+    kw_str_append_text(out, "\nSLOTS WITH THE MOST KEYS\n");
     top_print(map, false, columns, out);
     skew_print(map, false, out);
     if (map->hot.count > 0) used_print(map, columns, out);
     if (!map->counts) return;
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_time);
     names_ask(map);
-    kw_str_append_text(out, "\nSLOTS THAT TAKE MOST TIME (since the node was started)\n");
+    kw_str_append_text(out, "\nSLOTS WITH THE MOST CPU TIME (since the node started)\n");
     top_print(map, true, columns, out);
     skew_print(map, true, out);
 }
@@ -321,7 +323,7 @@ static void json(const struct map *map, struct kw_str *out) {
 static int look(struct map *map) {
     struct kw_str out = {0};
     if (map->fleet.topology->standalone) {
-        kw_report_error("slots: this is one Redis without cluster mode, which has no slots");
+        kw_report_error("This Redis server is not in cluster mode, so it has no slots.");
         return KW_EXIT_FAILED;
     }
     map->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map->slots));

@@ -54,7 +54,9 @@ struct snapshot {
 static redisReply *setting_of(const struct saver *saver, const char *name) {
     redisReply *reply = kw_cli_link_command(saver->at.link, "CONFIG GET %s", name);
     if (kw_cli_list_len(reply) == 2) return reply;
-    kw_report_error("%s does not tell its setting %s", saver->at.name, name);
+    kw_report_error(
+        "Cannot take a snapshot: node %s did not return its '%s' setting. Check that CONFIG GET is allowed.",
+        saver->at.name, name);
     if (reply != NULL) freeReplyObject(reply);
     return NULL;
 }
@@ -83,7 +85,8 @@ static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, cons
         bool idle = is_idle(info->str), good = kw_cli_info_is(info->str, "rdb_last_bgsave_status", "ok");
         if (idle && !saver->saves) saver->saves = kw_cli_info_number(info->str, "rdb_saves") + 1;
         freeReplyObject(info);
-        if (idle && !good) kw_report_error("%s could not write its file; its log says why", saver->at.name);
+        if (idle && !good)
+            kw_report_error("The last background save failed on node %s. Check its log for the cause.", saver->at.name);
         if (idle) return good;
         if (!kw_cli_node_wait(snapshot->deadline_ms, saver->at.name, what)) return false;
     }
@@ -96,7 +99,9 @@ static bool nothing_runs(struct kw_cli_meta_link *link, const struct snapshot *s
         return false;
     }
     bool none = kw_cli_list_len(ops) == 0;
-    if (!none) kw_report_error("slots move, or a shard gets another primary: wait for that (`keyway-cli ops watch`)");
+    if (!none)
+        kw_report_error("Cannot take a snapshot during a slot migration or failover. Run `keyway-cli ops` to check, "
+                        "and try again when it has finished.");
     freeReplyObject(ops);
     return none;
 }
@@ -113,7 +118,7 @@ static bool prepare(struct snapshot *snapshot, struct kw_cli_meta_link *link) {
             return false;
         snapshot->count++;
         saver->shard = shard;
-        if (!find_file(saver) || !wait_idle(snapshot, saver, "it ends an earlier save")) return false;
+        if (!find_file(saver) || !wait_idle(snapshot, saver, "to finish an earlier background save")) return false;
     }
     return true;
 }
@@ -128,7 +133,9 @@ static bool all(const struct snapshot *snapshot, const char *command) {
         const struct kw_cli_redis_node *at = &snapshot->savers[i].at;
         redisReply *reply = NULL;
         bool done = redisGetReply(at->link, (void **)&reply) == REDIS_OK && reply->type != REDIS_REPLY_ERROR;
-        if (!done) kw_report_error("%s: %s: %s", at->name, command, reply != NULL ? reply->str : at->link->errstr);
+        if (!done)
+            kw_report_error("%s failed on node %s: %s", command, at->name,
+                            reply != NULL ? reply->str : at->link->errstr);
         if (reply != NULL) freeReplyObject(reply);
         good = good && done;
     }
@@ -143,7 +150,8 @@ static bool take(struct snapshot *snapshot) {
     snapshot->held_ms = kw_clock_ms() - began_ms;
     (void)all(snapshot, "CLIENT UNPAUSE");
     if (good && snapshot->held_ms >= PAUSE_MS) {
-        kw_report_error("the nodes took %llu ms to fork, and some had gone on by then: try again when it is quieter",
+        kw_report_error("The snapshot may be inconsistent: the nodes took %llums to fork, and the write pause expired "
+                        "first. Try again when the load is lower.",
                         (unsigned long long)snapshot->held_ms);
         return false;
     }
@@ -152,7 +160,7 @@ static bool take(struct snapshot *snapshot) {
 
 static bool wait_written(struct snapshot *snapshot) {
     for (size_t i = 0; i < snapshot->count; i++) {
-        if (!wait_idle(snapshot, &snapshot->savers[i], "it writes its file")) return false;
+        if (!wait_idle(snapshot, &snapshot->savers[i], "to write its snapshot")) return false;
     }
     return true;
 }
@@ -177,8 +185,8 @@ static void show_json(const struct snapshot *snapshot, struct kw_str *out) {
 static void show(const struct snapshot *snapshot, struct kw_str *out) {
     static const char *const titles[] = {"SHARD", "FILE"};
     struct kw_cli_grid grid;
-    kw_str_printf(out, "%zu shards are saved as they were at one moment. Writes waited for %llu ms.\n\n",
-                  snapshot->count, (unsigned long long)snapshot->held_ms);
+    kw_str_printf(out, "Saved a point-in-time snapshot of %zu shard%s. Writes were paused for %llums.\n\n",
+                  snapshot->count, KW_CLI_PLURAL(snapshot->count), (unsigned long long)snapshot->held_ms);
     kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
     for (size_t i = 0; i < snapshot->count; i++) {
         kw_cli_grid_text(&grid, snapshot->savers[i].at.name);
@@ -214,7 +222,9 @@ static int parse(struct snapshot *snapshot, int argc, char **argv, bool *leave) 
         case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
         case OPT_JSON: snapshot->json = true; break;
         case OPT_USER: snapshot->login.user = args.value; break;
-        case KW_CLI_ARGS_WORD: kw_report_error("'%s' is one word too many", args.value); return KW_EXIT_USAGE;
+        case KW_CLI_ARGS_WORD:
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli snapshot --help`.", args.value);
+            return KW_EXIT_USAGE;
         default: return KW_EXIT_USAGE;
         }
     }

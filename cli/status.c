@@ -42,7 +42,7 @@ static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *
         (void)fflush(stdout);
     }
     if (!status.reached && !watch && !json)
-        kw_report_error("no metadata node can be reached (%s): %s", target->origin, status.error);
+        kw_report_error("Cannot reach any metadata node (%s). Last error: %s", target->origin, status.error);
     int code = kw_cli_status_code(&status);
     kw_cli_status_deinit(&status);
     kw_str_deinit(&out);
@@ -71,7 +71,7 @@ static bool options_parse(struct kw_cli_args *args, struct kw_cli_meta_target *t
         case OPT_JSON: *json = true; break;
         case KW_CLI_ARGS_HELP: *code = kw_cli_help(args); return false;
         case KW_CLI_ARGS_WORD:
-            kw_report_error("'%s' is one word too many; see `keyway-cli status --help`", args->value);
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli status --help`.", args->value);
             return false;
         default: return false;
         }

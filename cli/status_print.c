@@ -9,6 +9,7 @@
 #include "cli/json.h"
 #include "cli/paragraph.h"
 #include "cli/reply.h"
+#include "cli/report.h"
 #include "cli/status.h"
 #include "cluster/slot.h"
 
@@ -39,7 +40,7 @@ static void ranges_print(const redisReply *ranges, struct kw_str *out) {
 static const char *node_word(const redisReply *node) {
     if (kw_cli_map_int(node, "failed", 0) != 0) return "failed";
     long long reachable = kw_cli_map_int(node, "reachable", -1);
-    return reachable == 1 ? "ok" : reachable == 0 ? "silent" : "?";
+    return reachable == 1 ? "ok" : reachable == 0 ? "unreachable" : "?";
 }
 
 static const redisReply *node_find(const redisReply *nodes, const char *name, const char *value) {
@@ -148,7 +149,7 @@ void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned wi
         number_text(text, sizeof(text), level > 0 ? level : -1);
         kw_cli_grid_text(&grid, text);
         kw_cli_grid_text(&grid, !member->answers                       ? member->error
-                                : kw_cli_map_int(map, "voter", 1) == 0 ? "ok, no voter yet"
+                                : kw_cli_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
                                                                        : "ok");
     }
     kw_cli_grid_print(&grid, width, out);
@@ -156,7 +157,7 @@ void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned wi
 }
 
 static void proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">SEEN", "ID"};
+    static const char *const titles[] = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"};
     struct kw_cli_grid grid;
     kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
     for (size_t i = 0; i < kw_cli_list_len(proxies); i++) {
@@ -169,7 +170,7 @@ static void proxies_print(const redisReply *proxies, unsigned width, struct kw_s
         if (idle_ms < 0)
             kw_cli_grid_text(&grid, "?");
         else
-            kw_cli_grid_format(&grid, "%lld.%lld s ago", idle_ms / 1000, idle_ms % 1000 / 100);
+            kw_cli_grid_format(&grid, "%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
         kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "id"));
     }
     kw_cli_grid_print(&grid, width, out);
@@ -229,14 +230,15 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
     if (epoch > 0) kw_str_printf(out, ", recovery epoch %lld", epoch);
     long long level = kw_cli_map_int(map, "format_level", 0);
     if (level > 0) kw_str_printf(out, ", format level %lld", level);
-    kw_str_printf(out, "\ncluster   %lld shards, %lld nodes, %lld of %d slots, map %lld\n",
-                  kw_cli_map_int(map, "shards", 0), kw_cli_map_int(map, "nodes", 0), kw_cli_map_int(map, "slots", 0),
+    long long shards = kw_cli_map_int(map, "shards", 0), nodes = kw_cli_map_int(map, "nodes", 0);
+    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots assigned, slot map version %lld\n",
+                  shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes), kw_cli_map_int(map, "slots", 0),
                   KW_SLOT_COUNT, kw_cli_map_int(map, "map_version", 0));
 }
 
 void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     if (!status->reached) {
-        kw_str_printf(out, "No metadata node can be reached: %s\n", status->error);
+        kw_str_printf(out, "Cannot reach any metadata node. Last error: %s\n", status->error);
         return;
     }
     summary_print(status, width, out);
@@ -250,13 +252,13 @@ void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, str
         section(out, "PROXIES");
         proxies_print(status->proxies, width, out);
     } else {
-        kw_str_append_text(out, "\nNo proxy is registered.\n");
+        kw_str_append_text(out, "\nNo proxies are registered.\n");
     }
     if (kw_cli_list_len(status->operations) > 0) {
         section(out, "OPERATIONS");
         operations_print(status->operations, width, out);
     } else {
-        kw_str_append_text(out, "\nNo operation is running.\n");
+        kw_str_append_text(out, "\nNo operations are running.\n");
     }
 }
 

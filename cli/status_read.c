@@ -18,7 +18,7 @@
 #include "cli/status.h"
 #include "cluster/slot.h"
 
-enum { PROXY_SILENT_MS = 12000, REASON_MAX = 300 };
+enum { PROXY_SILENT_MS = 12000, REASON_MAX = 512 };
 
 static void reason_add(struct kw_cli_status *status, const char *fmt, ...) KW_PRINTF(2, 3);
 
@@ -42,7 +42,9 @@ static redisReply *status_ask(struct kw_cli_status *status, struct kw_cli_meta_l
 /* A list that every node answers; one that is not answered is a reason. */
 static redisReply *list_ask(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *what) {
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_ANY, what, NULL);
-    if (reply == NULL) reason_add(status, "KEYWAY %s was not answered: %s", what, kw_cli_meta_link_error(link));
+    if (reply == NULL)
+        reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", what,
+                   kw_cli_meta_link_error(link));
     return reply;
 }
 
@@ -63,7 +65,7 @@ static void member_look(struct kw_cli_status_member *member, const char *address
         member->applied_index = kw_cli_map_int(reply, "applied_index", 0);
     } else {
         (void)snprintf(member->error, sizeof(member->error), "%.*s", (int)sizeof(member->error) - 1,
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no answer");
+                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
     }
     if (reply != NULL) freeReplyObject(reply);
     redisFree(link);
@@ -78,34 +80,36 @@ static void members_judge(struct kw_cli_status *status, const struct kw_cli_meta
         member_look(member, address, target);
         long long id = kw_cli_map_int(map, "id", 0);
         if (!member->answers)
-            reason_add(status, "metadata node %lld (%s) does not answer: %s", id, address, member->error);
+            reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
         else if (kw_cli_map_int(map, "voter", 1) == 0)
-            reason_add(status, "metadata node %lld (%s) is not a voter yet", id, address);
+            reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
     }
     if (kw_cli_map_int(status->status, "leader", 0) == 0) {
-        reason_add(status, "the metadata service has no leader: what is shown may be old");
+        reason_add(status, "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
+                           "output may be stale. Check that a majority of the metadata nodes are running.");
     } else if (strcmp(kw_cli_map_text(status->status, "consistency"), "linearizable") != 0) {
-        reason_add(status, "the metadata leader (%s) does not answer: what is shown may be old",
+        reason_add(status, "The metadata leader (%s) is unreachable, so this output may be stale.",
                    kw_cli_map_text(status->status, "leader_address"));
     }
 }
 
 static void cluster_judge(struct kw_cli_status *status) {
     if (kw_cli_map_int(status->status, "attached", 0) == 0) {
-        reason_add(status, "no cluster is attached: `keyway-cli attach HOST:PORT` does that");
+        reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
         return;
     }
     long long slots = kw_cli_map_int(status->status, "slots", 0);
     if (slots < KW_SLOT_COUNT)
-        reason_add(status, "%lld of %d slots have no owner", KW_SLOT_COUNT - slots, KW_SLOT_COUNT);
+        reason_add(status, "%lld of %d slots are unassigned, so their keys are unavailable.", KW_SLOT_COUNT - slots,
+                   KW_SLOT_COUNT);
     for (size_t i = 0; i < kw_cli_list_len(status->nodes); i++) {
         const redisReply *node = kw_cli_list_at(status->nodes, i);
         const char *role = kw_cli_map_text(node, "role");
         const char *address = kw_cli_map_text(node, "address");
         if (kw_cli_map_int(node, "failed", 0) != 0)
-            reason_add(status, "%s %s has failed", role, address);
+            reason_add(status, "Redis %s %s has failed.", role, address);
         else if (kw_cli_map_int(node, "reachable", -1) == 0)
-            reason_add(status, "%s %s is not reachable from the metadata leader", role, address);
+            reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }
 }
 
@@ -114,8 +118,8 @@ static void proxies_judge(struct kw_cli_status *status) {
         const redisReply *proxy = kw_cli_list_at(status->proxies, i);
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
         if (idle_ms >= PROXY_SILENT_MS)
-            reason_add(status, "proxy %s has been silent for %lld s", kw_cli_map_text(proxy, "address"),
-                       idle_ms / 1000);
+            reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
+                       kw_cli_map_text(proxy, "address"), idle_ms / 1000);
     }
 }
 

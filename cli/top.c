@@ -96,7 +96,7 @@ static void proxies_print(const struct kw_top *top, unsigned width, struct kw_st
         struct kw_top_row sum = kw_top_source_sum(source);
         kw_cli_grid_text(&grid, source->address);
         if (!source->answers) {
-            kw_cli_grid_text(&grid, "silent");
+            kw_cli_grid_text(&grid, "unreachable");
             for (unsigned column = 2; column < KW_ARRAY_LEN(titles); column++) kw_cli_grid_text(&grid, "");
             continue;
         }
@@ -131,14 +131,14 @@ static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str 
         kw_cli_grid_number(&grid, source->shard);
         kw_cli_grid_text(&grid, source->address);
         if (!source->answers) {
-            kw_cli_grid_text(&grid, "silent");
+            kw_cli_grid_text(&grid, "unreachable");
             for (unsigned column = 3; column < KW_ARRAY_LEN(titles); column++) kw_cli_grid_text(&grid, "");
             continue;
         }
         rate_cell(&grid, top, sum.calls);
         time_cell(&grid, (double)kw_top_row_within(&sum, 50));
         time_cell(&grid, (double)kw_top_row_within(&sum, 99));
-        kw_cli_grid_format(&grid, "%.0f %%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
+        kw_cli_grid_format(&grid, "%.0f%%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
         kw_cli_grid_number(&grid, source->clients);
         kw_cli_grid_number(&grid, source->keys);
         bytes_cell(&grid, source->memory);
@@ -177,9 +177,9 @@ static void times_print(const char *where, const struct kw_top_row *row, struct 
 
 static void print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
     const struct kw_top_row *all = sums->proxy_count > 0 ? &sums->proxies : &sums->nodes;
-    kw_str_printf(out, "%.0f commands a second", top->seconds > 0 ? (double)all->calls / top->seconds : 0);
+    kw_str_printf(out, "%.0f commands per second", top->seconds > 0 ? (double)all->calls / top->seconds : 0);
     times_print("through the proxies", &sums->proxies, out);
-    times_print("at the nodes", &sums->nodes, out);
+    times_print("on the nodes", &sums->nodes, out);
     kw_str_append_text(out, "\n");
     proxies_print(top, width, out);
     nodes_print(top, width, out);

@@ -146,12 +146,12 @@ class Installation(harness.ProxyTest):
         c, other = self.client(), self.enterContext(self.start_proxy(self.settings).client())
         wait_until(lambda: len(c.ok("KEYWAY", "PROXIES")) == 2)
         c.ok("CONFIG", "RESETSTAT")
-        self.assertIn("No key stands out", cli("hotkeys"))
+        self.assertIn("No hot keys found", cli("hotkeys"))
         c.pipeline([("INCR", "here")] * 500)
         other.pipeline([("SADD", "there", 1)] * 500)
         self.assertEqual({k["key"]: k["type"] for k in json.loads(cli("hotkeys", "--json"))["first"]}, {"here": "string", "there": "set"})
         self.assertNotIn("there", cli("hotkeys", "--proxy", "127.0.0.1:%d" % self.proxy.port))
-        self.assertRegex(cli("slots"), r"(?s)USED MOST.*\b%d " % harness.slot_of("there"))
+        self.assertRegex(cli("slots"), r"(?s)BUSIEST SLOTS.*\b%d " % harness.slot_of("there"))
 
     # ---- Prometheus
 

@@ -163,7 +163,7 @@ class Repair(LocalTest):
         self.assertIn(0, [code for _, code in results], results)
         for text, code in results:
             if code != 0:
-                self.assertIn("another keyway-cli", text)
+                self.assertIn("Another keyway-cli", text)
         self.assertEqual(len(folder.running()), 10)
         self.assertEqual(folder.run("status").returncode, 0)
 
@@ -222,12 +222,12 @@ class Metadata(LocalTest):
         self.good(folder.up("--shards", 1, "--replicas", 0, "--meta", 0))
         self.assertEqual(folder.status()["meta"], [])
         self.assertEqual(sorted(n for n in os.listdir(folder.dir) if n.startswith("meta")), [])
-        self.good(folder.up("--meta", 1), "goes on without", "--meta 1")
+        self.good(folder.up("--meta", 1), "running without metadata nodes", "--meta 1")
         self.good(folder.run("down"))
         self.good(folder.up())
         self.assertEqual(folder.status()["meta"], [])
         self.good(folder.run("down"))
-        self.good(folder.up("--meta", 1), "adding 1")
+        self.good(folder.up("--meta", 1), "Adding 1")
         self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok"])
 
     def test_folder_of_an_older_version(self):
@@ -235,13 +235,13 @@ class Metadata(LocalTest):
         self.good(folder.up("--shards", 1, "--replicas", 0, "--meta", 0))
         folder.edit_state(r"^metadata .*\n", "")
         pids = folder.running()
-        self.good(folder.up(), "goes on without", "Already running")
+        self.good(folder.up(), "running without metadata nodes", "Already running")
         self.assertEqual(folder.running(), pids)
         self.assertEqual(folder.run("status").returncode, 0)
         with folder.client() as c:
             c.ok("SET", "key", "value")
         self.good(folder.run("down"))
-        self.good(folder.up(), "adding 3")
+        self.good(folder.up(), "Adding 3")
         self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok"] * 3)
         with folder.client() as c:
             self.assertEqual(c("GET", "key"), b"value")
@@ -250,7 +250,7 @@ class Metadata(LocalTest):
     def test_another_number_is_refused(self):
         folder = self.small()
         for number in (0, 3):
-            self.bad(folder.up("--meta", number), "1 metadata node;", "--wipe")
+            self.bad(folder.up("--meta", number), "1 metadata node.", "--wipe")
         self.good(folder.up("--meta", 1))
 
     def test_one_that_lost_its_data_does_not_begin_anew(self):
@@ -260,15 +260,15 @@ class Metadata(LocalTest):
         self.good(folder.run("down"))
         shutil.rmtree(folder.path("meta-2"))
         for _ in range(2):  # it stays so
-            self.good(folder.up(), "metadata node 2 has lost its data", "2 of 3 metadata nodes")
+            self.good(folder.up(), "Metadata node 2 was not started", "2 of 3 metadata nodes")
             status = folder.status()
             self.assertEqual([m["state"] for m in status["meta"]], ["ok", "down", "ok"])
             self.assertEqual(status["state"], "degraded")
             self.assertEqual(self.keyway(folder, "GET", "config", "colour"), b"blue")
-            self.good(folder.up(), "metadata node 2 has lost its data", "Already running")
+            self.good(folder.up(), "Metadata node 2 was not started", "Already running")
             self.good(folder.run("down"))
         shutil.rmtree(folder.path("meta-3", "data"))
-        self.bad(folder.up(), "1 of 3 metadata nodes are too few", "--wipe")
+        self.bad(folder.up(), "only 1 of 3 metadata nodes have their data", "--wipe")
         self.assertEqual(folder.running(), [])
         self.good(folder.run("down", "--wipe"))
         self.assertFalse(os.path.exists(folder.dir))
@@ -283,17 +283,17 @@ class Metadata(LocalTest):
         self.good(folder.up("--shards", 1, "--replicas", 0))
         pid = folder.status()["meta"][2]["pid"]
         argv = [bin_path("keyway-cli"), "meta", "remove", "3", "--dir", folder.dir]
-        self.good(run_to_end(argv), "is out")
+        self.good(run_to_end(argv), "Removed metadata node 3")
         wait_until(lambda: start_time(pid) is None, what="the removed node's process to end")
         # The test process has adopted the daemon. Reap it here, because the supervisor does not know that this exit is planned.
         self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), REMOVED)
         for _ in range(2):  # while the others run, and when all are started
-            self.good(folder.up(), "metadata node 3", "the others go on without it", "was removed from the cluster")
+            self.good(folder.up(), "Metadata node 3", "still have a majority", "was removed from the cluster")
             self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok", "ok", "down"])
             self.serves(folder)
             self.keyway(folder, "PUT", "config", "colour", "blue")
             self.good(folder.run("down"))
-        self.good(folder.up(), "the others go on without it")
+        self.good(folder.up(), "still have a majority")
 
     def test_one_that_is_damaged_is_gone_on_without(self):
         folder = self.folder()
@@ -301,15 +301,15 @@ class Metadata(LocalTest):
         self.keyway(folder, "PUT", "config", "colour", "blue")
         self.good(folder.run("down"))
         self.damage(folder, 2)
-        self.good(folder.up(), "metadata node 2", "the others go on without it", "identity")
+        self.good(folder.up(), "Metadata node 2", "still have a majority", "identity")
         self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok", "down", "ok"])
         self.assertEqual(self.keyway(folder, "GET", "config", "colour"), b"blue")
         self.serves(folder)
         self.good(folder.run("down"))
         self.damage(folder, 3)
         result = folder.up()
-        self.bad(result, "metadata node 3", "ended")  # at once, not because the first has waited in vain
-        self.assertNotIn("not ready in time", result.stdout)
+        self.bad(result, "Metadata node 3", "exited")  # at once, not because the first has waited in vain
+        self.assertNotIn("did not become ready in time", result.stdout)
 
     def damage(self, folder, number):
         path = folder.path("meta-%d" % number, "data", "identity")
@@ -325,7 +325,7 @@ class Metadata(LocalTest):
             shutil.copy(bin_path(name), place)
         argv = [os.path.join(place, "keyway-cli")] + folder.argv("up", "--port", folder.port, "--shards", 1, "--replicas", 0)[1:]
         result = run_to_end(argv)
-        self.bad(result, "there is no keyway-meta beside keyway-cli")
+        self.bad(result, "Cannot find keyway-meta in the same directory")
         result = run_to_end(argv + ["--meta", "0"])
         self.good(result)
 
@@ -366,7 +366,7 @@ class Safety(LocalTest):
             with open(state, "w") as f:
                 f.write(broken)
             for action in ("up", "down", "status"):
-                self.bad(folder.run(action), "not one of keyway-cli's")
+                self.bad(folder.run(action), "not written by keyway-cli")
         with open(state, "w") as f:
             f.write(text)
 
@@ -376,7 +376,7 @@ class Refusals(LocalTest):
         folder = self.small()
         self.bad(folder.up("--shards", 3), "2 shards", "--wipe")
         self.bad(folder.up("--replicas", 1), "2 shards")
-        self.bad(folder.run("up", "--port", free_port()), "already runs on port %d" % folder.port)
+        self.bad(folder.run("up", "--port", free_port()), "already running on port %d" % folder.port)
         self.assertEqual(folder.run("status").returncode, 0)
 
     def test_node_port_taken(self):
@@ -388,7 +388,7 @@ class Refusals(LocalTest):
                 s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 s.bind(("127.0.0.1", taken))
                 s.listen()
-                self.bad(folder.up(), "port %d" % taken, "in use")
+                self.bad(folder.up(), "Port %d" % taken, "in use")
         self.good(folder.up())
 
     def test_meta_port_taken(self):
@@ -400,7 +400,7 @@ class Refusals(LocalTest):
                 s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 s.bind(("127.0.0.1", taken))
                 s.listen()
-                self.bad(folder.up(), "port %d" % taken, "metadata node", "in use")
+                self.bad(folder.up(), "Port %d" % taken, "metadata node", "in use")
         self.good(folder.up())
 
     def test_proxy_port_taken(self):
@@ -408,7 +408,7 @@ class Refusals(LocalTest):
         with socket.socket() as s:
             s.bind(("127.0.0.1", folder.port))
             s.listen()
-            self.bad(folder.up("--shards", 1, "--replicas", 0), "port %d" % folder.port, "--port")
+            self.bad(folder.up("--shards", 1, "--replicas", 0), "Port %d" % folder.port, "--port")
         self.assertEqual(folder.running(), [])
 
     def test_proxy_port_where_nodes_would_be(self):
@@ -418,7 +418,7 @@ class Refusals(LocalTest):
         meta = before["meta"][0]
         self.good(folder.run("down"))
         for port in (nodes[0], meta["port"], meta["raft_port"]):
-            self.bad(folder.run("up", "--port", port), "belongs to a node")
+            self.bad(folder.run("up", "--port", port), "reserved for a node")
         self.good(folder.run("down", "--wipe"))
         folder.port = nodes[0]  # the same folder would get the same ports again
         self.good(folder.up("--shards", 2, "--replicas", 0, "--meta", 1))
@@ -433,7 +433,7 @@ class Refusals(LocalTest):
 
     def test_server_that_ends_at_once(self):
         folder = self.folder()
-        self.bad(folder.up("--server", "/bin/false"), "ended")
+        self.bad(folder.up("--server", "/bin/false"), "exited")
         wait_until(lambda: not folder.running(), what="the other nodes to end as well")
 
     def test_folder_that_cannot_be(self):
@@ -448,7 +448,7 @@ class Refusals(LocalTest):
             signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
             resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 
-        self.bad(folder.run("up", preexec_fn=no_space), "cannot write")
+        self.bad(folder.run("up", preexec_fn=no_space), "Cannot write")
         self.assertEqual(folder.running(), [])
         self.good(folder.up("--shards", 1, "--replicas", 0, "--meta", 1))
 
@@ -462,7 +462,7 @@ class Refusals(LocalTest):
         self.bad(folder.run("down", "--wipe=1"), "takes no value", code=2)
         self.bad(folder.run("up", "--replica", "1"), "Did you mean '--replicas'?", code=2)
         self.bad(folder.run("sideways"), "sideways", code=2)
-        self.bad(folder.run("stauts"), "did you mean 'status'?", code=2)
+        self.bad(folder.run("stauts"), "Did you mean 'status'?", code=2)
         self.good(folder.run("up", "--help"), "--meta N")
         self.good(folder.run("down", "--help"), "--wipe")
         self.assertFalse(os.path.exists(folder.dir))

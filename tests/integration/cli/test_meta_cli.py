@@ -132,7 +132,7 @@ class Status(CliTest):
         first, second = self.meta.leader(), self.meta.followers()[0]
         second.kill()
         try:
-            self.gives(self.cli("status"), DEGRADED, "metadata node %d (%s) does not answer" % (second.id, second.addr))
+            self.gives(self.cli("status"), DEGRADED, "Metadata node %d (%s) is unreachable" % (second.id, second.addr))
             first.kill()
             result = self.cli("status")
             self.gives(result, DEGRADED, "no leader" if "no leader" in result.stdout else "leader")
@@ -154,7 +154,7 @@ class Status(CliTest):
                 return status if status["metadata"]["consistency"] == "linearizable" else None
 
             status = wait_until(led_by_another, what="an answer of the new leader")
-            self.assertIn("metadata node %d" % leader.id, " ".join(status["reasons"]))
+            self.assertIn("Metadata node %d" % leader.id, " ".join(status["reasons"]))
         finally:
             self.meta.heal()
         self.healthy()
@@ -216,7 +216,7 @@ class Status(CliTest):
         where = os.path.join(home, ".keyway", "local")
         self.healthy("--dir", where, meta=False, secret="something else")
         self.gives(self.cli("status", "--dir", home, meta=False), FAILED, "no local cluster")
-        self.gives(self.cli("status", "--dir", where), FAILED, "--meta and --dir")
+        self.gives(self.cli("status", "--dir", where), FAILED, "either --meta or --dir")
 
 
 class Create(CliTest):
@@ -270,8 +270,8 @@ class Tools(AttachedTest):
         self.configure(appendonly="yes", maxmemory="1gb")
         try:
             wait_until(self.is_well, what="nothing to be wrong")
-            self.good(self.cli("doctor"), "Nothing has to be mended", "Looked at 2 shards, 4 nodes, 0 proxies, and ")
-            self.good(self.cli("doctor", self.second.addr, meta=False), "Not looked at", "a Redis node was named")
+            self.good(self.cli("doctor"), "No problems found", "Checked 2 shards, 4 nodes, 0 proxies and ")
+            self.good(self.cli("doctor", self.second.addr, meta=False), "Not checked", "pass --meta instead")
         finally:
             self.configure(appendonly="no", maxmemory="0")
 
@@ -296,7 +296,7 @@ class Tools(AttachedTest):
             self.assertIn(keys["limiter"], found["limiter-without-ttl"]["text"])
             self.assertEqual(found["no-maxmemory"]["level"], "advice")
             self.assertEqual(len(found["no-maxmemory"]["where"]), 3)
-            self.gives(self.cli("doctor"), DEGRADED, "  ! %s writes nothing to its disk" % first.addr, "CONFIG SET appendonly yes")
+            self.gives(self.cli("doctor"), DEGRADED, "  ! %s has persistence disabled" % first.addr, "CONFIG SET appendonly yes")
 
             # What it says to type helps.
             for code in ("not-saved", "lock-without-ttl", "limiter-without-ttl", "evicts-work"):
@@ -316,7 +316,7 @@ class Tools(AttachedTest):
         try:
             found, code = self.doctor()
             self.assertEqual(code, DEGRADED)
-            self.assertIn("slot %d " % slot, found["slot-open"]["text"])
+            self.assertIn("Slot %d " % slot, found["slot-open"]["text"])
             self.assertIn(replica.addr, found["no-answer"]["text"])
         finally:
             replica.thaw()
@@ -342,14 +342,14 @@ class Tools(AttachedTest):
             fullest = shown["slots"][0]
             self.assertEqual((fullest["slot"], fullest["keys"], fullest["shard"]), (harness.slot_of(self.cluster.key(0)), 100, 1))
             self.assertIn(self.cluster.tag(0), fullest["key"])
-            self.assertRegex(self.cli("slots").stdout, r"(?m)^1 +%s +8192 +50.0 %% +100 +98.0 %% .* 0-8191$" % re.escape(self.first.addr))
+            self.assertRegex(self.cli("slots").stdout, r"(?m)^1 +%s +8192 +50.0%% +100 +98.0%% .* 0-8191$" % re.escape(self.first.addr))
 
             self.second.client().ok("WAIT", 1, 5000)
             big = json.loads(self.cli("bigkeys", "--top", 1, "--share", 100, "--json").stdout)
             self.assertEqual((big["keys"], big["seen"], len(big["first"])), (102, 102, 1))
             first = big["first"][0]
             self.assertEqual((first["key"], first["type"], first["length"], first["shard"]), (self.cluster.key(1, "large"), "string", 5000001, 2))
-            self.good(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Looked at 12 of 102 keys")
+            self.good(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Scanned 12 of 102 keys")
             self.gives(self.cli("slots", "--top", 0), USAGE, "--top takes a number")
         finally:
             self.cluster.flush()
@@ -401,7 +401,7 @@ class Tools(AttachedTest):
         self.assertGreater(look["proxies"][0]["p50_us"], 0)
         self.assertEqual([n["address"] for n in look["nodes"] if n["primary"]], [self.first.addr, self.second.addr])
         shown = self.cli("top", "--once", self.first.addr, meta=False)
-        self.good(shown, "commands a second", "SHARD", self.first.addr)
+        self.good(shown, "commands per second", "SHARD", self.first.addr)
 
     def ask_all_the_time(self, proxy):
         self.asks = True
@@ -503,16 +503,16 @@ class Door(CliTest):
     meta_nodes = 1
 
     def test_secret(self):
-        self.gives(self.cli("status", secret=None), FAILED, "wants a secret", "--secret-file")
-        self.gives(self.cli("status", secret="wrong secret"), FAILED, "does not take the secret")
+        self.gives(self.cli("status", secret=None), FAILED, "requires a secret", "--secret-file")
+        self.gives(self.cli("status", secret="wrong secret"), FAILED, "rejected the secret")
         path = os.path.join(temp_dir("secret"), "secret")
         with open(path, "w") as f:
             f.write(meta_harness.SECRET + "\n")
-        self.gives(self.cli("status", "--secret-file", path, secret="wrong secret"), DEGRADED, "no cluster is attached")
+        self.gives(self.cli("status", "--secret-file", path, secret="wrong secret"), DEGRADED, "No cluster is attached")
         self.gives(self.cli("status", "--secret-file", path + "x"), FAILED, path + "x", "No such file")
         with open(path, "w"):
             pass
-        self.gives(self.cli("status", "--secret-file", path), FAILED, "holds no secret")
+        self.gives(self.cli("status", "--secret-file", path), FAILED, "has no secret")
 
     def test_nobody_there(self):
         port = free_port()
@@ -520,19 +520,19 @@ class Door(CliTest):
         status = self.status(meta=["127.0.0.1:%d" % port])
         self.assertEqual(status["state"], "unreachable")
         for words in (["list"], ["add", 9, "127.0.0.1:1"], ["remove", 9], ["transfer"], ["backup", "/tmp/never"]):
-            self.gives(self.cli("meta", *words, "--timeout", 1, meta=["127.0.0.1:%d" % port]), FAILED, "no metadata node answers")
+            self.gives(self.cli("meta", *words, "--timeout", 1, meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
         self.assertFalse(os.path.exists("/tmp/never"))
-        self.gives(self.cli("detach", meta=["127.0.0.1:%d" % port]), FAILED, "no metadata node answers")
+        self.gives(self.cli("detach", meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
 
     def test_addresses(self):
         for address in ("", "127.0.0.1", "127.0.0.1:x", "127.0.0.1:99999", ":7380"):
-            self.gives(self.cli("status", meta=[address]), FAILED, "--meta %s: " % address)
+            self.gives(self.cli("status", meta=[address]), FAILED, "--meta value '%s': " % address)
         # A dead one first: the next is tried.
         self.gives(self.cli("status", meta=["127.0.0.1:%d" % free_port()] + self.meta.addresses()), DEGRADED, "leader 1")
 
     def test_words(self):
         for args, text in (
-            (["status", "word"], "one word too many"),
+            (["status", "word"], "Unexpected argument 'word'"),
             (["status", "--wacth"], "Did you mean '--watch'?"),
             (["status", "-w"], "Unknown option '-w'"),
             (["status", "--json=yes"], "takes no value"),
@@ -543,7 +543,7 @@ class Door(CliTest):
             (["meta", "add", "4"], "ID HOST:PORT"),
             (["meta", "add", "x", "127.0.0.1:1"], "ID takes a number"),
             (["meta", "add", "0", "127.0.0.1:1"], "ID takes a number"),
-            (["meta", "add", "4", "127.0.0.1"], "no address"),
+            (["meta", "add", "4", "127.0.0.1"], "Invalid address"),
             (["meta", "add", "4", "127.0.0.1:1:0"], "RAFTPORT"),
             (["meta", "add", "4", "127.0.0.1:1:2:3"], "RAFTPORT"),
             (["meta", "remove", "-1"], "Unknown option '-1'"),
@@ -551,9 +551,9 @@ class Door(CliTest):
             (["meta", "backup"], "meta backup FILE"),
             (["meta", "list", "--force"], "no option --force"),
             (["meta", "list", "--timeout", "0"], "--timeout takes a number"),
-            (["attach"], "which cluster?"),
+            (["attach"], "Missing node address"),
             (["attach", "127.0.0.1:1", "--username", "u"], "KEYWAY_CLUSTER_PASSWORD"),
-            (["detach", "word"], "one word too many"),
+            (["detach", "word"], "Unexpected argument 'word'"),
             (["statsu"], "Did you mean 'status'?"),
             (["help", "nothing"], "Unknown command 'nothing'"),
         ):
@@ -601,20 +601,20 @@ class Members(CliTest):
 
         wait_until(all_ok, what="all three to answer in time")
         node = self.meta.add_node()
-        self.good(self.cli("meta", "add", node.id, node.full_addr), "is a voter now", node.addr)
+        self.good(self.cli("meta", "add", node.id, node.full_addr), "is now a voting member", node.addr)
         members = json.loads(self.cli("meta", "list", "--json").stdout)
         self.assertEqual([(m["id"], m["voter"]) for m in members], [(1, True), (2, True), (3, True), (4, True)])
         self.gives(self.cli("meta", "add", node.id, node.full_addr), FAILED, "already")
 
         leader = self.meta.leader()
         heir = next(n for n in self.meta.nodes if n is not leader)
-        self.good(self.cli("meta", "transfer", heir.id, meta=[leader.addr]), "Metadata node %d leads now" % heir.id)
+        self.good(self.cli("meta", "transfer", heir.id, meta=[leader.addr]), "Metadata node %d is now the leader" % heir.id)
         self.assertIs(self.meta.leader(), heir)
-        self.good(self.cli("meta", "transfer"), "Another metadata node leads now")
+        self.good(self.cli("meta", "transfer"), "Transferred leadership")
         self.gives(self.cli("meta", "transfer", 99), FAILED, "99")
 
         node.proc.expect_exit()  # a removed node exits
-        self.good(self.cli("meta", "remove", node.id), "is out")
+        self.good(self.cli("meta", "remove", node.id), "Removed metadata node %d" % node.id)
         self.assertEqual([m["id"] for m in json.loads(self.cli("meta", "list", "--json").stdout)], [1, 2, 3])
         self.gives(self.cli("meta", "remove", node.id), FAILED, "no metadata node has the id 4")
         if node.alive():
@@ -648,7 +648,7 @@ class Backup(CliTest):
         path = os.path.join(temp_dir("backup"), "meta.backup")
         result = self.cli("meta", "backup", path)
         self.good(result, path)
-        size, index = map(int, re.search(r": (\d+) bytes, everything up to index (\d+)", result.stdout).groups())
+        size, index = map(int, re.search(r": (\d+) bytes, up to Raft log index (\d+)", result.stdout).groups())
         self.assertEqual(os.path.getsize(path), size)
         self.assertGreater(size, 30000)
         self.assertGreaterEqual(index, 51)
@@ -683,7 +683,7 @@ class Backup(CliTest):
             with open(path, "wb"):
                 pass
             self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "it is empty")
-            self.gives(self.cli("meta", "restore", os.path.dirname(path), meta=other.addresses()), FAILED, "not a file")
+            self.gives(self.cli("meta", "restore", os.path.dirname(path), meta=other.addresses()), FAILED, "not a regular file")
             self.gives(self.cli("meta", "restore", path + "x", meta=other.addresses()), FAILED, "No such file")
             with other.raw() as c:
                 self.assertEqual(c("KEYWAY", "COUNT", "config"), 0)
@@ -705,12 +705,12 @@ class Backup(CliTest):
         proc = subprocess.Popen(argv, stdout=write, stderr=write, env=env, preexec_fn=no_space)
         os.close(write)
         with os.fdopen(read) as out:
-            self.assertIn("cannot write %s" % path, out.read())
+            self.assertIn("Cannot write '%s'" % path, out.read())
         self.assertEqual(proc.wait(20), FAILED)
         self.assertEqual(os.listdir(folder), ["meta.backup"], "something stayed behind")
         with open(path) as f:
             self.assertEqual(f.read(), "the old one")
-        self.gives(self.cli("meta", "backup", os.path.join(folder, "no", "where")), FAILED, "cannot write")
+        self.gives(self.cli("meta", "backup", os.path.join(folder, "no", "where")), FAILED, "Cannot write")
 
 
 @pytest.mark.core
@@ -773,17 +773,17 @@ class Attach(CliTest):
         addresses = {n.addr for n in self.cluster.nodes}
         result = self.attach(env=self.password)
         self.good(result, "Attached: 3 shards, 3 nodes", "cluster-password", *addresses)
-        self.assertNotIn("warning", result.stdout)
+        self.assertNotIn("Warning", result.stdout)
         self.assertEqual(self.shown(), addresses)
         self.good(self.attach(env=self.password), "Attached")
 
-        self.gives(self.cli("detach", stdin="no\n"), FAILED, "Nothing was changed")
+        self.gives(self.cli("detach", stdin="no\n"), FAILED, "No changes were made")
         self.gives(self.cli("detach", stdin=""), FAILED, "--yes")
         self.assertEqual(self.shown(), addresses)
         self.good(self.cli("detach", stdin="yes\n"), "Detach cluster keyway (3 shards", "Detached")
         self.assertEqual(self.shown(), set())
         self.gives(self.cli("detach", "--yes"), FAILED, "no cluster is attached")
-        self.gives(self.cli("status"), DEGRADED, "no cluster is attached")
+        self.gives(self.cli("status"), DEGRADED, "No cluster is attached")
 
     def test_password(self):
         self.gives(self.attach(), FAILED, "KEYWAY_CLUSTER_PASSWORD")
@@ -801,7 +801,7 @@ class Attach(CliTest):
         victim.freeze()
         try:
             result = self.attach(env=self.password)
-            self.good(result, "warning: node %s" % victim.addr)
+            self.good(result, "Warning: Redis node %s" % victim.addr)
         finally:
             victim.thaw()
             self.cluster.heal()
@@ -823,13 +823,13 @@ class Attach(CliTest):
         )
         self.addCleanup(harness.end_process, proc)
         wait_until(lambda: Client(port)("PING") == b"PONG", what="a plain server")
-        self.gives(self.cli("attach", "127.0.0.1:%d" % port), FAILED, "no node of a Redis Cluster")
+        self.gives(self.cli("attach", "127.0.0.1:%d" % port), FAILED, "not in cluster mode")
 
         # At its cluster port a proxy looks like a whole cluster.
         proxy = harness.Proxy(["127.0.0.1:%d" % port], {"cluster-port": free_port()})
         self.addCleanup(proxy.stop)
         for door in (proxy.port, proxy.cluster_port):
-            self.gives(self.cli("attach", "127.0.0.1:%d" % door), FAILED, "is a process of Keyway, not a Redis node")
+            self.gives(self.cli("attach", "127.0.0.1:%d" % door), FAILED, "is a Keyway process, not a Redis node")
 
         lacking = Cluster(primaries=1)
         self.addCleanup(lacking.stop)

@@ -68,7 +68,7 @@ class Failover(FailoverTest):
             wait_until(self.in_sync, 30, "the replica to be in sync")
             old, (replica,) = self.primary(1)
             result = self.cli("failover", name())
-            self.good(result, "%s is the primary now, in place of %s. Writes waited for less than " % (replica, old))
+            self.good(result, "Promoted %s to primary, replacing %s. Writes were paused for less than " % (replica, old))
             self.assertEqual(len(result.stdout.splitlines()), 1)
             wait_until(lambda: self.primary(1) == (replica, [old]), 10, "the old primary to be a replica")
 
@@ -82,13 +82,13 @@ class Failover(FailoverTest):
         old, (replica,) = self.primary(1)
         self.gives(self.cli("failover", "127.0.0.1:1"), FAILED, "no node '127.0.0.1:1'", "keyway-cli status")
         self.gives(self.cli("failover", 3), FAILED, "no node '3'")
-        self.gives(self.cli("failover", 1, "--to", self.primary(2)[1][0]), FAILED, "is no replica of that shard")
-        self.gives(self.cli("failover", 1, "--to", old), FAILED, "%s is the primary already" % old)
-        self.gives(self.cli("failover"), USAGE, "which shard?")
-        self.gives(self.cli("failover", 1, 2), USAGE, "one word too many")
+        self.gives(self.cli("failover", 1, "--to", self.primary(2)[1][0]), FAILED, "is not a replica of that shard")
+        self.gives(self.cli("failover", 1, "--to", old), FAILED, "%s is already the primary" % old)
+        self.gives(self.cli("failover"), USAGE, "Missing shard")
+        self.gives(self.cli("failover", 1, 2), USAGE, "Unexpected argument '2'")
         self.node(replica).kill()
-        wait_until(lambda: "Start one of them" in self.cli("failover", 1).stdout, 20, "the dead replica to be noticed")
-        self.gives(self.cli("failover", 1), FAILED, "%s stays the primary: " % old)
+        wait_until(lambda: "Restart a replica" in self.cli("failover", 1).stdout, 20, "the dead replica to be noticed")
+        self.gives(self.cli("failover", 1), FAILED, "%s is still the primary: " % old)
 
     def test_where_it_is_left_to_the_redis_nodes(self):
         leader = self.meta.leader()
@@ -182,36 +182,36 @@ class Nodes(FailoverTest):
         with self.node(primary).client() as c:
             c.ok("SET", self.cluster.key(self.shard_of(primary)), "value")
         server = self.fresh()
-        self.good(self.add(server), "%s joins the cluster" % server.addr, "%s is a replica of %s now, and has all data." % (server.addr, primary))
+        self.good(self.add(server), "Adding node %s" % server.addr, "%s is now a replica of %s and is in sync." % (server.addr, primary))
         self.assertIn(server.addr, self.primary(1)[1])
         self.assertEqual(server("DBSIZE"), self.node(primary)("DBSIZE"))
         wait_until(lambda: server("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes", 10, "the service to take care of it")
-        self.good(self.add(server), "is a replica of")  # nothing is left to do
-        self.gives(self.add(server, 2), FAILED, "is a replica of %s" % primary, "node remove")
+        self.good(self.add(server), "is now a replica of")  # nothing is left to do
+        self.gives(self.add(server, 2), FAILED, "is already a replica of %s" % primary, "node remove")
 
-        self.good(self.remove(server), "%s is out of the cluster, and empty" % server.addr)
+        self.good(self.remove(server), "Removed node %s from the cluster and deleted its data" % server.addr)
         self.assertNotIn(server.addr, self.primary(1)[1])
         self.assertEqual((server("DBSIZE"), len(server("CLUSTER", "NODES").splitlines())), (0, 1))
         for node in self.cluster.nodes:
             self.assertNotIn(b":%d@" % server.port, node("CLUSTER", "NODES"))
-        self.gives(self.remove(server), FAILED, "is no node of the cluster")
-        self.good(self.add(server, 2), "has all data")  # at once, though the nodes keep its old id away for a minute
+        self.gives(self.remove(server), FAILED, "is not part of the cluster")
+        self.good(self.add(server, 2), "is in sync")  # at once, though the nodes keep its old id away for a minute
         self.good(self.remove(server))
 
     def test_what_was_interrupted_goes_on(self):
         primary = self.node(self.primary(2)[0])
         server = self.fresh()
         primary("CLUSTER", "MEET", harness.HOST, server.port, server.bus_port)
-        self.good(self.add(server, 2), "has all data")
+        self.good(self.add(server, 2), "is in sync")
         known = server("CLUSTER", "MYID")
         for node in self.cluster.nodes:
             node("CLUSTER", "FORGET", known)
-        self.good(self.remove(server), "is out of the cluster, and empty")
+        self.good(self.remove(server), "from the cluster and deleted its data")
         self.assertEqual(len(server("CLUSTER", "NODES").splitlines()), 1)
 
     def test_what_must_not_be_removed(self):
         primary, (replica,) = self.primary(1)
-        self.gives(self.cli("node", "remove", primary), FAILED, "is the primary of 8192 slots", "keyway-cli failover")
+        self.gives(self.cli("node", "remove", primary), FAILED, "is a primary with 8192 slots", "keyway-cli failover")
         self.gives(self.cli("node", "remove", replica), FAILED, "is the last replica of %s" % primary, "--yes")
         done = self.cli("node", "remove", replica, "--yes", "--username", "nobody", env={"KEYWAY_CLUSTER_PASSWORD": "wrong"})
         self.assertEqual((done.returncode, done.stdout.count("WRONGPASS")), (FAILED, len(self.cluster.nodes)), done.stdout)
@@ -222,7 +222,7 @@ class Nodes(FailoverTest):
         server = self.fresh()
         self.good(self.add(server))
         server.kill(signal.SIGKILL)
-        self.good(self.remove(server), "is out of the cluster. It did not answer")
+        self.good(self.remove(server), "from the cluster, but could not reset it")
         self.assertNotIn(server.addr, self.primary(1)[1])
 
     def test_who_has_the_address_of_a_dead_replica_is_left_alone(self):
@@ -239,11 +239,11 @@ class Nodes(FailoverTest):
         wait_until(lambda: heir("DBSIZE") == 1, 20, "it to have its data")
         done = self.remove(server)
         self.assertEqual((heir("CLUSTER", "MYID"), heir("DBSIZE")), (known, 1))
-        self.good(done, "Another node answers at %s" % server.addr, "is out of the cluster")
+        self.good(done, "A different node is now running at %s" % server.addr, "Removed node")
 
     def test_what_is_no_new_node(self):
         primary, (replica,) = self.primary(1)
-        self.gives(self.cli("node", "add", primary, "--replica-of", 1), FAILED, "is the primary of that shard itself")
+        self.gives(self.cli("node", "add", primary, "--replica-of", 1), FAILED, "is the primary of that shard.")
         self.gives(self.cli("node", "add", self.primary(2)[0], "--replica-of", 1), FAILED, "owns 8192 slots")
         self.gives(self.cli("node", "add", "127.0.0.1:%d" % free_port(), "--replica-of", 1), FAILED, "refused")
         self.gives(self.cli("node", "add", replica), USAGE, "--replica-of NODE")
@@ -252,14 +252,14 @@ class Nodes(FailoverTest):
         wait_until(lambda: full("SET", "a", 1) == b"OK", 20, "a node alone to serve")
         self.gives(self.add(full), FAILED, "owns 16384 slots")
         full("CLUSTER", "DELSLOTSRANGE", 0, 16383)
-        self.gives(self.add(full), FAILED, "holds keys", "FLUSHALL")
-        self.gives(self.add(self.fresh(masterauth="wrong")), FAILED, "could not log in at its primary", "masterauth")
+        self.gives(self.add(full), FAILED, "contains keys", "FLUSHALL")
+        self.gives(self.add(self.fresh(masterauth="wrong")), FAILED, "unable to authenticate to its primary", "masterauth")
         stranger = Cluster(primaries=1, replicas=1)
         self.addCleanup(stranger.stop)
         self.gives(self.add(stranger.nodes[1]), FAILED, "belongs to another cluster")
         plain = Server().start()
         self.addCleanup(plain.kill)
-        self.gives(self.add(plain), FAILED, "no node of a Redis Cluster", "cluster-enabled yes")
+        self.gives(self.add(plain), FAILED, "not in cluster mode", "cluster-enabled yes")
 
 
 class Release(FailoverTest):
@@ -271,14 +271,14 @@ class Release(FailoverTest):
     def test_elections_are_given_back(self):
         nodes = self.cluster.nodes
         wait_until(lambda: all(self.settings(node) == [b"yes", b"300"] for node in nodes), 10, "the nodes to be taken care of")
-        self.gives(self.cli("detach", "--nodes", nodes[1].addr), FAILED, "the metadata service", "detach without --nodes")
+        self.gives(self.cli("detach", "--nodes", nodes[1].addr), FAILED, "The metadata service", "detach` without --nodes")
         self.assertEqual(self.settings(nodes[0]), [b"yes", b"300"])
         self.meta.leader().kill()
         try:
             nodes[0].freeze()
-            self.gives(self.cli("detach", "--nodes", nodes[1].addr), FAILED, "3 of 4 nodes", "Run this again")
+            self.gives(self.cli("detach", "--nodes", nodes[1].addr), FAILED, "3 of 4 nodes", "Run this command again")
             nodes[0].thaw()
-            self.good(self.cli("detach", "--nodes", nodes[1].addr), "4 of 4 nodes take part in elections again")
+            self.good(self.cli("detach", "--nodes", nodes[1].addr), "built-in failover on 4 of 4 nodes")
             for node in nodes:
                 self.assertEqual(self.settings(node), [b"no", b"5000"])
         finally:

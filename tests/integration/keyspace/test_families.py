@@ -369,19 +369,19 @@ class Live(harness.ProxyTest):
 
     def test_cli(self):
         c, at = self.c, ("--port", self.proxy.port)
-        self.assertEqual(self.cli(*at), "There are none.\n")
+        self.assertEqual(self.cli(*at), "No key families are defined.\n")
         self.cli("set", "b", "board:{*}:*", "tag", "warn", *at)
         self.cli("set", "q", "preset", "bullmq", "prefix", "jobs", *at)
         c.pipeline([("SET", "jobs:mail:%d" % i, i) for i in range(1200)] + [("SET", "board:7:top", 1), ("SET", "old:1:x", 1)])
         listed = self.cli("list", *at)
         self.assertRegex(listed, r"q +jobs:\{\*\}:\* +1200 +-\n")
-        self.assertIn("b: 1 commands with a key that has no hash tag, the last one board:7:top", listed)
+        self.assertIn("without a hash tag in family 'b': 1 (most recent: board:7:top)", listed)
         self.assertIn("existing key 'jobs:{mail}", self.cli("del", "q", *at, code=1))
         self.cli("set", "o", "old:{*}:*", "--force", *at)
         self.meta.nodes[0]("KEYWAY", "ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         self.addCleanup(self.meta.nodes[0], "KEYWAY", "DETACH")
         found = self.cli("check", "--meta", self.meta.nodes[0].addr, code=3)
-        for text in ("Keys of 'b' without a hash tag: 1, such as board:7:top", "from before 'o' was set: 1, such as old:1:x", "1200 of them by one hash tag of 'q'"):
+        for text in ("'b' without a hash tag: 1, for example board:7:top", "'o' was defined: 1, for example old:1:x", "1200 keys of family 'q'"):
             self.assertIn(text, " ".join(found.split()))
         node = "127.0.0.1:%d" % self.cluster.nodes[0].port
         self.assertNotIn("!", self.cli("check", node, "--family", "x x:{*}:*"))

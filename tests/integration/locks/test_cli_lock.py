@@ -29,7 +29,7 @@ class LockCommand(CliTest):
         rows = {row["name"]: row for row in json.loads(self.cli("lock", "list", "--json").stdout)}
         self.assertEqual(rows["order:17"], {"name": "order:17", "kind": "exclusive", "holders": 1, "waiters": 0, "owner": "ann"})
         self.assertEqual(rows["readers"]["holders"], 2)
-        self.gives(self.cli("lock", "info", "order:17"), HEALTHY, "ann", str(token), "60 s")
+        self.gives(self.cli("lock", "info", "order:17"), HEALTHY, "ann", str(token), "60s")
         held = json.loads(self.cli("lock", "info", "order:17", "--json").stdout)["held_by"]
         self.assertEqual([(claim["owner"], claim["token"]) for claim in held], [("ann", token)])
         self.gives(self.cli("lock", "info", "nobody's"), HEALTHY, "free")

@@ -51,7 +51,7 @@ class AddedTwice(MembersTest):
         late.start()
         code, text = self.cli("add", late.id, late.full_addr)
         self.assertEqual(code, 0, text)
-        self.assertIn("is a voter now", text)
+        self.assertIn("is now a voting member", text)
         self.assertEqual({i: m["voter"] for i, m in self.members().items()}, {1: 1, 2: 1, 3: 1, 4: 1})
         self.puts("again", 130)
         self.meta.wait_applied()

@@ -205,7 +205,7 @@ class Moves(harness.ProxyTest):
         before = self.share(target["id"])
         code, out, err = self.cli("reshard", "--slots", "300", "--from", source["address"], "--to", target["address"])
         self.assertEqual((code, err), (0, ""), out)
-        self.assertIn("300 of 300 slots have moved", out)
+        self.assertIn("Migrated 300 of 300 slots", out)
         self.assertEqual(self.share(target["id"]), before + 300)
         writers.wait_more()
         writers.stop()
@@ -236,7 +236,7 @@ class Moves(harness.ProxyTest):
     def test_a_shard_gets_another_primary_while_it_leaves(self):
         with self.new_node() as fresh, self.new_node() as replica:
             self.assertEqual(self.cli("shard", "add", fresh.addr, "--replica", replica.addr, "--empty")[0], 0)
-            self.assertIn("cannot forget it", self.cli("node", "remove", fresh.addr)[2])
+            self.assertIn("Remove the replica first", self.cli("node", "remove", fresh.addr)[2])
             self.assertEqual(self.cli("rebalance")[0], 0)
             leader = self.meta.leader()
             leaving = harness.Worker(self.cli, "shard", "remove", fresh.addr)
@@ -290,7 +290,7 @@ class Moves(harness.ProxyTest):
         self.assertEqual((code, err), (0, ""), out)
         wait_until(lambda: self.last()[1].startswith("move ready"), 10, "the slots that were half moved")
         moved = self.last_moved()
-        self.assertIn("; paused, `keyway-cli ops resume` goes on", self.cli("ops")[1])
+        self.assertIn("; paused (run `keyway-cli ops resume` to continue)", self.cli("ops")[1])
         self.assertIn("paused=yes", json.loads(self.cli("ops", "--json")[1])[0]["detail"])
         time.sleep(0.3)  # a window takes a tenth of that
         self.assertEqual(self.last_moved(), moved)
@@ -328,10 +328,10 @@ class Moves(harness.ProxyTest):
         self.assertEqual((code, err), (0, ""), out)
         keys = [self.keys_at(node) for node in self.primaries()]
         self.assertLess(max(keys) - min(keys), sum(keys) * 0.02, keys)
-        self.assertIn("Nothing has to move", self.cli("rebalance", "--by", "keys")[1])
+        self.assertIn("No slots need to be migrated", self.cli("rebalance", "--by", "keys")[1])
         code, out, err = self.cli("rebalance", "--by", "bytes", "--weights", "2=3", "--dry-run")
         self.assertEqual((code, err), (0, ""), out)
-        self.assertRegex(out, r"(59|60)\.\d %")
+        self.assertRegex(out, r"(59|60)\.\d%")
         weights = source["address"] + "=0.5," + target["id"] + "=0.5"
         code, out, err = self.cli("rebalance", "--weights", weights, "--dry-run", "--json")
         self.assertEqual((code, err), (0, ""), out)
@@ -561,7 +561,7 @@ class Moves(harness.ProxyTest):
             c.ok("MSET", *[word for i in range(first, first + 1000) for word in (i, i)])
         code, _, err = self.send_away(6232)
         self.assertEqual(code, 1)
-        self.assertIn("1 slot stays where it was: slot 6232 stays, since it is database 3 with 51", err)
+        self.assertIn("1 slot was not migrated: slot 6232 stays, since it is database 3 with 51", err)
         self.assertEqual(self.send_away(6232, "--large")[::2], (0, ""))
         self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
         c.ok("FLUSHDB")

@@ -71,10 +71,10 @@ class Library(harness.ProxyTest):
 
     def test_cli(self):
         self.assertIn("FCALL kw_limit_window 1 key limit window_ms [cost]", self.cli("list"))
-        self.assertNotIn("another version", self.cli("list"))
+        self.assertNotIn("different version", self.cli("list"))
         self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=keyway\nredis.register_function{function_name='kw_help', "
                   "callback=function() return {'old'} end, flags={'no-writes'}}")
-        self.assertIn("another version", self.cli("list"))
+        self.assertIn("different version", self.cli("list"))
         self.c.ok("FUNCTION", "DELETE", "keyway")
         self.assertIn("library load", self.cli("list", code=1))
         self.cli("load")

@@ -202,4 +202,4 @@ class Across(harness.JudgedTest):
         off = self.start_proxy()
         self.assertError(off.client()("RPOPLPUSH", *meetings[0]), "CROSSSLOT")
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(off.port)], text=True)
-        self.assertIn("1 were refused with CROSSSLOT\n  it would be free with: KEYWAY FAMILY SET bull bull:{*}:*\n", out)
+        self.assertIn("Rejected with CROSSSLOT: 1\n  To avoid the cross-slot overhead: KEYWAY FAMILY SET bull bull:{*}:*\n", out)

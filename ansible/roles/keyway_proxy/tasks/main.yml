@@ -54,7 +54,7 @@
   run_once: true
   when:
     - keyway_library and not ansible_check_mode
-    - keyway_functions.rc != 0 or 'another version' in keyway_functions.stdout
+    - keyway_functions.rc != 0 or 'different version' in keyway_functions.stdout
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
 - name: Reload the TLS certificates
