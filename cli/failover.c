@@ -76,7 +76,7 @@ static const struct {
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},
     {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},
-    {"do not answer", "Restart a replica of this shard"},
+    {"do not answer", "Restart a replica. If the primary is also down, restart the primary first"},
     {"loading", "Wait for a replica to finish loading its data, then try again"},
     {"in sync", "Wait for a replica to synchronize, then try again. The replica's log shows the progress"},
     {"catch up", "Try again when the write load is lower"},
