@@ -111,7 +111,7 @@ class Lifecycle(LocalTest):
         stranger = os.path.join(folder.dir, "notes.txt")
         with open(stranger, "w") as f:
             f.write("mine")
-        self.good(folder.run("down", "--wipe"), "Removed")
+        self.good(folder.run("down", "--wipe"), "Deleted the cluster's data")
         self.assertEqual(os.listdir(folder.dir), ["notes.txt"])
         self.good(folder.run("down", "--wipe"), "Nothing is running")
         self.assertTrue(os.path.exists(stranger))

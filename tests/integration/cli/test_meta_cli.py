@@ -228,13 +228,13 @@ class Create(CliTest):
             self.addCleanup(node.kill)
             node.start()
         addresses = [node.addr for node in nodes]
-        self.good(self.cli("create", *addresses), "Attached: 3 shards, 3 nodes")
+        self.good(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")
         shards = self.status()["shards"]
         self.assertEqual(sorted(s["address"] for s in shards), sorted(addresses))
         self.assertEqual(sorted(s["slots"] for s in shards), [[[0, 5460]], [[5461, 10921]], [[10922, 16383]]])
         for node in nodes:
             self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
-        self.good(self.cli("create", *addresses), "Attached: 3 shards, 3 nodes")  # again: nothing to do
+        self.good(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # again: nothing to do
         self.gives(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
         with harness.Server() as single:
             self.gives(self.cli("create", single.addr), FAILED, single.addr)
@@ -772,7 +772,7 @@ class Attach(CliTest):
     def test_attach_and_detach(self):
         addresses = {n.addr for n in self.cluster.nodes}
         result = self.attach(env=self.password)
-        self.good(result, "Attached: 3 shards, 3 nodes", "cluster-password", *addresses)
+        self.good(result, "Attached the cluster: 3 shards, 3 nodes", "cluster-password", *addresses)
         self.assertNotIn("Warning", result.stdout)
         self.assertEqual(self.shown(), addresses)
         self.good(self.attach(env=self.password), "Attached")
@@ -812,7 +812,7 @@ class Attach(CliTest):
         self.addCleanup(with_one.stop)
         other = with_one.nodes[0].addr
         self.gives(self.cli("attach", other), FAILED, "another cluster is attached")
-        self.good(self.cli("attach", other, "--replace"), "Attached: 1 shards, 1 nodes")
+        self.good(self.cli("attach", other, "--replace"), "Attached the cluster: 1 shard, 1 node,")
         self.assertEqual(self.shown(), {other})
 
     def test_what_is_no_whole_cluster(self):
