@@ -76,7 +76,7 @@ static const struct {
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},
     {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},
-    {"do not answer", "Restart a replica. If the primary is also down, restart the primary first"},
+    {"are unreachable", "Restart a replica. If the primary is also down, restart the primary first"},
     {"loading", "Wait for a replica to finish loading its data, then try again"},
     {"in sync", "Wait for a replica to synchronize, then try again. The replica's log shows the progress"},
     {"catch up", "Try again when the write load is lower"},
@@ -99,7 +99,7 @@ static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const re
 static int refused(struct kw_cli_meta_link *link, const struct request *request, const char *primary,
                    bool can_promote) {
     const char *why = kw_cli_meta_link_error(link);
-    const char *begin = "no failover: ";
+    const char *begin = "cannot fail over: ";
     size_t row = 0;
     if (kw_cli_meta_link_code(link) != KW_EPROTOCOL) return kw_cli_meta_failed(link, &request->target, "failover");
     while (strstr(why, advices[row].sign) == NULL) row++;

@@ -72,7 +72,7 @@ static int change(struct kw_cli_meta_link *link, const struct request *request, 
     redisReply *reply = NULL;
     for (int i = 0; i < TRIES && reply == NULL; i++) {
         reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, command, "move", NULL);
-        if (reply == NULL && strstr(kw_cli_meta_link_error(link), "version that stands") == NULL) break;
+        if (reply == NULL && strstr(kw_cli_meta_link_error(link), "the current version is") == NULL) break;
     }
     if (reply == NULL && strncmp(kw_cli_meta_link_error(link), "NOTFOUND", 8) == 0) {
         kw_report_error("No slot migration is running.");

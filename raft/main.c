@@ -12,12 +12,39 @@
 #include "raft/state/level.h"
 #include "raft/store/disk.h"
 
+static const char usage[] =
+    "Run a node of the Keyway metadata service, which handles failover, slot migration and locks.\n"
+    "\n"
+    "Usage:\n"
+    "  keyway-meta [FILE] [--DIRECTIVE VALUE ...]\n"
+    "  keyway-meta --check-dir DIR\n"
+    "\n"
+    "Set directives in the configuration file FILE or on the command line, which overrides the file.\n"
+    "\n"
+    "Examples:\n"
+    "  # Start a node from a configuration file\n"
+    "  keyway-meta /etc/keyway/meta.conf\n"
+    "\n"
+    "  # Start a single-node service for development\n"
+    "  keyway-meta --dir ./meta --peers 1=127.0.0.1:7380\n"
+    "\n"
+    "Options:\n"
+    "  --check-dir DIR\n"
+    "      Check the data directory of a stopped node for corruption and exit\n"
+    "  --reference\n"
+    "      Print the configuration reference as Markdown and exit\n"
+    "  -v, --version\n"
+    "      Print the version and exit\n"
+    "  -h, --help\n"
+    "      Show this help and exit\n"
+    "\n"
+    "Directives:\n";
+
 static int print_page(struct kw_config *cfg, const char *what) {
     if (strcmp(what, "--version") == 0 || strcmp(what, "-v") == 0) {
         printf("keyway-meta %s\n", KW_VERSION);
     } else if (strcmp(what, "--help") == 0 || strcmp(what, "-h") == 0) {
-        printf("keyway-meta [file] [--directive value ...]\n"
-               "keyway-meta --check-dir DIR    look at the data folder of a node that is not running\n\n");
+        printf("%s", usage);
         kw_config_help(cfg, stdout);
     } else if (strcmp(what, "--reference") == 0) {
         kw_config_reference(cfg, stdout);
@@ -48,8 +75,7 @@ static int check_dir(const char *dir) {
     char cluster[256] = "", why[KW_DISK_WHY_SIZE] = "";
     if (!read_identity(dir, &id, cluster)) {
         fprintf(stderr,
-                "keyway-meta: %s is no data folder of a metadata node: it has no file \"identity\" that can "
-                "be read\n",
+                "keyway-meta: Cannot read the 'identity' file in %s. Pass the data directory of a metadata node.\n",
                 dir);
         return KW_META_EXIT_FOLDER;
     }
@@ -57,8 +83,8 @@ static int check_dir(const char *dir) {
         fprintf(stderr, "keyway-meta: %s\n", why);
         return KW_META_EXIT_FOLDER;
     }
-    printf("%s: node %llu of \"%s\", %s\n", dir, id, cluster,
-           found == KW_DISK_EMPTY ? "nothing written yet" : "everything in it can be read");
+    printf("%s: Data directory of node %llu in cluster '%s'. %s\n", dir, id, cluster,
+           found == KW_DISK_EMPTY ? "It contains no data yet." : "No problems found.");
     return 0;
 }
 
@@ -71,7 +97,7 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
     kw_config_hide_args(cfg, argc, argv);
     kw_format_pretend(getenv("KEYWAY_META_FORMATS")); /* of tests alone */
     if (kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel)) {
-        fprintf(stderr, "keyway-meta: cannot open logfile %s: %s\n", settings->logfile, strerror(errno));
+        fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;
     }
     kw_log_set_format((enum kw_log_format)settings->log_format);

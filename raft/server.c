@@ -168,7 +168,7 @@ static void on_handed_on(void *ctx, int code, const struct kw_meta_result *resul
     struct kw_meta_server *server = ctx;
     (void)result;
     if (server->closing) return;
-    kw_log(KW_LOG_NOTICE, "leadership was %shanded on%s%s", code ? "not " : "", code ? ": " : "",
+    kw_log(KW_LOG_NOTICE, "Leadership was %stransferred%s%s.", code ? "not " : "", code ? ": " : "",
            code ? kw_error_text(code) : "");
     /* This callback comes from the replica, which must not be closed from within: the timer does it. */
     uv_timer_start(&server->hand_on, on_hand_on_over, 0, 0);
@@ -187,11 +187,13 @@ static void stop(struct kw_meta_server *server) {
 
 static void on_signal(uv_signal_t *handle, int signum) {
     struct kw_meta_server *server = handle->data;
+    const char *name = signum == SIGINT ? "SIGINT" : "SIGTERM";
     if (server->stopping) {
-        kw_log(KW_LOG_WARNING, "second signal %d: leaving at once; what was on its way is not answered", signum);
+        kw_log(KW_LOG_WARNING,
+               "Received a second signal (%s). Exiting immediately without replying to pending requests.", name);
         _exit(1);
     }
-    kw_log(KW_LOG_NOTICE, "signal %d: stopping", signum);
+    kw_log(KW_LOG_NOTICE, "Received %s. Shutting down.", name);
     stop(server);
 }
 
@@ -270,7 +272,7 @@ static void say_ready(const struct kw_meta_settings *settings) {
     struct kw_bind_host at;
     if (!kw_bind_next(&cursor, &at)) return;
     kw_notify("READY=1");
-    kw_log(KW_LOG_NOTICE, "ready: node %lld serves clients on %.*s:%lld", settings->id, (int)at.len, at.host,
+    kw_log(KW_LOG_NOTICE, "Ready to accept connections as node %lld on %.*s:%lld.", settings->id, (int)at.len, at.host,
            settings->port ? settings->port : settings->tls.port);
 }
 
@@ -345,7 +347,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     on_role(server);
     say_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);
-    kw_log(KW_LOG_NOTICE, "bye");
+    kw_log(KW_LOG_NOTICE, "Shutdown complete.");
     kw_pidfile_remove(settings->pidfile);
     kw_tls_stop();
     uv_loop_close(&server->loop);

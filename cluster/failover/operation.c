@@ -21,10 +21,10 @@ static const char *const reasons[KW_FAILOVER_REASONS] = {
 
 const char *kw_failover_reason_text(enum kw_failover_reason reason) {
     static const char *const texts[KW_FAILOVER_REASONS] = {
-        [KW_FAILOVER_DEAD] = "dead",
-        [KW_FAILOVER_SILENT] = "silent",
-        [KW_FAILOVER_PLANNED] = "to be replaced, as was asked",
-        [KW_FAILOVER_FORCED] = "to be replaced at once, as was asked",
+        [KW_FAILOVER_DEAD] = "down",
+        [KW_FAILOVER_SILENT] = "unresponsive",
+        [KW_FAILOVER_PLANNED] = "being replaced on request",
+        [KW_FAILOVER_FORCED] = "being replaced by a forced failover",
     };
     return texts[reason];
 }

@@ -66,12 +66,12 @@ static int find(const struct kw_failover_world *world, const char *id) {
 /* Why the replica must not be promoted; NULL: it may. */
 static const char *unfit(const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
-    if (!info || !kw_node_info_is_replica(info)) return "its replicas are not known to be replicas";
+    if (!info || !kw_node_info_is_replica(info)) return "its replicas do not report the replica role";
     if (info->priority == 0) return "its replicas have replica-priority 0";
-    if (info->syncing || info->loading) return "its replicas are still loading their copy";
+    if (info->syncing || info->loading) return "its replicas are still loading data";
     if (strcmp(info->link, "up") != 0 && info->link_down_s < 0) return "its replicas have never been in sync";
     if (info->maxmemory && info->used_memory > info->maxmemory) {
-        return "its replicas hold more than their maxmemory, and would drop keys as a primary";
+        return "its replicas exceed their maxmemory and would evict keys if promoted";
     }
     return NULL;
 }
@@ -93,7 +93,7 @@ static int choose(struct kw_failover_next *next, const struct kw_failover_world 
     for (unsigned i = 0; i < world->count; i++) {
         const struct kw_failover_node *node = &world->nodes[i];
         if (node->primary_index != (int)primary || i == primary) continue;
-        const char *fault = node->health == KW_HEALTH_UP ? NULL : "its replicas do not answer";
+        const char *fault = node->health == KW_HEALTH_UP ? NULL : "its replicas are unreachable";
         if (!fault && node->info_ms < since_ms) {
             if (!node->asked_ms) {
                 say(next, KW_DO_ASK_ALL, (int)primary, NULL);
@@ -103,7 +103,7 @@ static int choose(struct kw_failover_next *next, const struct kw_failover_world 
                 wait_for(next, ANSWER_MS);
                 return -1;
             }
-            fault = "its replicas do not say how far they are";
+            fault = "its replicas have not reported their replication offsets";
         }
         if (!fault) fault = unfit(node);
         if (fault) {
@@ -159,7 +159,9 @@ static void begin(struct kw_failover_next *next, const struct kw_failover_world 
     const struct kw_failover_node *node = &world->nodes[primary];
     bool gone = node->health == KW_HEALTH_GONE;
     if (!gone && relieved_another_lately(world, node)) {
-        alarm_about(next, primary, "it is silent, as the primary before it was: it gets more time");
+        alarm_about(
+            next, primary,
+            "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
         return;
     }
     if (!gone && (world->now_ms - node->health_ms < TOGETHER_MS || another_in_doubt(world))) {
@@ -199,8 +201,8 @@ static void begin_any(struct kw_failover_next *next, const struct kw_failover_wo
         if (!is_primary(world, i) || world->nodes[i].health != health) continue;
         if (fell_with_many(world, i)) {
             alarm_about(next, i,
-                        "more than a third of the shards look dead at once: it is likelier that the metadata nodes are "
-                        "cut off");
+                        "more than a third of the primaries appear to be down, so the metadata nodes may be "
+                        "partitioned from them");
         } else {
             begin(next, world, i);
         }
@@ -227,13 +229,14 @@ static void begin_asked(struct kw_failover_next *next, const struct kw_failover_
     const struct kw_failover_op *op = world->op;
     int to = find(world, op->to);
     if (world->nodes[from].health != KW_HEALTH_UP && op->reason == KW_FAILOVER_PLANNED) {
-        say(next, KW_DO_CANCEL, (int)from, "the primary does not answer: without FORCE nothing may be lost");
+        say(next, KW_DO_CANCEL, (int)from,
+            "the primary is unreachable, and a failover without FORCE must not lose writes");
         return;
     }
     if (world->move_first) {
         wait_for(next, ANSWER_MS);
         if (world->now_ms - world->progress.since_ms >= GIVE_UP_MS)
-            say(next, KW_DO_CANCEL, (int)from, "some of its slots are still changing their owner");
+            say(next, KW_DO_CANCEL, (int)from, "some of its slots are still being migrated");
         return;
     }
     if (to >= 0 && world->nodes[to].health == KW_HEALTH_UP && world->nodes[to].info_ms < world->progress.since_ms) {
@@ -242,7 +245,8 @@ static void begin_asked(struct kw_failover_next *next, const struct kw_failover_
     }
     if (to < 0) to = choose(next, world, from, world->progress.since_ms);
     if (to >= 0) {
-        const char *fault = world->nodes[to].health == KW_HEALTH_UP ? unfit(&world->nodes[to]) : "it does not answer";
+        const char *fault =
+            world->nodes[to].health == KW_HEALTH_UP ? unfit(&world->nodes[to]) : "the chosen replica is unreachable";
         if (fault) {
             say(next, KW_DO_CANCEL, (int)from, fault);
         } else {
@@ -263,7 +267,7 @@ static void fence(struct kw_failover_next *next, const struct kw_failover_world 
         return;
     }
     if (old->health == KW_HEALTH_UP) {
-        say(next, KW_DO_CANCEL, (int)from, "the primary answers again");
+        say(next, KW_DO_CANCEL, (int)from, "the primary is reachable again");
         return;
     }
     bool gone = old->health == KW_HEALTH_GONE;
@@ -373,7 +377,7 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_wo
     const struct kw_failover_progress *progress = &world->progress;
     const struct kw_failover_node *old = &world->nodes[from], *fresh = &world->nodes[to];
     if (old->health != KW_HEALTH_UP) {
-        give_up(next, world, from, to, "the primary does not answer any more");
+        give_up(next, world, from, to, "the primary became unreachable");
     } else if (progress->resumed || world->now_ms - progress->since_ms >= CATCH_UP_MS) {
         give_up(next, world, from, to, "the replica did not catch up in time");
     } else if (world->move_first) {
@@ -421,12 +425,13 @@ static void choose_again(struct kw_failover_next *next, const struct kw_failover
     }
     if (old->health == KW_HEALTH_UP && old->info && old->info_ms >= world->progress.since_ms &&
         !kw_node_info_is_replica(old->info)) {
-        leave(next, world, from, "the chosen replica does not answer, and the primary does");
+        leave(next, world, from, "the chosen replica is unreachable and the primary is reachable");
         return;
     }
     if (!is_primary(world, from)) {
         if (!is_out(next, world, from)) return;
-        say(next, KW_DO_CANCEL, (int)from, "the chosen replica does not answer, and the map names another primary");
+        say(next, KW_DO_CANCEL, (int)from,
+            "the chosen replica is unreachable and the slot map lists a different primary");
         return;
     }
     int to = choose(next, world, from, world->nodes[dead].health_ms);
@@ -481,12 +486,13 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_worl
     } else if (is_lost(world, to)) {
         choose_again(next, world, from, to);
     } else if (health == KW_HEALTH_SILENT) {
-        alarm_about(next, to,
-                    "the replica that is being promoted does not answer, and no other may take its place yet");
+        alarm_about(
+            next, to,
+            "this replica became unreachable during its promotion, and it is not yet safe to promote another one");
     } else if (!progress->view_ms) {
         say(next, KW_DO_VIEW, (int)to, NULL);
     } else if (!is_primary(world, from)) {
-        give_up(next, world, from, to, "it has no slots, or the map names another primary");
+        give_up(next, world, from, to, "the node owns no slots, or the slot map lists a different primary");
     } else if (progress->tried_ms && world->now_ms - progress->tried_ms < RETRY_MS) {
         wait_for(next, RETRY_MS);
     } else {
@@ -502,7 +508,7 @@ void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_wo
     }
     int from = find(world, world->op->from), to = find(world, world->op->to);
     if (from < 0 || (to < 0 && world->op->step == KW_FAILOVER_PROMOTE)) {
-        say(next, KW_DO_CANCEL, from, "its nodes are not in the map any more");
+        say(next, KW_DO_CANCEL, from, "the shard's nodes are no longer in the slot map");
     } else if (world->op->step == KW_FAILOVER_FENCE) {
         fence(next, world, (unsigned)from);
     } else {

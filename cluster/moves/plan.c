@@ -38,15 +38,15 @@ static void prepare(struct kw_move_next *next, const struct kw_move_world *world
     if (world->op->leg_count == 0) {
         finish(next, NULL);
     } else if (world->op->cancelled) {
-        finish(next, "it was cancelled");
+        finish(next, "the migration was canceled");
     } else if (world->op->paused) {
         wait_for(next, LOOK_AGAIN_MS, NULL);
     } else if (!world->nodes_known) {
-        finish(next, "one of its shards has left the cluster");
+        finish(next, "the source or target shard has left the cluster");
     } else if (!world->source_up || !world->target_up) {
-        wait_for(next, LOOK_AGAIN_MS, "a primary does not answer");
+        wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable");
     } else if (world->target_full) {
-        finish(next, "the new owner has less than a tenth of its maxmemory left");
+        finish(next, "the target primary has less than 10% of its maxmemory free");
     } else {
         say(next, world->progress.measured ? KW_MOVE_RECORD : KW_MOVE_MEASURE);
     }
@@ -56,7 +56,7 @@ static void prepare(struct kw_move_next *next, const struct kw_move_world *world
 static void carry(struct kw_move_next *next, const struct kw_move_world *world) {
     const struct kw_move_progress *progress = &world->progress;
     if (!world->nodes_known || !world->source_up || !world->target_up) {
-        wait_for(next, LOOK_AGAIN_MS, "a primary does not answer, and some slots are half moved");
+        wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable and some slots are partially migrated");
     } else if (world->owned) {
         say(next, KW_MOVE_RECORD);
     } else if (!progress->begun) {
@@ -67,7 +67,7 @@ static void carry(struct kw_move_next *next, const struct kw_move_world *world) 
         say(next, KW_MOVE_MARK);
     } else if (progress->unconfirmed) {
         say(next, KW_MOVE_CONFIRM);
-        next->why = "no replica of one of the two shards has the latest keys yet";
+        next->why = "the source or target shard has no replica with the latest keys yet";
     } else if (!progress->empty) {
         say(next, KW_MOVE_SEND);
     } else {
@@ -78,13 +78,13 @@ static void carry(struct kw_move_next *next, const struct kw_move_world *world) 
 static void claim(struct kw_move_next *next, const struct kw_move_world *world) {
     const struct kw_move_progress *progress = &world->progress;
     if (!world->nodes_known || !world->target_up) {
-        wait_for(next, LOOK_AGAIN_MS, "the primary that has the keys of some slots does not answer");
+        wait_for(next, LOOK_AGAIN_MS, "the primary that holds the keys of some slots is unreachable");
     } else if (!progress->claimed) {
         say(next, KW_MOVE_TAKE);
     } else if (world->failover) {
         wait_for(next, LOOK_AGAIN_MS, NULL);
     } else if (!world->source_up) {
-        wait_for(next, LOOK_AGAIN_MS, "a primary does not answer");
+        wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable");
     } else if (!progress->told) {
         say(next, KW_MOVE_TELL);
     } else {
@@ -97,7 +97,7 @@ static void survey(struct kw_move_next *next, const struct kw_move_world *world)
     if (world->progress.empty) {
         claim(next, world);
     } else if (!world->nodes_known || !world->source_up || !world->target_up) {
-        wait_for(next, LOOK_AGAIN_MS, "a primary does not answer");
+        wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable");
     } else {
         say(next, world->progress.unable ? KW_MOVE_RECORD : KW_MOVE_SURVEY);
     }

@@ -38,12 +38,13 @@ static void watch_leader(const struct kw_api *api) {
     if (kw_replica_leader(api->replica, NULL) == 0) {
         kw_trouble_lasts(
             service, LEADERLESS_MS,
-            "this node knows no leader, so nothing can be changed. More than half of the nodes must run and "
-            "reach each other: lines about metadata nodes tell which do not");
+            "No leader has been elected. Failover, slot migration, locks and configuration changes are unavailable. "
+            "Make sure that a majority of the metadata nodes are running and can reach each other.");
         return;
     }
     uint64_t lasted_ms = kw_trouble_end(service);
-    if (lasted_ms) kw_log(KW_LOG_NOTICE, "%s: has a leader again, after %.1f s", service, (double)lasted_ms / 1000);
+    if (lasted_ms)
+        kw_log(KW_LOG_NOTICE, "%s: A leader is available again after %.1fs.", service, (double)lasted_ms / 1000);
 }
 
 static void on_tick(uv_timer_t *timer) {
@@ -71,8 +72,8 @@ static void take_connection(uv_stream_t *listener, int status, bool tls) {
     struct kw_api *api = listener->data;
     if (status < 0) {
         kw_trouble("clients", 1,
-                   "cannot be accepted: %s. For lack of files or memory: end what takes them, or raise the limit "
-                   "(ulimit -n, LimitNOFILE=, fs.file-max)",
+                   "Cannot accept connections: %s. If the host is out of file descriptors or memory, free some or "
+                   "raise the limit (ulimit -n, LimitNOFILE=, fs.file-max).",
                    uv_strerror(status));
         return;
     }
@@ -124,7 +125,7 @@ static int open_port(struct kw_api *api, long long port, uv_connection_cb on_con
         if (rc) err = rc;
     }
     if (count < 0) return count;
-    if (err) snprintf(why, why_size, "cannot listen on port %lld: %s", port, uv_strerror(err));
+    if (err) snprintf(why, why_size, "Cannot listen on port %lld: %s.", port, uv_strerror(err));
     return err ? KW_EIO : 0;
 }
 

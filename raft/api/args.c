@@ -60,7 +60,7 @@ bool kw_api_expect(struct kw_str *out, const struct kw_arg *words, size_t count,
         return true;
     }
     if (kw_api_u64(&words[1], expect) && *expect != KW_EXPECT_ANY) return true;
-    kw_str_resp_error(out, may_be_absent ? "ERR EXPECT takes a version or ABSENT" : "ERR EXPECT takes a version");
+    kw_str_resp_error(out, may_be_absent ? "ERR EXPECT requires a version or ABSENT" : "ERR EXPECT requires a version");
     return false;
 }
 
@@ -80,20 +80,20 @@ bool kw_api_table_find(struct kw_str *out, const struct kw_arg *word, struct kw_
     for (size_t i = 0, at = 0; i < KW_ARRAY_LEN(tables); i++) {
         at += (size_t)snprintf(names + at, sizeof(names) - at, " %s", tables[i].name);
     }
-    kw_str_resp_error(out, "ERR there is no table '%.*s'; there are:%s", kw_api_shown(word), word->data, names);
+    kw_str_resp_error(out, "ERR unknown table '%.*s'. Valid tables:%s", kw_api_shown(word), word->data, names);
     return false;
 }
 
 bool kw_api_table_fits(struct kw_str *out, const struct kw_api_table *table, const struct kw_arg *key,
                        const struct kw_arg *value) {
     if (key->len == 0) {
-        kw_str_resp_error(out, "ERR the key is empty");
+        kw_str_resp_error(out, "ERR the key must not be empty");
     } else if (key->len > table->key_max) {
-        kw_str_resp_error(out, "ERR the key has %zu bytes, a key in %s may have %zu", key->len, table->name,
-                          table->key_max);
+        kw_str_resp_error(out, "ERR the key is too long (%zu bytes). The limit for table '%s' is %zu bytes", key->len,
+                          table->name, table->key_max);
     } else if (value && value->len > table->value_max) {
-        kw_str_resp_error(out, "ERR the value has %zu bytes, a value in %s may have %zu", value->len, table->name,
-                          table->value_max);
+        kw_str_resp_error(out, "ERR the value is too long (%zu bytes). The limit for table '%s' is %zu bytes",
+                          value->len, table->name, table->value_max);
     } else {
         return true;
     }

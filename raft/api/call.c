@@ -25,7 +25,7 @@ static void say_not_leader(struct kw_api *api, struct kw_str *out) {
     struct kw_meta_address address;
     uint64_t leader = api->replica ? kw_replica_leader(api->replica, &address) : 0;
     if (leader == 0 || leader == (uint64_t)api->options.settings->id) {
-        kw_str_resp_error(out, "NOLEADER no leader is known at the moment: try again, here or at another node");
+        kw_str_resp_error(out, "NOLEADER this metadata node has no leader. Retry here or on another metadata node");
         return;
     }
     char text[KW_API_ADDRESS_SIZE];
@@ -37,20 +37,21 @@ void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
     switch (code) {
     case KW_ENOTLEADER: say_not_leader(api, out); break;
     case KW_ELIMIT:
-        kw_str_resp_error(out, "BUSY too much waits for the log, or its disk is full; nothing was written: try again");
+        kw_str_resp_error(
+            out, "BUSY the write queue or the disk of the metadata node is full. Nothing was written. Try again later");
         break;
     case KW_EOLDMEMBER:
-        kw_str_resp_error(out, "ERR not all metadata nodes run a version that can read this: KEYWAY STATUS shows their "
-                               "format levels");
+        kw_str_resp_error(out, "ERR this command requires a newer version on all metadata nodes. Check their format "
+                               "levels with KEYWAY STATUS");
         break;
-    case KW_EINVALID: kw_str_resp_error(out, "ERR the command is larger than an entry of the log may be"); break;
+    case KW_EINVALID: kw_str_resp_error(out, "ERR the command exceeds the maximum size of a Raft log entry"); break;
     case KW_EINDOUBT:
-        kw_str_resp_error(out, "INDOUBT leadership changed meanwhile: it may have been done or not; with the same "
-                               "KEYWAY ID it can be sent again");
+        kw_str_resp_error(out, "INDOUBT the leader changed, so the write may or may not have been applied. It is safe "
+                               "to retry with the same KEYWAY ID");
         break;
     case KW_ECLOSED:
-        kw_str_resp_error(out, "INDOUBT this node is stopping: it may have been done or not; with the same KEYWAY ID "
-                               "it can be sent again");
+        kw_str_resp_error(out, "INDOUBT this metadata node is stopping, so the write may or may not have been applied. "
+                               "It is safe to retry with the same KEYWAY ID");
         break;
     default: kw_str_resp_error(out, "ERR %s", kw_error_text(code)); break;
     }
@@ -59,11 +60,11 @@ void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
 void kw_api_refusal(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
-        kw_str_resp_error(out, "CONFLICT the version that stands is %llu", (unsigned long long)result->version);
+        kw_str_resp_error(out, "CONFLICT the current version is %llu", (unsigned long long)result->version);
         break;
     case KW_ELIMIT: kw_str_resp_error(out, "ERR the table is full"); break;
-    case KW_EUNKNOWN: kw_str_resp_error(out, "NOTFOUND there is nothing under that name"); break;
-    case KW_EINVALID: kw_str_resp_error(out, "ERR refused: key, value or map is not valid"); break;
+    case KW_EUNKNOWN: kw_str_resp_error(out, "NOTFOUND no such record"); break;
+    case KW_EINVALID: kw_str_resp_error(out, "ERR invalid key, value or slot map"); break;
     default: kw_str_resp_error(out, "ERR %s", kw_error_text(result->code)); break;
     }
 }

@@ -98,8 +98,9 @@ void kw_api_denied(struct kw_api_session *session) {
     if (port) *port = '\0';
     snprintf(subject, sizeof(subject), "client %s", text);
     kw_trouble(subject, 1,
-               "gives a wrong secret; its tries are slowed down. If it is a proxy or keyway-cli of yours, give it the "
-               "`secret` of this node (meta-secret); if not, keep it out by bind or a firewall");
+               "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
+               "or keyway-cli, set 'meta-secret' or KEYWAY_SECRET to this node's 'secret'. Otherwise, block the client "
+               "with 'bind' or a firewall.");
     session->slowed_until_ms = uv_now(session->api->loop) + DENIED_MS;
 }
 

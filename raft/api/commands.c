@@ -46,84 +46,84 @@ static const struct kw_api_row rows[] = {
     {"hello", -1, LOCAL, OPEN | IDLE, kw_api_hello, NULL, NULL},
     {"info", -1, LOCAL, 0, kw_api_info, NULL, NULL},
     {"keyway", -2, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|attach", -3, WRITE, 0, kw_api_attach, "<text of CLUSTER NODES> [REPLACE]", "Adopt an existing cluster; REPLACE also where another one is attached."},
-    {"keyway|backup", 2, READ, KW_API_INSIST, kw_api_backup, "", "Return everything as bytes for RESTORE."},
-    {"keyway|cancel", 3, WRITE, 0, kw_api_cancel, "move", "Move no more slots; those that are half moved are finished."},
+    {"keyway|attach", -3, WRITE, 0, kw_api_attach, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
+    {"keyway|backup", 2, READ, KW_API_INSIST, kw_api_backup, "", "Return a backup of all metadata, for use with RESTORE."},
+    {"keyway|cancel", 3, WRITE, 0, kw_api_cancel, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
     {"keyway|config", -3, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|config|del", -4, WRITE, 0, kw_api_table_config_del, "<key> [<key> ...]", "Remove settings of the whole."},
-    {"keyway|config|get", -4, READ, 0, kw_api_table_config_get, "<pattern> [<pattern> ...]", "Return settings of the whole, and which proxies have them."},
-    {"keyway|config|set", -5, WRITE, 0, kw_api_table_config_set, "<key> <value>", "Set a setting of every proxy; said to a proxy, which checks it."},
+    {"keyway|config|del", -4, WRITE, 0, kw_api_table_config_del, "<key> [<key> ...]", "Delete cluster-wide settings."},
+    {"keyway|config|get", -4, READ, 0, kw_api_table_config_get, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
+    {"keyway|config|set", -5, WRITE, 0, kw_api_table_config_set, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
     {"keyway|count", 3, READ, 0, kw_api_count, "<table>", "Return the number of records in a table."},
-    {"keyway|delete", -4, WRITE, 0, kw_api_delete, "<table> <key> [EXPECT <version>]", "Remove a record."},
-    {"keyway|detach", 2, WRITE, 0, kw_api_detach, "", "Forget the cluster that is attached."},
-    {"keyway|events", 2, LOCAL, 0, kw_api_events, "", "Push what becomes of locks; on a tagged connection."},
-    {"keyway|failover", -3, WRITE, KW_API_NO_ID, kw_api_failover, "<node of the shard> [TO <replica>] [FORCE]", "Give a shard another primary; FORCE also where the present one does not answer."},
+    {"keyway|delete", -4, WRITE, 0, kw_api_delete, "<table> <key> [EXPECT <version>]", "Delete a record."},
+    {"keyway|detach", 2, WRITE, 0, kw_api_detach, "", "Detach the cluster from the metadata service."},
+    {"keyway|events", 2, LOCAL, 0, kw_api_events, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
+    {"keyway|failover", -3, WRITE, KW_API_NO_ID, kw_api_failover, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
     {"keyway|family", -3, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|family|agreed", 4, READ, KW_API_INSIST, kw_api_family_agreed, "<version>", "Return the proxies that do not go along with a change of families yet."},
-    {"keyway|family|counts", -4, WRITE, KW_API_NO_ID, kw_api_family_counts, "<id> [<worker> [<word> ...]]", "Keep what a worker of a proxy has counted about families, or return that of the other proxies."},
-    {"keyway|family|state", 4, READ, KW_API_INSIST, kw_api_family_state, "<id>", "Return the families in force and the change that is under way, to a proxy."},
+    {"keyway|family|agreed", 4, READ, KW_API_INSIST, kw_api_family_agreed, "<version>", "Return the proxies that have not yet acknowledged a key family change."},
+    {"keyway|family|counts", -4, WRITE, KW_API_NO_ID, kw_api_family_counts, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
+    {"keyway|family|state", 4, READ, KW_API_INSIST, kw_api_family_state, "<id>", "Return the active key families and any change in progress. Used by proxies."},
     {"keyway|get", 4, READ, 0, kw_api_get, "<table> <key>", "Return a record's value."},
-    {"keyway|group", -6, WRITE, 0, kw_api_group, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Do all of these writes, or none."},
+    {"keyway|group", -6, WRITE, 0, kw_api_group, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
     {"keyway|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
-    {"keyway|map", 2, READ, 0, kw_api_map, "", "Return the cluster map as bytes."},
+    {"keyway|map", 2, READ, 0, kw_api_map, "", "Return the slot map in binary form."},
     {"keyway|meta", -3, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|meta|add", 5, WRITE, KW_API_NO_ID, kw_api_meta_add, "<id> <host:port[:raftport]>", "Add a metadata node that was started with `join yes`."},
-    {"keyway|meta|list", 3, READ, 0, kw_api_meta_list, "", "Return the metadata nodes."},
-    {"keyway|meta|remove", 4, WRITE, KW_API_NO_ID, kw_api_meta_remove, "<id>", "Remove a metadata node; its id never comes back."},
-    {"keyway|meta|transfer", -3, WRITE, KW_API_NO_ID, kw_api_meta_transfer, "[<id>]", "Hand the leadership to another metadata node."},
-    {"keyway|nodes", 2, READ, 0, kw_api_nodes, "", "Return the Redis nodes with role, offset and lag."},
-    {"keyway|ops", -2, READ, 0, kw_api_ops, "[ENDED]", "Return the operations that are running. ENDED: how the last slots moved."},
-    {"keyway|overview", 2, LOCAL, 0, kw_api_overview, "", "Return what a status page shows: STATUS, OPS, PROXIES and the locks with most waiters, as this node has them."},
-    {"keyway|pace", 5, WRITE, KW_API_NO_ID, kw_api_pace, "<p99-us> <quiet-us> <waiting-percent>", "Say what the p99 of a proxy is while slots move, what it was before, and how much its clients wait: slots may move more slowly."},
-    {"keyway|pause", 3, WRITE, 0, kw_api_halt, "move", "Move no further slots until KEYWAY RESUME."},
-    {"keyway|proxies", 2, READ, 0, kw_api_proxies, "", "Return the proxies that are registered."},
+    {"keyway|meta|add", 5, WRITE, KW_API_NO_ID, kw_api_meta_add, "<id> <host:port[:raftport]>", "Add a metadata node that was started with 'join yes'."},
+    {"keyway|meta|list", 3, READ, 0, kw_api_meta_list, "", "List the metadata nodes."},
+    {"keyway|meta|remove", 4, WRITE, KW_API_NO_ID, kw_api_meta_remove, "<id>", "Remove a metadata node. Its ID cannot be reused."},
+    {"keyway|meta|transfer", -3, WRITE, KW_API_NO_ID, kw_api_meta_transfer, "[<id>]", "Transfer leadership to another metadata node."},
+    {"keyway|nodes", 2, READ, 0, kw_api_nodes, "", "List the Redis nodes with their roles, replication offsets and lag."},
+    {"keyway|ops", -2, READ, 0, kw_api_ops, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
+    {"keyway|overview", 2, LOCAL, 0, kw_api_overview, "", "Return this node's data for the status page: STATUS, OPS, PROXIES and the locks with the most waiters."},
+    {"keyway|pace", 5, WRITE, KW_API_NO_ID, kw_api_pace, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
+    {"keyway|pause", 3, WRITE, 0, kw_api_halt, "move", "Pause the slot migration until KEYWAY RESUME."},
+    {"keyway|proxies", 2, READ, 0, kw_api_proxies, "", "List the registered proxies."},
     {"keyway|proxy", -3, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|proxy|agrees", 5, WRITE, KW_API_NO_ID, kw_api_proxy_agrees, "<id> <version>", "Say that a proxy goes along with a change of families."},
-    {"keyway|proxy|fenced", 5, WRITE, KW_API_NO_ID, kw_api_proxy_fenced, "<id> <version>", "Say that a proxy sends nothing more to the primary that a failover replaces."},
-    {"keyway|proxy|flushed", 5, WRITE, KW_API_NO_ID, kw_api_proxy_flushed, "<id> <version>", "Say that a proxy has forgotten its scripts."},
-    {"keyway|proxy|register", -8, WRITE, 0, kw_api_proxy_register, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy, and show that it lives."},
-    {"keyway|proxy|remove", 4, WRITE, 0, kw_api_proxy_remove, "<id>", "Remove a proxy."},
-    {"keyway|proxy|report", 5, LOCAL, 0, kw_api_proxy_report, "<id> <bytes>", "Hand in a proxy's traffic, slow commands and hot keys, for the status page."},
-    {"keyway|proxy|reports", 3, LOCAL, 0, kw_api_proxy_reports, "", "Return the last report of each proxy, and ask for new ones."},
-    {"keyway|put", -5, WRITE, 0, kw_api_put, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record; return its version."},
-    {"keyway|rebalance", -2, WRITE, 0, kw_api_rebalance, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Give every shard as many slots, or by its weight (1 if it is not said), and those after WITHOUT none. LARGE: also slots with keys that block a node for long."},
-    {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "<database> <command>", "Carry out what a lock library has sent, on the lock prefix; for proxies."},
-    {"keyway|reshard", -7, WRITE, 0, kw_api_reshard, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Move slots from one shard to another: so many, or those of ranges such as 0-99,200. DRYRUN only shows which."},
-    {"keyway|restore", 3, WRITE, 0, kw_api_restore, "<bytes>", "Bring a backup back into a service that is new and empty."},
-    {"keyway|resume", 3, WRITE, 0, kw_api_go_on, "move", "Go on with slots that KEYWAY PAUSE has halted."},
-    {"keyway|scan", -4, READ, 0, kw_api_scan, "<table> <cursor> [COUNT <n>]", "Walk through a table: key, value, version."},
+    {"keyway|proxy|agrees", 5, WRITE, KW_API_NO_ID, kw_api_proxy_agrees, "<id> <version>", "Report that a proxy has acknowledged a key family change."},
+    {"keyway|proxy|fenced", 5, WRITE, KW_API_NO_ID, kw_api_proxy_fenced, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
+    {"keyway|proxy|flushed", 5, WRITE, KW_API_NO_ID, kw_api_proxy_flushed, "<id> <version>", "Report that a proxy has flushed its script cache."},
+    {"keyway|proxy|register", -8, WRITE, 0, kw_api_proxy_register, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
+    {"keyway|proxy|remove", 4, WRITE, 0, kw_api_proxy_remove, "<id>", "Remove a proxy's registration."},
+    {"keyway|proxy|report", 5, LOCAL, 0, kw_api_proxy_report, "<id> <bytes>", "Submit a proxy's traffic, slow commands and hot keys for the status page."},
+    {"keyway|proxy|reports", 3, LOCAL, 0, kw_api_proxy_reports, "", "Return the latest report from each proxy and request new reports."},
+    {"keyway|put", -5, WRITE, 0, kw_api_put, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
+    {"keyway|rebalance", -2, WRITE, 0, kw_api_rebalance, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
+    {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "<database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
+    {"keyway|reshard", -7, WRITE, 0, kw_api_reshard, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
+    {"keyway|restore", 3, WRITE, 0, kw_api_restore, "<bytes>", "Restore a backup into a new, empty metadata service."},
+    {"keyway|resume", 3, WRITE, 0, kw_api_go_on, "move", "Resume a paused slot migration."},
+    {"keyway|scan", -4, READ, 0, kw_api_scan, "<table> <cursor> [COUNT <n>]", "Iterate over a table, returning the key, value and version of each record."},
     {"keyway|scripts", -3, GROUP, 0, NULL, NULL, NULL},
-    {"keyway|scripts|flush", 3, WRITE, KW_API_NO_ID, kw_api_scripts_flush, "", "Forget the texts of all scripts, here and at every proxy."},
-    {"keyway|scripts|get", 4, WRITE, KW_API_NO_ID, kw_api_scripts_get, "<sha1>", "Return the text of a script."},
-    {"keyway|scripts|used", -4, WRITE, KW_API_NO_ID, kw_api_scripts_used, "<sha1> [<sha1> ...]", "Say that scripts are in use; return those whose text is missing."},
-    {"keyway|shards", 2, READ, 0, kw_api_shards, "", "Return the shards with their slots."},
-    {"keyway|slots", 2, READ, 0, kw_api_slots, "", "Return the slot map in the form of CLUSTER SLOTS."},
-    {"keyway|status", 2, READ, 0, kw_api_status, "", "Return what this metadata node is and knows."},
-    {"keyway|tagged", 3, LOCAL, IDLE, kw_api_tagged, "<name>", "Begin each request with a number of your own, and take each reply with it, as soon as it is there."},
-    {"keyway|together", 4, WRITE, KW_API_NO_ID, kw_api_together, "<slot> <anchor>", "Say that a slot keeps meeting another one: it may be moved to the shard of that one."},
-    {"keyway|version", 4, READ, 0, kw_api_version, "<table> <key>", "Return a record's version, 0 where there is none."},
-    {"keyway|vote", 4, WRITE, KW_API_NO_ID, kw_api_vote, "<id> <text>", "Say which Redis nodes look down from a metadata node."},
-    {"keyway|watch", -2, LOCAL, IDLE, kw_api_watch, "[VERSION <version>]", "Push the cluster map, now and after each change."},
+    {"keyway|scripts|flush", 3, WRITE, KW_API_NO_ID, kw_api_scripts_flush, "", "Delete all cached scripts from the metadata service and every proxy."},
+    {"keyway|scripts|get", 4, WRITE, KW_API_NO_ID, kw_api_scripts_get, "<sha1>", "Return the source of a script."},
+    {"keyway|scripts|used", -4, WRITE, KW_API_NO_ID, kw_api_scripts_used, "<sha1> [<sha1> ...]", "Mark scripts as in use, and return those whose source is not stored."},
+    {"keyway|shards", 2, READ, 0, kw_api_shards, "", "List the shards and their slots."},
+    {"keyway|slots", 2, READ, 0, kw_api_slots, "", "Return the slot map in the format of CLUSTER SLOTS."},
+    {"keyway|status", 2, READ, 0, kw_api_status, "", "Return this node's role, the members of the service, cluster totals and warnings."},
+    {"keyway|tagged", 3, LOCAL, IDLE, kw_api_tagged, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
+    {"keyway|together", 4, WRITE, KW_API_NO_ID, kw_api_together, "<slot> <anchor>", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard."},
+    {"keyway|version", 4, READ, 0, kw_api_version, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
+    {"keyway|vote", 4, WRITE, KW_API_NO_ID, kw_api_vote, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
+    {"keyway|watch", -2, LOCAL, IDLE, kw_api_watch, "[VERSION <version>]", "Subscribe to the slot map. It is pushed now and after every change."},
     {"lock", -2, GROUP, 0, NULL, NULL, NULL},
-    {"lock|acquire", -5, WRITE, KW_API_NO_ID, kw_api_lock_acquire, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Take a lock, or several together; return the fencing token, or nil where another has it. KEEPALIVE: at a proxy."},
-    {"lock|cancel", -5, WRITE, KW_API_NO_ID, kw_api_lock_cancel, "<name> [<name> ...] OWNER <owner>", "End an owner's wait."},
-    {"lock|check", 5, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_check, "<name> OWNER <owner>", "Return the token by which the owner holds the lock, or nil."},
-    {"lock|force", -3, WRITE, KW_API_NO_ID, kw_api_lock_force, "<name> [<name> ...]", "Take a lock away from all who hold it; return how many."},
+    {"lock|acquire", -5, WRITE, KW_API_NO_ID, kw_api_lock_acquire, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
+    {"lock|cancel", -5, WRITE, KW_API_NO_ID, kw_api_lock_cancel, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
+    {"lock|check", 5, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_check, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
+    {"lock|force", -3, WRITE, KW_API_NO_ID, kw_api_lock_force, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
     {"lock|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
-    {"lock|info", 3, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_info, "<name>", "Return who holds a lock and who waits for it."},
-    {"lock|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_list, "[<cursor> [COUNT <n>]]", "Walk through the locks: name, kind, holders, waiters."},
-    {"lock|release", -5, WRITE, KW_API_NO_ID, kw_api_lock_release, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Give a lock back; return 1, or 0 where the owner did not have it."},
-    {"lock|renew", -5, WRITE, KW_API_NO_ID, kw_api_lock_renew, "<name> [<name> ...] OWNER <owner> PX <ms>", "Keep a lock for that long from now; return 1, or 0 where it is lost."},
+    {"lock|info", 3, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_info, "<name>", "Return the holders and waiters of a lock."},
+    {"lock|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_list, "[<cursor> [COUNT <n>]]", "Iterate over the locks, returning the name, kind, holders and waiters of each."},
+    {"lock|release", -5, WRITE, KW_API_NO_ID, kw_api_lock_release, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Release a lock. Return 1, or 0 if the owner did not hold it."},
+    {"lock|renew", -5, WRITE, KW_API_NO_ID, kw_api_lock_renew, "<name> [<name> ...] OWNER <owner> PX <ms>", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
     {"ping", -1, LOCAL, 0, kw_api_ping, NULL, NULL},
     {"quit", -1, LOCAL, OPEN | IDLE, kw_api_quit, NULL, NULL},
     {"reset", 1, LOCAL, OPEN | IDLE, kw_api_reset, NULL, NULL},
     {"select", 2, LOCAL, 0, kw_api_select, NULL, NULL},
     {"session", -2, GROUP, 0, NULL, NULL, NULL},
-    {"session|close", 3, WRITE, KW_API_NO_ID, kw_api_session_close, "<id>", "End a session and release all its locks; return 1, or 0 where there is none."},
+    {"session|close", 3, WRITE, KW_API_NO_ID, kw_api_session_close, "<id>", "Close a session and release its locks. Return 1, or 0 if the session does not exist."},
     {"session|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
-    {"session|keep", -3, WRITE, KW_API_NO_ID, kw_api_session_keep, "<id> [PX <ms>]", "Keep a session, and so all its locks; return 1, or 0 where it is lost."},
-    {"session|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_session_list, "[<cursor> [COUNT <n>]]", "Walk through the sessions: id, lease in ms, locks."},
-    {"session|open", -4, WRITE, KW_API_NO_ID, kw_api_session_open, "PX <ms> [REQ <id>]", "Begin a session, which is one lease for many locks; return its id."},
+    {"session|keep", -3, WRITE, KW_API_NO_ID, kw_api_session_keep, "<id> [PX <ms>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
+    {"session|list", -2, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_session_list, "[<cursor> [COUNT <n>]]", "Iterate over the sessions, returning the ID, lease in milliseconds and lock count of each."},
+    {"session|open", -4, WRITE, KW_API_NO_ID, kw_api_session_open, "PX <ms> [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
     {"shutdown", -1, LOCAL, IDLE, kw_api_shutdown, NULL, NULL},
 };
 /* clang-format on */
@@ -238,7 +238,7 @@ static bool take_prefix(struct kw_api_call *call, bool *insist) {
         return false;
     }
     if (skip == 2 && !call->has_id) {
-        kw_str_resp_error(call->out, "ERR the request id must be 32 hex digits, not all zero");
+        kw_str_resp_error(call->out, "ERR the request ID must be 32 hex digits and must not be all zeros");
         return false;
     }
     /* The prefix has been read: KEYWAY moves up to the words behind it. */
@@ -268,11 +268,11 @@ bool kw_api_resolve(struct kw_api_call *call, bool *insist) {
         return false;
     }
     if (*insist && row->kind != READ) {
-        kw_str_resp_error(call->out, "ERR KEYWAY LINEAR is for reads, '%s' is none", row->name);
+        kw_str_resp_error(call->out, "ERR KEYWAY LINEAR requires a read command, and '%s' is not one", row->name);
         return false;
     }
     if (call->has_id && (row->kind != WRITE || (row->flags & KW_API_NO_ID))) {
-        kw_str_resp_error(call->out, "ERR '%s' takes no request id", row->name);
+        kw_str_resp_error(call->out, "ERR '%s' does not accept a request ID", row->name);
         return false;
     }
     call->row = row;
@@ -292,7 +292,7 @@ static void run_row(struct kw_api_call *call, bool insist) {
 /* What a tagged connection has beside others. False after an error was written. */
 static bool fit_tagged(struct kw_api_call *call) {
     if (call->row->flags & IDLE) {
-        kw_str_resp_error(call->out, "ERR '%s' is not for a tagged connection", call->row->name);
+        kw_str_resp_error(call->out, "ERR '%s' is not allowed on a tagged connection", call->row->name);
         return false;
     }
     if (call->row->kind == WRITE && !call->has_id && !(call->row->flags & KW_API_NO_ID)) {
@@ -423,9 +423,9 @@ static bool in_help(const struct kw_api_row *row, const char *of) {
 void kw_api_help(struct kw_api_call *call) {
     static const char *const prefixes[] = {
         "ID <32 hex digits> <write ...>",
-        "    A write with a request id: sent again it gets the first answer again.",
+        "    Run a write at most once. A retry with the same ID returns the original reply.",
         "LINEAR <read ...>",
-        "    A read that only the leader answers.",
+        "    Run a linearizable read. Only the leader accepts it.",
     };
     const char *of = call->row->name;
     bool keyway = strncmp(of, "keyway|", 7) == 0;

@@ -157,7 +157,7 @@ void kw_api_shutdown(struct kw_api_call *call) {
         kw_api_syntax(call);
         return;
     }
-    kw_log(KW_LOG_NOTICE, "client id=%llu sent SHUTDOWN", (unsigned long long)call->session->id);
+    kw_log(KW_LOG_NOTICE, "Received SHUTDOWN from client id=%llu.", (unsigned long long)call->session->id);
     call->session->ending = true; /* as with Redis, the end of the connection is the answer */
     call->api->options.on_shutdown(call->api->options.ctx);
 }

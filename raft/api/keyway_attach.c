@@ -14,14 +14,14 @@ static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg 
     /* A node that has met no other does not know its own address: it is taken to be on this machine. */
     int err = kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1");
     if (err) {
-        kw_str_resp_error(call->out, "ERR the text is no reply of CLUSTER NODES: %s", kw_error_text(err));
+        kw_str_resp_error(call->out, "ERR cannot parse the argument as CLUSTER NODES output: %s", kw_error_text(err));
         return NULL;
     }
     const struct kw_topo_view *views[] = {view};
     struct kw_topology *topology = kw_topology_merge(views, 1, NULL);
     struct kw_map *map = NULL;
     if (!topology || topology->owned_slots == 0) {
-        kw_str_resp_error(call->out, "ERR the cluster has no slots: form it first, then attach it");
+        kw_str_resp_error(call->out, "ERR the cluster has no assigned slots. Create the cluster before you attach it");
     } else {
         map = kw_map_from_topology(topology);
     }
@@ -45,7 +45,7 @@ void kw_api_attach(struct kw_api_call *call) {
     struct kw_map *fresh = map_of_text(call, &call->args[0]);
     if (!fresh) return;
     if (now->node_count > 0 && !replace && !kw_map_shares_a_node(now, fresh)) {
-        kw_str_resp_error(call->out, "ERR another cluster is attached: detach first (KEYWAY DETACH), or say REPLACE");
+        kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
     } else {
         struct kw_str bytes = {0};
         kw_map_encode(&bytes, fresh);
@@ -68,9 +68,9 @@ void kw_api_detach(struct kw_api_call *call) {
         return;
     }
     if (kw_api_moves_run(kw_api_state(call->api))) {
-        kw_str_resp_error(call->out,
-                          "ERR slots are on their way to other shards: KEYWAY CANCEL move, and try again when "
-                          "KEYWAY OPS shows nothing");
+        kw_str_resp_error(
+            call->out,
+            "ERR a slot migration is in progress. Run KEYWAY CANCEL move, then retry when KEYWAY OPS is empty");
         return;
     }
     kw_failover_release(call->api->failover);

@@ -17,10 +17,10 @@ void kw_api_backup(struct kw_api_call *call) {
     if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
     kw_meta_image_free(call->pending->image);
     call->pending->image = NULL;
-    kw_str_resp_error(call->out,
-                      "ERR the state has more than %d MiB, which RESTORE could not take back: copy the data "
-                      "folder of a node that is stopped",
-                      KW_API_BULK_MAX / (1024 * 1024));
+    kw_str_resp_error(
+        call->out,
+        "ERR the metadata exceeds the backup limit of %d MiB. Stop a metadata node and copy its data directory instead",
+        KW_API_BULK_MAX / (1024 * 1024));
 }
 
 /* The bytes of a backup while its parts are submitted. */
@@ -61,9 +61,10 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
     if (code) {
         kw_api_outcome(pending->api, &pending->reply, code);
     } else if (result->code) {
-        kw_str_resp_error(&pending->reply,
-                          "ERR something was written meanwhile: restore into a new, empty service (%s)",
-                          kw_error_text(result->code));
+        kw_str_resp_error(
+            &pending->reply,
+            "ERR the metadata service was modified during the restore (%s). Restore into a new, empty service",
+            kw_error_text(result->code));
     } else if (submit_part(pending)) {
         return;
     } else {
@@ -89,9 +90,9 @@ static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
     bool ahead = err == 0 && kw_meta_state_level(scratch) > kw_meta_state_level(kw_api_state(call->api));
     kw_meta_state_free(scratch);
     if (err == KW_EUNKNOWN) {
-        kw_str_resp_error(call->out, "ERR this backup cannot be read: %s", why);
+        kw_str_resp_error(call->out, "ERR cannot read this backup: %s", why);
     } else if (err) {
-        kw_str_resp_error(call->out, "ERR these bytes are no backup, or a damaged one: %s", why);
+        kw_str_resp_error(call->out, "ERR the backup is invalid or corrupt: %s", why);
     } else if (ahead) {
         kw_api_outcome(call->api, call->out, KW_EOLDMEMBER);
     }
@@ -106,7 +107,8 @@ void kw_api_restore(struct kw_api_call *call) {
     }
     /* With a request id this may be a repetition of a RESTORE that succeeded. */
     if (!call->has_id && !is_empty(kw_api_state(call->api))) {
-        kw_str_resp_error(call->out, "ERR something was written here already: restore into a new, empty service");
+        kw_str_resp_error(call->out,
+                          "ERR the metadata service already contains data. Restore into a new, empty service");
         return;
     }
     if (!judge(call, bytes)) return;

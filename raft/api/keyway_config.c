@@ -16,7 +16,8 @@
 
 bool kw_api_is_secret_setting(struct kw_api_call *call, const struct kw_api_table *table, const struct kw_arg *name) {
     if (table->table != KW_META_CONFIG || !kw_secret_name(name->data, name->len)) return false;
-    kw_str_resp_error(call->out, "ERR '%.*s' is a secret: these are not kept here, set it at each proxy",
+    kw_str_resp_error(call->out,
+                      "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",
                       kw_api_shown(name), name->data);
     return true;
 }
@@ -62,7 +63,7 @@ static void tell_proxies(struct kw_api_call *call, const struct kw_ptable_item *
         if (why) {
             kw_str_printf(&line, ":%.*s", (int)(said.data + said.len - why), why);
         } else if (!applied) {
-            kw_str_append_text(&line, ": it has not answered yet");
+            kw_str_append_text(&line, ": no response yet");
         }
         kw_str_resp_bulk(&list, line.data, line.len);
         count++;
@@ -138,12 +139,15 @@ static void say_ask_a_proxy(struct kw_api_call *call) {
     struct kw_ptable_item item;
     uint64_t cursor = 0;
     if (!kw_ptable_next(proxies, &cursor, &item)) {
-        kw_str_resp_error(call->out, "ERR only a proxy knows its settings, and none is registered: nothing was set");
+        kw_str_resp_error(
+            call->out,
+            "ERR no proxy is registered to validate the setting. Start a proxy and send KEYWAY CONFIG SET to it");
         return;
     }
     const char *at = item.value;
     struct kw_arg address = kw_api_word(&at, at + item.value_len);
-    kw_str_resp_error(call->out, "ERR only a proxy knows its settings: say KEYWAY CONFIG SET to one, such as %.*s",
+    kw_str_resp_error(call->out,
+                      "ERR settings are validated by the proxies. Send KEYWAY CONFIG SET to a proxy, such as %.*s",
                       (int)address.len, address.data);
 }
 

@@ -9,7 +9,7 @@
 void kw_api_vote(struct kw_api_call *call) {
     uint64_t voter;
     if (!kw_api_u64(&call->args[0], &voter)) {
-        kw_str_resp_error(call->out, "ERR the id of a metadata node is a number from 1 up");
+        kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
     } else if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else {
@@ -24,7 +24,7 @@ int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const 
         kw_api_host_port(address, map->nodes[i].host, map->nodes[i].port);
         if (kw_arg_is(name, map->nodes[i].id) || kw_arg_is(name, address)) return (int)i;
     }
-    kw_str_resp_error(call->out, "ERR there is no node '%.*s': see KEYWAY NODES for ids and addresses",
+    kw_str_resp_error(call->out, "ERR no such node '%.*s'. KEYWAY NODES lists the IDs and addresses",
                       kw_api_shown(name), name->data);
     return -1;
 }
@@ -32,7 +32,7 @@ int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const 
 static void on_done(void *ctx, const char *why) {
     struct kw_api_pending *pending = ctx;
     if (why) {
-        kw_str_resp_error(&pending->reply, "ERR no failover: %s", why);
+        kw_str_resp_error(&pending->reply, "ERR cannot fail over: %s", why);
     } else {
         kw_str_resp_simple(&pending->reply, "OK");
     }
@@ -69,7 +69,8 @@ void kw_api_failover(struct kw_api_call *call) {
     int from = map->nodes[node].primary_index;
     if (to < 0 && from != node && call->arg_count == 1) to = node; /* a replica: it is the one that is meant */
     if (from < 0 || (to >= 0 && (map->nodes[to].primary_index != from || to == from))) {
-        kw_str_resp_error(call->out, "ERR the node after TO is no replica of that shard: see KEYWAY SHARDS");
+        kw_str_resp_error(call->out,
+                          "ERR the TO node is not a replica in that shard. KEYWAY SHARDS lists the replicas");
         return;
     }
     struct kw_api_pending *pending = kw_api_later(call);

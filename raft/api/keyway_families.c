@@ -118,8 +118,8 @@ void kw_api_family_agreed(struct kw_api_call *call) {
     while (next_silent(api, &cursor, &item, &id)) {
         struct kw_str text = {0};
         kw_str_printf(&text,
-                      "%.*s, which fell silent and may serve clients still (if it has ended, tell a metadata node "
-                      "KEYWAY PROXY REMOVE %.*s)",
+                      "%.*s, which is unreachable but may still be serving clients (if it is permanently gone, run "
+                      "KEYWAY PROXY REMOVE %.*s on a metadata node)",
                       (int)item.value_len, (const char *)item.value, (int)id.len, id.data);
         kw_str_resp_bulk(&list, text.data, text.len);
         kw_str_deinit(&text);

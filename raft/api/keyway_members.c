@@ -31,7 +31,7 @@ void kw_api_meta_list(struct kw_api_call *call) {
 
 static bool take_id(struct kw_api_call *call, const struct kw_arg *word, uint64_t *id) {
     if (kw_api_u64(word, id) && *id > 0 && *id <= (uint64_t)INT64_MAX) return true;
-    kw_str_resp_error(call->out, "ERR the id of a metadata node is a number from 1 up");
+    kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
     return false;
 }
 
@@ -53,24 +53,23 @@ static void on_changed(void *ctx, int code, const struct kw_meta_result *result)
     switch (code) {
     case 0: kw_str_resp_simple(&pending->reply, "OK"); break;
     case KW_ELIMIT:
-        kw_str_resp_error(&pending->reply,
-                          "BUSY another change of the members is under way: try again when it is done");
+        kw_str_resp_error(&pending->reply, "BUSY another membership change is in progress. Retry when it has finished");
         break;
     case KW_EINVALID: kw_str_resp_error(&pending->reply, "ERR %s", what); break;
     case KW_EINDOUBT:
     case KW_ECLOSED:
-        kw_str_resp_error(&pending->reply, "INDOUBT leadership changed meanwhile: look at KEYWAY META LIST, the same "
-                                           "command can be sent again");
+        kw_str_resp_error(&pending->reply, "INDOUBT the leader changed, so the membership change may or may not have "
+                                           "been applied. Check KEYWAY META LIST. It is safe to retry");
         break;
     case KW_ETIMEOUT:
         if (pending->count == TRANSFERS) {
-            kw_str_resp_error(&pending->reply, "ERR the leadership was not taken over in time: it stays here");
+            kw_str_resp_error(&pending->reply, "ERR the leadership transfer timed out. This node is still the leader");
             break;
         }
-        kw_str_resp_error(
-            &pending->reply,
-            "ERR node %lld did not come in time: is it running, with the same version, secret and cluster-name?",
-            pending->count);
+        kw_str_resp_error(&pending->reply,
+                          "ERR timed out waiting for metadata node %lld. Check that it is running with the same "
+                          "version, 'secret' and 'cluster-name'",
+                          pending->count);
         break;
     default: kw_api_outcome(pending->api, &pending->reply, code); break;
     }
@@ -98,17 +97,16 @@ void kw_api_meta_add(struct kw_api_call *call) {
     char why[256] = "";
     if (!take_id(call, &call->args[0], &peer.id)) return;
     if (kw_meta_address_parse(&peer.address, call->args[1].data, call->args[1].len, why, sizeof(why))) {
-        kw_str_resp_error(call->out, "ERR address: %s", why);
+        kw_str_resp_error(call->out, "ERR invalid address %s", why);
         return;
     }
     if (!leads(call, &facts)) return;
     if (facts.member_count >= KW_META_PEERS_MAX) {
-        kw_str_resp_error(call->out, "ERR there are %d metadata nodes already: that is as many as there may be",
-                          KW_META_PEERS_MAX);
+        kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_META_PEERS_MAX);
         return;
     }
-    struct kw_api_pending *pending =
-        change_pending(call, peer.id, "a metadata node has this id or this address already, or had the id once");
+    struct kw_api_pending *pending = change_pending(
+        call, peer.id, "this ID or address is already in use, or the ID belonged to a removed metadata node");
     int err = kw_replica_add(call->api->replica, &peer, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
@@ -118,7 +116,7 @@ void kw_api_meta_remove(struct kw_api_call *call) {
     uint64_t id;
     if (!take_id(call, &call->args[0], &id) || !leads(call, &facts)) return;
     if (!is_member(&facts, id)) {
-        kw_str_resp_error(call->out, "NOTFOUND no metadata node has the id %llu", (unsigned long long)id);
+        kw_str_resp_error(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
         return;
     }
     struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
@@ -135,14 +133,15 @@ void kw_api_meta_transfer(struct kw_api_call *call) {
     }
     if ((call->arg_count == 1 && !take_id(call, &call->args[0], &id)) || !leads(call, &facts)) return;
     if (id && !is_member(&facts, id)) {
-        kw_str_resp_error(call->out, "NOTFOUND no metadata node has the id %llu", (unsigned long long)id);
+        kw_str_resp_error(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
         return;
     }
     if (id == facts.id) {
         kw_str_resp_simple(call->out, "OK");
         return;
     }
-    struct kw_api_pending *pending = change_pending(call, TRANSFERS, "there is no other voter that could lead");
+    struct kw_api_pending *pending =
+        change_pending(call, TRANSFERS, "there is no other voter to transfer leadership to");
     int err = kw_replica_transfer(call->api->replica, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }

@@ -55,7 +55,7 @@ static struct kw_move_shard *shard_named(struct kw_api_call *call, struct plan *
     if (node < 0) return NULL;
     int primary = plan->map->nodes[node].primary_index;
     if (primary >= 0) return shard_of(plan, (unsigned)primary);
-    kw_str_resp_error(call->out, "ERR the primary of that node is not known");
+    kw_str_resp_error(call->out, "ERR that node has no known primary");
     return NULL;
 }
 
@@ -75,11 +75,12 @@ static bool may_begin(struct kw_api_call *call, struct plan *plan) {
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
     } else if (plan->map->standalone) {
-        why = "a single Redis has no other shard";
+        why = "cannot migrate slots on a standalone Redis server";
     } else if (!call->api->options.settings->failover) {
-        why = "while the Redis nodes elect their primaries themselves (`failover no`) keys could be lost on the way";
+        why = "slot migration could lose keys while Redis Cluster handles failover ('failover no'). Set 'failover yes' "
+              "on the metadata nodes";
     } else if (!ended && !plan->only_shown) {
-        why = "slots are moving already: see KEYWAY OPS, or KEYWAY CANCEL move";
+        why = "a slot migration is already in progress. Check it with KEYWAY OPS, or stop it with KEYWAY CANCEL move";
     }
     if (why) kw_str_resp_error(call->out, "ERR %s", why);
     return !why;
@@ -122,7 +123,8 @@ static void submit(struct kw_api_call *call, const struct kw_move_op *op, uint64
                                .value = text.data,
                                .value_len = text.len};
     if (kw_record_check(&record)) {
-        kw_str_resp_error(call->out, "ERR the plan has too many pieces: move the slots of a few shards at a time");
+        kw_str_resp_error(call->out,
+                          "ERR the migration plan is too large. Migrate the slots of a few shards at a time");
     } else {
         kw_api_submit(call, &record, kw_api_answer_ok);
     }
@@ -133,7 +135,7 @@ static void answer(struct kw_api_call *call, const struct plan *plan) {
     if (plan->only_shown) {
         show(call, plan);
     } else if (plan->op.leg_count == 0) {
-        kw_str_resp_simple(call->out, "OK nothing has to move");
+        kw_str_resp_simple(call->out, "OK no slots to migrate");
     } else {
         submit(call, &plan->op, plan->expect);
     }
@@ -161,8 +163,8 @@ static bool take_weight(struct kw_api_call *call, struct plan *plan, const struc
         shard->leaves = shard->leaves || shard->weight == 0;
         return true;
     }
-    kw_str_resp_error(call->out, "ERR '%.*s' is no weight: such as 2 or 0.5, and 1000 at most", kw_api_shown(&words[1]),
-                      words[1].data);
+    kw_str_resp_error(call->out, "ERR invalid weight '%.*s'. Use a number up to 1000, such as 2 or 0.5",
+                      kw_api_shown(&words[1]), words[1].data);
     return false;
 }
 
@@ -208,7 +210,7 @@ static bool take_ends(struct kw_api_call *call, struct plan *plan, const struct 
     }
     *from = shard_named(call, plan, &words[1]);
     *to = *from ? shard_named(call, plan, &words[3]) : NULL;
-    if (*to && *to == *from) kw_str_resp_error(call->out, "ERR both nodes are of the same shard");
+    if (*to && *to == *from) kw_str_resp_error(call->out, "ERR the source and target nodes are in the same shard");
     return *to && *to != *from;
 }
 
@@ -217,7 +219,7 @@ static bool take_number(struct kw_api_call *call, struct plan *plan, const struc
     struct kw_move_shard *from, *to;
     uint64_t slots;
     if (!kw_api_u64(&words[0], &slots)) {
-        kw_str_resp_error(call->out, "ERR '%.*s' is no number of slots", kw_api_shown(&words[0]), words[0].data);
+        kw_str_resp_error(call->out, "ERR invalid slot count '%.*s'", kw_api_shown(&words[0]), words[0].data);
         return false;
     }
     if (!take_ends(call, plan, words + 1, &from, &to)) return false;
@@ -231,15 +233,15 @@ static bool take_slots(struct kw_api_call *call, struct plan *plan, const struct
     struct kw_slot_set slots = {0}, others;
     const char *end = words[1].data + words[1].len;
     if (kw_slot_set_parse(&slots, words[1].data, end) != end || !kw_slot_set_count(&slots)) {
-        kw_str_resp_error(call->out, "ERR '%.*s' are no slots: such as 0-99,200", kw_api_shown(&words[1]),
-                          words[1].data);
+        kw_str_resp_error(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200",
+                          kw_api_shown(&words[1]), words[1].data);
         return false;
     }
     if (!take_ends(call, plan, words + 2, &from, &to)) return false;
     others = slots;
     kw_slot_set_subtract(&others, &from->slots);
     if (kw_slot_set_count(&others)) {
-        kw_str_resp_error(call->out, "ERR slot %u is not one of that shard's", kw_slot_set_next(&others, 0));
+        kw_str_resp_error(call->out, "ERR slot %u does not belong to the source shard", kw_slot_set_next(&others, 0));
         return false;
     }
     kw_slot_set_subtract(&from->slots, &slots);
@@ -254,7 +256,9 @@ static bool goes_one_way(struct kw_api_call *call, const struct kw_move_op *op) 
     for (unsigned i = 0; i < op->leg_count; i++) {
         for (unsigned j = 0; j < op->leg_count; j++) {
             if (strcmp(op->legs[i].from, op->legs[j].to) != 0) continue;
-            kw_str_resp_error(call->out, "ERR a shard cannot give slots and get some in one move: make it two");
+            kw_str_resp_error(
+                call->out,
+                "ERR a shard cannot be both a source and a target in one migration. Run two separate migrations");
             return false;
         }
     }
@@ -337,7 +341,7 @@ static void change_running(struct kw_api_call *call, void (*change)(struct kw_mo
         change(&op);
         submit(call, &op, item.version);
     } else {
-        kw_str_resp_error(call->out, "NOTFOUND no such operation runs, or it cannot be changed: see KEYWAY OPS");
+        kw_str_resp_error(call->out, "NOTFOUND no such operation is running, or it cannot be changed. See KEYWAY OPS");
     }
     kw_move_op_deinit(&op);
 }

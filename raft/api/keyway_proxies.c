@@ -261,7 +261,7 @@ static bool is_word(const struct kw_arg *arg) {
 static bool proxy_table(struct kw_api_call *call, struct kw_api_table *table, const struct kw_arg *id) {
     static const struct kw_arg name = {"proxies", 7};
     if (!is_word(id)) {
-        kw_str_resp_error(call->out, "ERR the id of a proxy is printable text without blanks");
+        kw_str_resp_error(call->out, "ERR the proxy ID must be printable text without spaces");
         return false;
     }
     return kw_api_table_find(call->out, &name, table) && kw_api_table_fits(call->out, table, id, NULL);
@@ -279,7 +279,7 @@ void kw_api_proxy_register(struct kw_api_call *call) {
         return;
     }
     if (!is_word(&call->args[1]) || !is_word(&call->args[2])) {
-        kw_str_resp_error(call->out, "ERR address and version are printable text without blanks");
+        kw_str_resp_error(call->out, "ERR the address and version must be printable text without spaces");
         return;
     }
     if (!kw_api_u64(&call->args[3], &workers) || !kw_api_u64(&call->args[4], &map_version)) {

@@ -115,7 +115,8 @@ struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_tab
 /* False after an error was written: the tables of locks follow rules of their own. */
 static bool may_be_written(struct kw_api_call *call, const struct kw_api_table *table) {
     if (!kw_lock_has_table(table->table)) return true;
-    kw_str_resp_error(call->out, "ERR '%s' is written by LOCK and SESSION alone: see LOCK HELP", table->name);
+    kw_str_resp_error(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
+                      table->name);
     return false;
 }
 
@@ -162,13 +163,16 @@ static void answer_group(struct kw_api_pending *pending, const struct kw_meta_re
     switch (result->code) {
     case 0: kw_str_resp_int(&pending->reply, (long long)result->version); break;
     case KW_ECONFLICT:
-        kw_str_resp_error(&pending->reply, "CONFLICT nothing was done: write %llu expects another version", nth);
+        kw_str_resp_error(&pending->reply, "CONFLICT write %llu expects a different version. No changes were made",
+                          nth);
         break;
     case KW_EUNKNOWN:
-        kw_str_resp_error(&pending->reply, "NOTFOUND nothing was done: write %llu deletes what is not there", nth);
+        kw_str_resp_error(&pending->reply,
+                          "NOTFOUND write %llu deletes a record that does not exist. No changes were made", nth);
         break;
     default:
-        kw_str_resp_error(&pending->reply, "ERR nothing was done: write %llu: %s", nth, kw_error_text(result->code));
+        kw_str_resp_error(&pending->reply, "ERR write %llu failed: %s. No changes were made", nth,
+                          kw_error_text(result->code));
         break;
     }
 }
@@ -177,7 +181,8 @@ static void answer_group(struct kw_api_pending *pending, const struct kw_meta_re
 static bool read_part(struct kw_api_call *call, const struct kw_arg *words, size_t count, struct kw_record *record) {
     if (count >= 4 && kw_arg_is(&words[0], "put")) return read_put(call, words + 1, count - 1, record);
     if (count >= 3 && kw_arg_is(&words[0], "delete")) return read_delete(call, words + 1, count - 1, record);
-    kw_str_resp_error(call->out, "ERR each write of a group is PUT or DELETE with its arguments, after their number");
+    kw_str_resp_error(call->out,
+                      "ERR each write in a group must be a word count followed by PUT or DELETE and its arguments");
     return false;
 }
 
@@ -203,7 +208,8 @@ void kw_api_group(struct kw_api_call *call) {
     if (read_group(call, &group)) {
         struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
         if (kw_record_allowed(&record, kw_meta_state_level(kw_api_state(call->api))) && kw_record_check(&record)) {
-            kw_str_resp_error(call->out, "ERR a group has at most %d writes, each of another record", KW_GROUP_MAX);
+            kw_str_resp_error(call->out, "ERR a group is limited to %d writes, each to a different record",
+                              KW_GROUP_MAX);
         } else {
             kw_api_submit(call, &record, answer_group);
         }

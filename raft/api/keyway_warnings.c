@@ -22,22 +22,25 @@ enum fault { NO_REPLICA, NO_ANSWER, ASTRAY, COPYING, NO_LINK, BEHIND, NOT_SAVED,
 static const struct words {
     const char *one, *several, *advice;
 } words[FAULTS] = {
-    [NO_REPLICA] = {"has no replica", "have no replica",
-                    "nobody would take over. Add one: `keyway-cli node add HOST:PORT --replica-of NODE`"},
-    [NO_ANSWER] = {"has no replica that answers", "have no replica that answers",
-                   "nobody would take over. Start a replica, or add one: `keyway-cli node add`"},
-    [ASTRAY] =
-        {"is back, and does not replicate its successor yet", "are back, and do not replicate their successors yet",
-         "that is put right within seconds. With `keep-lost yes` people have to: save its data, then `FLUSHALL` and "
-         "`CLUSTER REPLICATE` there"},
-    [COPYING] = {"is still copying the data of its primary", "are still copying the data of their primaries",
-                 "a replica cannot take over before that is done. Wait"},
-    [NO_LINK] = {"has no link to its primary", "have no link to their primaries",
-                 "what is written now would be lost with the primary. The replica's log says why, often `masterauth`"},
+    [NO_REPLICA] =
+        {"has no replica", "have no replica",
+         "Failover is not possible without one. Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`."},
+    [NO_ANSWER] = {"has no reachable replica", "have no reachable replica",
+                   "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
+    [ASTRAY] = {"has rejoined but is not yet replicating from the new primary",
+                "have rejoined but are not yet replicating from the new primaries",
+                "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then run "
+                "`FLUSHALL` and `CLUSTER REPLICATE` on it."},
+    [COPYING] = {"is still syncing from its primary", "are still syncing from their primaries",
+                 "A replica cannot be promoted until the sync completes."},
+    [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
+                 "New writes will be lost if the primary fails. Check the replica's log. A common cause is a wrong "
+                 "'masterauth'."},
     [BEHIND] = {"is far behind its primary", "are far behind their primaries",
-                "what is missing there would be lost with the primary. See the replica's processor, disk and network"},
-    [NOT_SAVED] = {"writes nothing to its disk", "write nothing to their disks",
-                   "after a power failure the keys are gone. `CONFIG SET appendonly yes` there, unless it is a cache"},
+                "Unreplicated writes will be lost if the primary fails. Check the replica's CPU, disk and network."},
+    [NOT_SAVED] =
+        {"has persistence disabled", "have persistence disabled",
+         "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node."},
 };
 
 struct finding {
@@ -129,7 +132,7 @@ static size_t say_fault(struct kw_str *out, const struct findings *all, enum fau
     }
     if (count > NAMED_MAX) kw_str_printf(&text, " and %zu more", count - NAMED_MAX);
     if (count > 0) {
-        kw_str_printf(&text, " %s: %s", count > 1 ? words[fault].several : words[fault].one, words[fault].advice);
+        kw_str_printf(&text, " %s. %s", count > 1 ? words[fault].several : words[fault].one, words[fault].advice);
         kw_str_resp_text(out, text.data);
     }
     kw_str_deinit(&text);
@@ -140,9 +143,10 @@ static size_t say_alarm(struct kw_str *out, const struct kw_api *api) {
     const char *alarm = kw_failover_alarm(api->failover);
     struct kw_str text = {0};
     if (!alarm) return 0;
-    kw_str_printf(
-        &text, "%s. Start it again, or its replicas; `keyway-cli failover NODE --force` overrules what is only caution",
-        alarm);
+    kw_str_printf(&text,
+                  "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is reachable and "
+                  "in sync, `keyway-cli failover NODE --force` promotes it without waiting.",
+                  alarm);
     kw_str_resp_text(out, text.data);
     kw_str_deinit(&text);
     return 1;
@@ -152,7 +156,7 @@ static size_t say_moves(struct kw_str *out, const struct kw_api *api) {
     const char *alarm = kw_moves_alarm(api->moves);
     struct kw_str text = {0};
     if (!alarm) return 0;
-    kw_str_printf(&text, "slots that are to move have to wait: %s. `keyway-cli ops` shows which", alarm);
+    kw_str_printf(&text, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", alarm);
     kw_str_resp_text(out, text.data);
     kw_str_deinit(&text);
     return 1;
@@ -174,15 +178,15 @@ static size_t say_running(struct kw_str *out, const struct kw_api *api) {
     if (from < 0) return 0;
     int to = kw_map_find(map, op.to);
     struct kw_str text = {0};
-    kw_str_append_text(&text, "a failover is running: ");
+    kw_str_append_text(&text, "A failover is in progress: ");
     if (to >= 0) {
         add_name(&text, &map->nodes[to]);
     } else {
         kw_str_append_text(&text, "a replica");
     }
-    kw_str_append_text(&text, " takes the place of ");
+    kw_str_append_text(&text, " is replacing ");
     add_name(&text, &map->nodes[from]);
-    kw_str_append_text(&text, ". It takes a second or so: look again");
+    kw_str_append_text(&text, ". This usually takes about a second.");
     kw_str_resp_text(out, text.data);
     kw_str_deinit(&text);
     return 1;

@@ -45,17 +45,15 @@ void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
     uint64_t leader = api->replica ? kw_replica_leader(api->replica, NULL) : 0;
     bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
     if (code == KW_ENOTLEADER && leaderless) {
-        kw_str_resp_error(out,
-                          "NOQUORUM no majority of the metadata nodes is there, nothing was done: try again, here or "
-                          "at another node");
+        kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
+                               "here or on another metadata node");
     } else if (code == KW_EOLDMEMBER) {
-        kw_str_resp_error(out,
-                          "NOQUORUM there are locks once every metadata node has been there, with a version that knows "
-                          "them (KEYWAY STATUS shows the format levels); nothing was done: try again");
+        kw_str_resp_error(
+            out, "NOQUORUM locks are unavailable until every metadata node has connected with a version that supports "
+                 "them. No changes were made. Check the format levels with KEYWAY STATUS, then retry");
     } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
-        kw_str_resp_error(out,
-                          "INDOUBT leadership changed meanwhile: it may have been done or not; with the same REQ it "
-                          "can be sent again");
+        kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
+                               "safe to retry with the same REQ");
     } else {
         kw_api_outcome(api, out, code);
     }
@@ -64,18 +62,18 @@ void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
 static void say_refused(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
-        kw_str_resp_error(out,
-                          "ERR this owner holds some of these locks, or waits for them, in another way: release or "
-                          "cancel them first");
+        kw_str_resp_error(out, "ERR this owner already holds or is waiting for some of these locks through a different "
+                               "kind of request. Release or cancel them first");
         break;
     case KW_ELIMIT:
         if (result->version)
-            kw_str_resp_error(out, "QUEUEFULL %llu wait for this lock already", (unsigned long long)result->version);
+            kw_str_resp_error(out, "QUEUEFULL the wait queue for this lock is full (length %llu)",
+                              (unsigned long long)result->version);
         else
-            kw_str_resp_error(out, "ERR there are too many locks, in the service or in this session");
+            kw_str_resp_error(out, "ERR too many locks in the metadata service or in this session");
         break;
-    case KW_EUNKNOWN: kw_str_resp_error(out, "NOSESSION there is no such session, or it is over"); break;
-    default: kw_str_resp_error(out, "ERR refused: choose another name for the owner"); break;
+    case KW_EUNKNOWN: kw_str_resp_error(out, "NOSESSION the session does not exist or has expired"); break;
+    default: kw_str_resp_error(out, "ERR the request was rejected. Use a different owner name"); break;
     }
 }
 
@@ -126,7 +124,7 @@ static void on_wait_over(void *ctx, int code) {
     struct kw_claim claim;
     lock->waits = false;
     if (code == KW_ECONFLICT) {
-        kw_str_resp_error(&pending->reply, "ERR a later request of the same owner waits in place of this one");
+        kw_str_resp_error(&pending->reply, "ERR this request was superseded by a later request from the same owner");
     } else if (code) {
         kw_api_lock_outcome(pending->api, &pending->reply, code);
     } else if (kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) && claim.token) {

@@ -64,15 +64,15 @@ static int compare(const struct kw_arg *a, const struct kw_arg *b) {
 static bool add_name(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *name) {
     unsigned at = request->name_count;
     if (name->len == 0 || name->len > KW_LOCK_NAME_MAX) {
-        kw_str_resp_error(out, "ERR the name of a lock has 1 to %d bytes", KW_LOCK_NAME_MAX);
+        kw_str_resp_error(out, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
         return false;
     }
     if (at == KW_LOCK_NAMES_MAX) {
-        kw_str_resp_error(out, "ERR at most %d locks at once", KW_LOCK_NAMES_MAX);
+        kw_str_resp_error(out, "ERR a command is limited to %d locks", KW_LOCK_NAMES_MAX);
         return false;
     }
     for (; at > 0 && compare(&request->names[at - 1], name) >= 0; at--) {
-        if (compare(&request->names[at - 1], name) == 0) return refuse(out, "a lock is named twice");
+        if (compare(&request->names[at - 1], name) == 0) return refuse(out, "duplicate lock name");
         request->names[at] = request->names[at - 1];
     }
     request->names[at] = *name;
@@ -95,8 +95,8 @@ static bool take_number(struct kw_str *out, struct kw_lock_request *request, con
                         const struct kw_arg *arg) {
     uint64_t value;
     if (!kw_api_u64(arg, &value) || value < row->least || value > row->most) {
-        kw_str_resp_error(out, "ERR the number after %s must be %llu to %llu", row->word,
-                          (unsigned long long)row->least, (unsigned long long)row->most);
+        kw_str_resp_error(out, "ERR %s must be between %llu and %llu", row->word, (unsigned long long)row->least,
+                          (unsigned long long)row->most);
         return false;
     }
     memcpy((char *)request + row->member, &value, sizeof(value));
@@ -106,7 +106,7 @@ static bool take_number(struct kw_str *out, struct kw_lock_request *request, con
 static bool take_text(struct kw_str *out, struct kw_arg *to, const char *what, size_t most, const struct kw_arg *arg) {
     *to = *arg;
     if (arg->len > 0 && arg->len <= most) return true;
-    kw_str_resp_error(out, "ERR the %s has 1 to %zu bytes", what, most);
+    kw_str_resp_error(out, "ERR the %s must be 1 to %zu bytes long", what, most);
     return false;
 }
 
@@ -132,7 +132,7 @@ static bool take_option(struct kw_str *out, struct kw_api_lock_words *words, uns
     case SHARED: words->request.kind = KW_LOCK_SHARED; return true;
     case ALL: words->request.all = 1; return true;
     case OWNER: return take_text(out, &words->request.owner, "owner", KW_LOCK_OWNER_MAX, value);
-    case REQ: return take_text(out, &words->req, "id after REQ", REQ_MAX, value);
+    case REQ: return take_text(out, &words->req, "REQ ID", REQ_MAX, value);
     default: break;
     }
     const struct number *row = numbers;
@@ -156,8 +156,8 @@ static bool take_options(struct kw_str *out, const struct command *command, cons
 static bool judge(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request *request, unsigned given) {
     if (commands[op].needed & ~given) return refuse(out, "syntax error");
     if (op != KW_LOCK_ACQUIRE) return true;
-    if (!(given & (PX | SESSION))) return refuse(out, "say for how long: PX <ms>, or SESSION <id>");
-    if ((given & SHARED) && (given & LIMIT)) return refuse(out, "a lock is SHARED or has a LIMIT, not both");
+    if (!(given & (PX | SESSION))) return refuse(out, "LOCK ACQUIRE requires PX <milliseconds> or SESSION <id>");
+    if ((given & SHARED) && (given & LIMIT)) return refuse(out, "SHARED and LIMIT cannot be used together");
     if (given & LIMIT) request->kind = KW_LOCK_COUNTING;
     return true;
 }

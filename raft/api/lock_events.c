@@ -45,7 +45,7 @@ void kw_api_lock_events_send(struct kw_api *api) {
 void kw_api_events(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     if (!session->tagged || session->resp < 3) {
-        kw_str_resp_error(call->out, "ERR events are for tagged connections that speak RESP3");
+        kw_str_resp_error(call->out, "ERR KEYWAY EVENTS requires a tagged RESP3 connection");
         return;
     }
     if (!session->watch.hears_locks) call->api->hearers++;

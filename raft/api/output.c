@@ -42,9 +42,9 @@ static bool sent(struct kw_api_session *session, bool ok) {
         return true;
     }
     static struct kw_log_limit limit;
-    kw_log_limited(&limit, KW_LOG_WARNING, "%s closed: %s", kw_api_who(session),
-                   ok ? "it does not read what it is sent. See what it does: CLIENT LIST"
-                      : "out of memory for its replies. Give the machine more");
+    kw_log_limited(&limit, KW_LOG_WARNING, "Closed %s: %s", kw_api_who(session),
+                   ok ? "it is not reading its replies. Use `CLIENT LIST` to find slow clients."
+                      : "out of memory for its replies. Free or add memory on this host.");
     session->api->slow_closed += ok;
     kw_api_close_session(session);
     return false;

@@ -83,7 +83,7 @@ static void send_tagged(struct kw_api_pending *pending) {
     if (pending->read_due) kw_api_read_due(pending);
     if (pending->image) {
         kw_str_clear(&pending->reply);
-        kw_str_resp_error(&pending->reply, "ERR too long for a tagged connection");
+        kw_str_resp_error(&pending->reply, "ERR the reply is too large for a tagged connection");
     }
     count_error(pending);
     kw_api_tag_send(session, pending->tag);

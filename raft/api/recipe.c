@@ -100,7 +100,7 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
     } else if (result->code) {
         kw_api_refusal(&pending->reply, result);
     } else if (!api->replica || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
-        kw_str_resp_error(&pending->reply, "INDOUBT it was done, but too long ago: its answer is forgotten");
+        kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
     } else {
         publish(api, &answer);
         append_reply(&pending->reply, &answer.reply, pending->resp);
@@ -166,7 +166,7 @@ static bool read_request(struct kw_api_call *call, struct kw_str *value) {
         kw_recipe_request_write(value, &request);
         if (value->len <= KW_RECIPE_BYTES_MAX) return true;
     }
-    kw_str_resp_error(call->out, "ERR a command on the lock prefix may have %d words, and %d bytes",
+    kw_str_resp_error(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
                       KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
     return false;
 }

@@ -35,7 +35,7 @@ static bool too_much(const struct kw_api_session *session) {
 
 static void protocol_error(struct kw_api_session *session, const char *text) {
     struct kw_str reply = {0};
-    kw_log(KW_LOG_VERBOSE, "protocol error from client id=%llu: %s", (unsigned long long)session->id, text);
+    kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s.", (unsigned long long)session->id, text);
     kw_str_resp_error(&reply, "ERR Protocol error: %s", text);
     session->ending = true;
     kw_api_reply(session, &reply);
@@ -62,7 +62,7 @@ static bool run_frame(struct kw_api_session *session, const char *base) {
     if (parse->is_inline && is_http(&api->argv[0])) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_WARNING,
-                       "%s closed: it speaks HTTP. A browser or a health check has the wrong port",
+                       "Closed %s: it sent an HTTP request. Point browsers and health checks at 'metrics-port'.",
                        kw_api_who(session));
         session->ending = true;
         kw_api_mark(session);
@@ -86,7 +86,8 @@ static bool take_one(struct kw_api_session *session, const char *base, size_t le
         *used = len;
         return false;
     case KW_REQUEST_NOMEM:
-        kw_log(KW_LOG_WARNING, "%s closed: out of memory for its request. Give the machine more", kw_api_who(session));
+        kw_log(KW_LOG_WARNING, "Closed %s: out of memory for its request. Free or add memory on this host.",
+               kw_api_who(session));
         kw_api_close_session(session);
         return false;
     case KW_REQUEST_BIG: /* big_min is beyond any size */
@@ -129,7 +130,7 @@ static void carry_drop(struct kw_api_session *session) {
 }
 
 static void no_room(struct kw_api_session *session) {
-    kw_log(KW_LOG_WARNING, "%s closed: its request is too large. Split it", kw_api_who(session));
+    kw_log(KW_LOG_WARNING, "Closed %s: its request is too large. Split it into smaller requests.", kw_api_who(session));
     kw_api_close_session(session);
 }
 
@@ -276,8 +277,8 @@ static void refuse(struct kw_api *api, uv_stream_t *listener, bool tls) {
 void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls) {
     if ((long long)api->session_count >= api->options.settings->maxclients) {
         kw_trouble("clients", 1,
-                   "refused, because as many are connected as maxclients allows (%lld). See who they are with CLIENT "
-                   "LIST, or raise maxclients",
+                   "Rejected a connection because 'maxclients' (%lld) was reached. Check the connections with `CLIENT "
+                   "LIST`, or raise 'maxclients'.",
                    api->options.settings->maxclients);
         refuse(api, listener, tls);
         return;

@@ -62,23 +62,23 @@ static void left(struct kw_api_session *session, uint64_t tag) {
 /* ---- requests ---- */
 
 static bool refuse(struct kw_api_session *session, const char *why) {
-    kw_log(KW_LOG_VERBOSE, "%s closed: %s", kw_api_who(session), why);
+    kw_log(KW_LOG_VERBOSE, "Closed %s: %s.", kw_api_who(session), why);
     kw_api_close_session(session);
     return false;
 }
 
 bool kw_api_tag_take(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
     uint64_t tag;
-    if (!kw_api_u64(&argv[0], &tag)) return refuse(session, "its requests must begin with a tag");
+    if (!kw_api_u64(&argv[0], &tag)) return refuse(session, "a request did not start with a tag");
     if (argc == 1) {
         left(session, tag);
         return false;
     }
-    if (find(session, tag)) return refuse(session, "it used a tag twice at once");
+    if (find(session, tag)) return refuse(session, "it reused the tag of a pending request");
     session->tag = tag;
     if (session->pending_count < KW_API_TAGS_MAX) return true;
     struct kw_str busy = {0};
-    kw_str_resp_error(&busy, "BUSY %d requests of this connection wait already: try again", KW_API_TAGS_MAX);
+    kw_str_resp_error(&busy, "BUSY this connection already has %d pending requests. Try again later", KW_API_TAGS_MAX);
     kw_api_reply(session, &busy);
     kw_str_deinit(&busy);
     return false;

@@ -387,7 +387,7 @@ void kw_api_watch(struct kw_api_call *call) {
         return;
     }
     if (call->arg_count == 2 && !kw_api_u64(&call->args[1], &version)) {
-        kw_str_resp_error(call->out, "ERR VERSION takes the version of a map");
+        kw_str_resp_error(call->out, "ERR VERSION requires a slot map version");
         return;
     }
     struct kw_map *has = call->arg_count ? kept_version(call->api, version) : NULL;

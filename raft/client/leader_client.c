@@ -138,7 +138,7 @@ static void on_flush(uv_prepare_t *handle) {
     if (client->out.len == 0) return;
     int err = client->leader ? kw_meta_link_send(client->leader->link, client->out.data, client->out.len) : 0;
     kw_str_clear(&client->out);
-    if (err) kw_leader_peer_lose(client->leader, "it does not read");
+    if (err) kw_leader_peer_lose(client->leader, "the node is not reading requests");
 }
 
 /* ---- the leader ---- */
@@ -280,11 +280,10 @@ void kw_leader_replied(struct kw_leader_client *client, uint64_t tag, const char
 /* ---- deadlines ---- */
 
 static void give_up(struct kw_leader_client *client, struct kw_leader_call *call) {
-    static const char doubt[] =
-        "-INDOUBT no metadata node has answered in time: it may have been done or not; with the "
-        "same REQ it can be sent again\r\n";
-    static const char none[] = "-NOQUORUM the metadata service has no leader within reach, nothing was done: try "
-                               "again\r\n";
+    static const char doubt[] = "-INDOUBT the metadata service did not respond in time, so the command may or may not "
+                                "have been applied. It is safe to retry with the same REQ\r\n";
+    static const char none[] =
+        "-NOQUORUM the metadata service has no reachable leader. No changes were made. Try again later\r\n";
     if (call->left) {
         drop(client, call);
     } else if (call->sent || call->doubt) {

@@ -37,7 +37,7 @@ void kw_leader_peer_lose(struct kw_leader_peer *peer, const char *why) {
     struct kw_leader_client *client = peer->client;
     char address[KW_META_CLIENT_ADDRESS_SIZE];
     kw_meta_node_print(&client->nodes.list[peer - client->peers], address);
-    kw_log(KW_LOG_VERBOSE, "metadata node %s, for locks: %s", address, why);
+    kw_log(KW_LOG_VERBOSE, "metadata node %s: Closed the connection for locks: %s.", address, why);
     if (peer->link) kw_meta_link_close(peer->link);
     peer->link = NULL;
     peer->state = KW_PEER_AWAY;
@@ -78,7 +78,7 @@ static void on_alive(struct kw_leader_client *client, const struct kw_meta_push 
 static void on_push(struct kw_leader_peer *peer, const char *bytes, size_t len) {
     struct kw_meta_push push;
     if (kw_meta_push_parse(&push, bytes, len) != 0) {
-        kw_leader_peer_lose(peer, "it sent a push of an unknown shape");
+        kw_leader_peer_lose(peer, "received a malformed push message");
     } else if (push.kind == KW_META_PUSH_ALIVE) {
         on_alive(peer->client, &push);
     } else if (push.kind == KW_META_PUSH_LOCK && peer == peer->client->leader && peer->client->hear) {
@@ -118,13 +118,13 @@ static void on_value(void *ctx, char type, const char *bytes, size_t len) {
     size_t at;
     peer->heard_ms = kw_clock_ms();
     if (!bytes) {
-        kw_leader_peer_lose(peer, "its reply is too large");
+        kw_leader_peer_lose(peer, "received an oversized reply");
     } else if (type == '>') {
         on_push(peer, bytes, len);
     } else if (peer->state == KW_PEER_GREETING) {
         on_greeting(peer, bytes, len);
     } else if (!split(bytes, len, &tag, &at)) {
-        kw_leader_peer_lose(peer, "it sent a reply without a tag");
+        kw_leader_peer_lose(peer, "received a reply without a tag");
     } else if (peer == peer->client->leader) {
         /* Another node answers what it was asked when it led: the leader of today is asked, too. */
         kw_leader_replied(peer->client, tag, bytes + at, len - at);
@@ -154,7 +154,8 @@ static void on_open(void *ctx) {
     put_text(&out, "TAGGED");
     put_text(&out, client->name);
     peer->state = KW_PEER_GREETING;
-    if (kw_meta_link_send(peer->link, out.data, out.len) != 0) kw_leader_peer_lose(peer, "it does not read");
+    if (kw_meta_link_send(peer->link, out.data, out.len) != 0)
+        kw_leader_peer_lose(peer, "the node is not reading requests");
     kw_str_deinit(&out);
 }
 
@@ -186,13 +187,13 @@ void kw_leader_peers_tick(struct kw_leader_client *client, uint64_t now_ms) {
     for (unsigned i = 0; i < client->nodes.count; i++) {
         struct kw_leader_peer *peer = &client->peers[i];
         if (peer->state == KW_PEER_UP) {
-            if (now_ms >= peer->heard_ms + SILENT_MS) kw_leader_peer_lose(peer, "it has gone silent");
+            if (now_ms >= peer->heard_ms + SILENT_MS) kw_leader_peer_lose(peer, "the node stopped responding");
         } else if (now_ms < peer->due_ms) {
             continue;
         } else if (peer->state == KW_PEER_AWAY) {
             open_peer(peer);
         } else {
-            kw_leader_peer_lose(peer, "it does not answer");
+            kw_leader_peer_lose(peer, "the node did not respond");
         }
     }
 }

@@ -262,7 +262,7 @@ static void take_map(struct kw_meta_client *c, struct kw_map *map) {
 static void watch_anew(struct kw_meta_client *c) {
     uint64_t now = kw_clock_ms();
     if (c->rewatched_ms != 0 && now - c->rewatched_ms < SETTLED_MS) {
-        lose(c, KW_EPROTOCOL, "its map differences do not fit");
+        lose(c, KW_EPROTOCOL, "received slot map updates that cannot be applied");
         return;
     }
     c->rewatched_ms = now;
@@ -277,14 +277,14 @@ static void on_map_push(struct kw_meta_client *c, const struct kw_meta_push *pus
     } else {
         err = c->map ? kw_map_patch(&map, c->map, push->bytes.data, push->bytes.len) : KW_EINVALID;
         if (err != 0) {
-            kw_log(KW_LOG_VERBOSE, "metadata node %s: map difference to version %llu not taken: %s", c->facts.node,
-                   (unsigned long long)push->number, kw_error_text(err));
+            kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot apply the slot map update to version %llu: %s.",
+                   c->facts.node, (unsigned long long)push->number, kw_error_text(err));
             watch_anew(c);
             return;
         }
     }
     if (err != 0) {
-        lose(c, err, "it sent bytes that are no map");
+        lose(c, err, "received an invalid slot map");
         return;
     }
     take_map(c, map);
@@ -322,7 +322,7 @@ static void on_fence(struct kw_meta_client *c, const struct kw_meta_push *push) 
 static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
     struct kw_meta_push push;
     if (kw_meta_push_parse(&push, bytes, len) != 0) {
-        lose(c, KW_EPROTOCOL, "it sent a push of an unknown shape");
+        lose(c, KW_EPROTOCOL, "received a malformed push message");
         return;
     }
     switch (push.kind) {
@@ -387,7 +387,8 @@ static void on_registered(struct kw_meta_client *c, const char *bytes, size_t le
         plan_move_to(c, &leader);
     } else {
         struct kw_arg text = error_text(bytes, len);
-        kw_log(KW_LOG_VERBOSE, "metadata node %s: not registered: %.*s", c->facts.node, (int)text.len, text.data);
+        kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot register this proxy: %.*s", c->facts.node, (int)text.len,
+               text.data);
     }
 }
 
@@ -397,8 +398,8 @@ static void refused(struct kw_meta_client *c, const char *bytes, size_t len) {
     struct kw_arg text = error_text(bytes, len);
     bool wrong = kw_meta_is_error(bytes, len, "WRONGPASS"), none = kw_meta_is_error(bytes, len, "NOAUTH");
     snprintf(why, sizeof(why), "%s%.*s",
-             wrong  ? "it refuses the secret: "
-             : none ? "it wants a secret: "
+             wrong  ? "the secret was rejected: "
+             : none ? "a secret is required: "
                     : "",
              (int)text.len, text.data);
     c->facts.refused = wrong || none;
@@ -465,7 +466,7 @@ static void close_now(struct kw_meta_client *c);
 static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
     struct kw_meta_call *call = kw_meta_calls_take(&c->calls.sent);
     if (!call) {
-        lose(c, KW_EPROTOCOL, "it sent a reply that was not asked for");
+        lose(c, KW_EPROTOCOL, "received an unexpected reply");
         return;
     }
     if (call->kind == KW_META_CALL_ASK) {
@@ -483,7 +484,7 @@ static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
     } else if (c->state == LEAVING) {
         return;
     } else if (!bytes) {
-        lose(c, KW_ELIMIT, "its reply is too large");
+        lose(c, KW_ELIMIT, "received an oversized reply");
     } else if ((kind == KW_META_CALL_HELLO || kind == KW_META_CALL_WATCH) && bytes[0] == '-') {
         refused(c, bytes, len);
     } else if (kind == KW_META_CALL_WATCH && c->state == GREETING) {
@@ -503,7 +504,7 @@ static void on_value(void *ctx, char type, const char *bytes, size_t len) {
     } else if (c->state == LEAVING) {
         return;
     } else if (!bytes) {
-        lose(c, KW_ELIMIT, "its push is too large");
+        lose(c, KW_ELIMIT, "received an oversized push message");
     } else {
         c->silent = false;
         c->pushed_ms = c->facts.last_seen_ms;
@@ -562,7 +563,7 @@ static void lose(struct kw_meta_client *c, int err, const char *why) {
     c->failures++;
     c->due_ms = now + pause_before_next(c);
     snprintf(c->facts.why, sizeof(c->facts.why), "%s", why);
-    kw_log(KW_LOG_VERBOSE, "metadata node %s: %s (%s)", c->facts.node, why, kw_error_text(err));
+    kw_log(KW_LOG_VERBOSE, "metadata node %s: Connection failed: %s (%s).", c->facts.node, why, kw_error_text(err));
     drop_link(c);
     kw_meta_nodes_advance(&c->nodes);
     tell_facts(c);
@@ -584,7 +585,7 @@ static void check_following(struct kw_meta_client *c, uint64_t now) {
     if (!c->silent || now < silent_due_ms(c) + SECOND_LOOK_MS) {
         c->silent = now >= silent_due_ms(c);
     } else if (c->facts.overdue) {
-        lose(c, KW_ETIMEOUT, "it has gone silent");
+        lose(c, KW_ETIMEOUT, "the node stopped responding");
         return;
     } else { /* its machine may be gone, and a primary with it: another node will tell of the fence */
         c->silent = false;
@@ -593,7 +594,7 @@ static void check_following(struct kw_meta_client *c, uint64_t now) {
         tell_facts(c);
     }
     if (oldest && now >= oldest->deadline_ms + UNANSWERED_MS) {
-        lose(c, KW_ETIMEOUT, "it does not answer commands");
+        lose(c, KW_ETIMEOUT, "the node is not replying to commands");
         return;
     }
     if (now >= c->register_due_ms) sign_of_life(c);
@@ -614,7 +615,7 @@ static void on_timer(uv_timer_t *timer) {
         break;
     case CONNECTING:
     case GREETING:
-        if (now >= c->due_ms) lose(c, KW_ETIMEOUT, "it does not answer");
+        if (now >= c->due_ms) lose(c, KW_ETIMEOUT, "the node did not respond");
         break;
     case FOLLOWING: check_following(c, now); break;
     case LEAVING:

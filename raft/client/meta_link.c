@@ -77,7 +77,7 @@ static void take_bytes(struct kw_meta_link *link, const char *at, size_t len) {
         switch (kw_reply_scan(&link->scan, at, len, &used)) {
         case KW_REPLY_MORE: keep_piece(link, at, len); return;
         case KW_REPLY_DONE: hand_over(link, at, used); break;
-        case KW_REPLY_ERROR: end(link, KW_EPROTOCOL, "what it sends is not RESP"); return;
+        case KW_REPLY_ERROR: end(link, KW_EPROTOCOL, "received data that is not valid RESP"); return;
         }
         at += used;
         len -= used;
@@ -97,7 +97,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
 
 static void on_stream_end(struct kw_stream *stream, int err) {
     struct kw_meta_link *link = KW_CONTAINER_OF(stream, struct kw_meta_link, stream);
-    end(link, KW_ELINKLOST, err == UV_EOF ? "closed by the node" : kw_stream_strerror(stream, err));
+    end(link, KW_ELINKLOST, err == UV_EOF ? "connection closed by the node" : kw_stream_strerror(stream, err));
 }
 
 /* ---- connecting, closing ---- */
@@ -124,7 +124,7 @@ static void on_dialled(void *ctx, int fd, int err) {
         err = kw_stream_open_to(&link->stream, fd, KW_TLS_META, link->host);
     }
     if (err != 0) {
-        end(link, KW_EUNREACHABLE, link->memory.unresolved ? "its name is not resolved" : uv_strerror(err));
+        end(link, KW_EUNREACHABLE, link->memory.unresolved ? "cannot resolve the hostname" : uv_strerror(err));
         return;
     }
     link->open = true;

@@ -31,7 +31,7 @@ int kw_meta_nodes_init(struct kw_meta_nodes *nodes, const char *text) {
     int count = kw_seeds_parse(&seeds, text, why, sizeof(why));
     nodes->count = nodes->at = 0;
     if (count < 0) {
-        kw_log(KW_LOG_WARNING, "metadata nodes: %s", why);
+        kw_log(KW_LOG_WARNING, "Invalid metadata node addresses: %s.", why);
         return count;
     }
     for (int i = 0; i < count; i++) {

@@ -85,10 +85,10 @@ static struct kw_vote_count *count_votes(const struct kw_failover *failover, uin
 /* Brings the majority's opinion of each node up to date. */
 static void judge_nodes(struct kw_failover *failover, uint64_t now) {
     static const char *const names[] = {
-        [KW_HEALTH_UNKNOWN] = "not known to be up",
+        [KW_HEALTH_UNKNOWN] = "in an unknown state",
         [KW_HEALTH_UP] = "up",
-        [KW_HEALTH_SILENT] = "silent",
-        [KW_HEALTH_GONE] = "gone",
+        [KW_HEALTH_SILENT] = "unresponsive",
+        [KW_HEALTH_GONE] = "down",
     };
     unsigned voters;
     struct kw_vote_count *counts = count_votes(failover, now, &voters);
@@ -99,7 +99,7 @@ static void judge_nodes(struct kw_failover *failover, uint64_t now) {
         if (health == memory->health) continue;
         memory->health = health;
         memory->health_ms = now;
-        kw_log(KW_LOG_VERBOSE, "failover: node %s is %s", name_of(&failover->map->nodes[i]), names[health]);
+        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", name_of(&failover->map->nodes[i]), names[health]);
     }
     kw_free(counts);
 }
@@ -130,9 +130,11 @@ static void act(struct kw_failover *failover, const struct kw_failover_next *nex
     case KW_DO_NOTHING: break;
     case KW_DO_ALARM:
         kw_str_clear(&failover->alarm);
-        kw_str_printf(&failover->alarm, "%s has no successor: %s", name_of(node), next->why);
-        kw_trouble_lasts("failover", ALARM_GRACE_MS, "no new primary in place of %s: %s. See `keyway-cli status`",
-                         name_of(node), next->why);
+        kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", name_of(node), next->why);
+        kw_trouble_lasts(
+            "failover", ALARM_GRACE_MS,
+            "Cannot fail over from %s: %s. The shard may be unavailable. Run `keyway-cli status` for details.",
+            name_of(node), next->why);
         break;
     case KW_DO_ASK: kw_prober_ask(failover->prober, node->id); break;
     case KW_DO_ASK_ALL:
@@ -207,10 +209,10 @@ static void log_begin(const struct kw_failover *failover) {
     if (from < 0) return;
     const char *name = name_of(&failover->map->nodes[from]), *why = kw_failover_reason_text(op->reason);
     if (op->step == KW_FAILOVER_PROMOTE && to >= 0) {
-        kw_log(KW_LOG_WARNING, "failover: primary %s is %s: %s takes its place", name, why,
+        kw_log(KW_LOG_WARNING, "failover: Primary %s is %s. Promoting %s.", name, why,
                name_of(&failover->map->nodes[to]));
     } else {
-        kw_log(KW_LOG_WARNING, "failover: primary %s is %s", name, why);
+        kw_log(KW_LOG_WARNING, "failover: Primary %s is %s.", name, why);
     }
 }
 
@@ -234,15 +236,15 @@ static void conclude(struct kw_failover *failover) {
     if (done) {
         failover->ended_ms = kw_clock_ms();
         if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
-        kw_log(KW_LOG_WARNING, "failover: %s is the primary in place of %s", name_of(&failover->map->nodes[to]),
+        kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", name_of(&failover->map->nodes[to]),
                name_of(&failover->map->nodes[from]));
         memcpy(failover->memories[from].successor, failover->op.to, sizeof(failover->op.to));
         count_lost(failover, from, to);
     } else {
-        kw_log(KW_LOG_WARNING, "failover: given up: %s",
-               failover->cancelled ? failover->cancelled : "by another leader");
+        kw_log(KW_LOG_WARNING, "failover: Aborted: %s.",
+               failover->cancelled ? failover->cancelled : "another leader canceled it");
     }
-    const char *why = failover->cancelled ? failover->cancelled : "it was given up by another leader";
+    const char *why = failover->cancelled ? failover->cancelled : "another leader canceled it";
     kw_failover_answer_all(failover, failover->op.from, done ? NULL : why);
     failover->cancelled = NULL;
 }
@@ -268,7 +270,8 @@ void kw_failover_take_op(struct kw_failover *failover) {
         if (was && failover->leads) conclude(failover);
         failover->op = (struct kw_failover_op){0};
     } else if (failover->foreign) {
-        kw_log(KW_LOG_WARNING, "failover: an operation that this version does not know: it is left to others");
+        kw_log(KW_LOG_WARNING,
+               "failover: Ignoring an operation that this version does not support. Upgrade this metadata node.");
     } else if (failover->leads) {
         log_begin(failover);
     }
@@ -338,7 +341,9 @@ void kw_failover_update(struct kw_failover *failover) {
             failover->memories[i] = (struct kw_failover_memory){.slots = failover->memories[i].slots};
         }
         if (!leads) kw_lost_keep(failover->lost, NULL);
-        if (!leads) kw_failover_answer_all(failover, NULL, "the leadership was lost: see KEYWAY OPS at the new leader");
+        if (!leads)
+            kw_failover_answer_all(failover, NULL,
+                                   "this node is no longer the leader. Check KEYWAY OPS on the new leader");
     }
     kw_reporter_follow(failover->reporter);
     kw_failover_take_op(failover);
@@ -410,7 +415,7 @@ void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), 
     failover->closed = closed;
     failover->ctx = ctx;
     failover->open += failover->prober ? 5 : 4;
-    kw_failover_answer_all(failover, NULL, "this metadata node is stopping: see KEYWAY OPS at the new leader");
+    kw_failover_answer_all(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
     if (failover->prober) kw_prober_close(failover->prober, kw_failover_part_closed, failover);
     failover->prober = NULL;
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);

@@ -37,7 +37,7 @@ static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
     if (!code) code = result->code;
     failover->open--;
     if (code) {
-        answer(waiter, code == KW_ECONFLICT ? "another failover is running" : kw_error_text(code));
+        answer(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
     } else {
         waiter->begun = true;
     }
@@ -47,11 +47,11 @@ static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
 void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
                          kw_failover_done *done, void *ctx) {
     if (!failover) {
-        done(ctx, "this metadata node does not watch the Redis nodes");
+        done(ctx, "this metadata node is not monitoring the Redis nodes");
         return;
     }
     if (!kw_failover_enabled(failover)) {
-        done(ctx, "it is left to the Redis nodes (failover no): send CLUSTER FAILOVER to the replica");
+        done(ctx, "Redis Cluster handles failover ('failover no'). Send CLUSTER FAILOVER to the replica");
         return;
     }
     struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};

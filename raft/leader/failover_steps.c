@@ -16,7 +16,7 @@ enum { ANSWER_MS = 100 };
 static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover *failover = ctx;
     if (!code && result) code = result->code;
-    if (code) kw_log(KW_LOG_NOTICE, "failover: step not recorded: %s", kw_error_text(code));
+    if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
     failover->open--;
     if (failover->closing) {
         kw_failover_free_when_done(failover);
@@ -104,7 +104,7 @@ static void on_answer(void *ctx, const redisReply *reply) {
     struct kw_failover_progress *progress = &failover->progress;
     if (failover->closing) return;
     bool good = reply && reply->type != REDIS_REPLY_ERROR;
-    if (reply && !good) kw_log(KW_LOG_NOTICE, "failover: a node refuses a step: %.100s", reply->str);
+    if (reply && !good) kw_log(KW_LOG_NOTICE, "failover: A Redis node rejected a step: %.100s", reply->str);
     bool counts = good && failover->doing_version == failover->op_version;
     switch (counts ? failover->doing.action : KW_DO_NOTHING) {
     case KW_DO_PAUSE:
@@ -115,8 +115,8 @@ static void on_answer(void *ctx, const redisReply *reply) {
     case KW_DO_VIEW: take_view(failover, reply); break;
     case KW_DO_TAKEOVER:
         if (reply->type != REDIS_REPLY_INTEGER) break;
-        kw_log(KW_LOG_NOTICE, "failover: the new primary had not heard of %lld slots of its shard, and has them now",
-               reply->integer);
+        kw_log(KW_LOG_NOTICE, "failover: Assigned the new primary %lld slot%s of its shard that it did not know about.",
+               reply->integer, reply->integer == 1 ? "" : "s");
         break;
     default: break;
     }

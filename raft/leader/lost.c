@@ -116,8 +116,8 @@ static void tell(struct loss_case *one, const struct kw_loss *loss) {
     one->loss = *loss;
     one->told_ms = kw_clock_ms();
     snprintf(one->text, sizeof(one->text),
-             "%s had %s%lld bytes in its replication stream that %s never got: the writes among them are lost. The "
-             "proxies' setting `durable` prevents that",
+             "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. To prevent this, "
+             "set 'durable' on the proxies.",
              one->from, words[loss->how], loss->bytes, one->to);
     kw_log(KW_LOG_WARNING, "failover: %s", one->text);
 }
@@ -127,9 +127,9 @@ static void on_kept(void *ctx, const redisReply *reply) {
     one->keeping = false; /* without a reply the link is lost: it is asked anew */
     if (one->over || !reply) return;
     if (reply->type == REDIS_REPLY_ERROR) {
-        kw_log(KW_LOG_WARNING, "failover: %s cannot keep what was lost: %.100s", one->from, reply->str);
+        kw_log(KW_LOG_WARNING, "failover: Cannot preserve the lost writes on %s: %.100s", one->from, reply->str);
     } else {
-        kw_log(KW_LOG_WARNING, "failover: %s keeps its old data in its folder appendonlydir", one->from);
+        kw_log(KW_LOG_WARNING, "failover: Preserving the old data of %s in its appendonlydir directory.", one->from);
     }
     finish(one);
 }

@@ -39,8 +39,8 @@ static void begin(struct kw_moves *moves) {
     const struct kw_slot_set *window = &moves->op.window;
     struct kw_move_call call = {0};
     if (!kw_moves_are_atomic(moves)) {
-        kw_log(KW_LOG_NOTICE, "moves: the nodes' own migration fails (see CLUSTER GETSLOTMIGRATIONS there, and "
-                              "primaryauth): the keys are carried one by one");
+        kw_log(KW_LOG_NOTICE, "migration: Atomic slot migration failed, so keys are migrated individually instead. "
+                              "Check `CLUSTER GETSLOTMIGRATIONS` and 'primaryauth' on the nodes.");
         moves->progress.unable = true;
         return;
     }

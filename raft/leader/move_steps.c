@@ -79,7 +79,7 @@ static bool is_harmless(const redisReply *reply) {
 bool kw_moves_is_good(const redisReply *reply) {
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
-    kw_log_limited(&limit, KW_LOG_NOTICE, "moves: a node refuses a step: %.150s", reply->str);
+    kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
     return false;
 }
 
@@ -227,9 +227,8 @@ static void begin(struct kw_moves *moves) {
 static void accept_window(struct kw_moves *moves) {
     set_slots(moves, &moves->to, &moves->op.window, "IMPORTING", moves->from.id);
     if (moves->repair_count == 0) return;
-    kw_log(KW_LOG_NOTICE,
-           "moves: %u keys are put right at their new shard, which may have lost them or got them in part",
-           moves->repair_count);
+    kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
+           moves->repair_count, moves->repair_count == 1 ? "" : "s");
     kw_moves_say_asking(moves, &moves->repairs);
 }
 

@@ -40,7 +40,7 @@ static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const 
     bool crowded = database && keys > DATABASE_KEYS_MOST;
     if (kw_slot_set_has(&moves->unasked, slot) && (database || keys > UNASKED_KEYS_MOST)) {
         kw_slot_set_add(&moves->refused, slot);
-        snprintf(moves->why, sizeof(moves->why), "slot %u has too much to be moved unasked", slot);
+        snprintf(moves->why, sizeof(moves->why), "slot %u holds too much data to be migrated automatically", slot);
         return;
     }
     if (moves->op.large || moves->atomic || (bytes <= kw_moves_bytes_most(moves) && !crowded)) {
@@ -50,11 +50,12 @@ static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const 
     kw_slot_set_add(&moves->refused, slot);
     if (crowded)
         snprintf(moves->why, sizeof(moves->why),
-                 "slot %u stays, since it is database %u with %lld keys, whose scripts would wait for seconds", slot,
-                 database, keys);
+                 "slot %u was skipped because it holds database %u with %lld keys, and migrating it would delay "
+                 "scripts for seconds",
+                 slot, database, keys);
     else
         snprintf(moves->why, sizeof(moves->why),
-                 "slot %u stays, since its key '%.100s' has %lld KB and would block a node for too long", slot,
+                 "slot %u was skipped because its key '%.100s' (%lld KB) would block a node for too long", slot,
                  row[3]->str, bytes / 1024);
 }
 
@@ -107,7 +108,7 @@ static void add_slots(struct kw_moves *moves) {
             asked++;
         } else {
             kw_slot_set_add(&moves->refused, slot);
-            snprintf(moves->why, sizeof(moves->why), "slot %u has another owner now", slot);
+            snprintf(moves->why, sizeof(moves->why), "slot %u now belongs to a different shard", slot);
         }
     }
     if (asked) {

@@ -113,7 +113,7 @@ __attribute__((noinline, used)) void kw_moves_done_step(struct kw_moves *moves, 
 static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_moves *moves = ctx;
     if (!code && result) code = result->code;
-    if (code) kw_log(KW_LOG_VERBOSE, "moves: step not recorded: %s", kw_error_text(code));
+    if (code) kw_log(KW_LOG_VERBOSE, "migration: Cannot record a step: %s.", kw_error_text(code));
     moves->open--;
     if (moves->closing) {
         kw_moves_free_when_done(moves);
@@ -177,7 +177,7 @@ static bool record_next(struct kw_moves *moves) {
     case KW_MOVE_READY:
         if (kw_slot_set_count(&moves->refused)) {
             kw_move_op_refuse(&next, &moves->refused, moves->why);
-            kw_log(KW_LOG_NOTICE, "moves: %s", next.why);
+            kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
         next.window = moves->fit;
         if (kw_slot_set_count(&next.window)) next.step = moves->atomic ? KW_MOVE_ATOMIC : KW_MOVE_OPEN;
@@ -219,9 +219,10 @@ static void act(struct kw_moves *moves, const struct kw_move_next *next) {
     moves->doing_us = kw_clock_us();
     moves->alarm = waits ? next->why : NULL;
     if (moves->alarm) {
-        kw_trouble_lasts("moves", ALARM_GRACE_MS, "slots that are to move have to wait: %s", moves->alarm);
+        kw_trouble_lasts("migration", ALARM_GRACE_MS,
+                         "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", moves->alarm);
     } else {
-        kw_trouble_end("moves");
+        kw_trouble_end("migration");
     }
     if (next->action == KW_MOVE_WAIT) {
         if (next->wait_ms) look_soon(moves, next->wait_ms);
@@ -269,7 +270,8 @@ static void bring_together(struct kw_moves *moves) {
     look_soon(moves, TOGETHER_MS);
     if (moves->failover || now_ms - moves->step_ms < TOGETHER_MS) return;
     if (kw_together_plan(&moves->together, kw_moves_map(moves), apart_ms, now_ms, &op)) {
-        kw_log(KW_LOG_NOTICE, "moves: slots that keep meeting come together, or part again (move-together-for)");
+        kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
+                              "longer are ('move-together-for').");
         moves->busy = record(moves, &op, NULL);
         moves->unasked = op.legs[0].slots;
     }
@@ -311,10 +313,11 @@ static void log_change(const struct kw_moves *moves, const struct kw_move_op *be
     const struct kw_move_op *op = &moves->op;
     if (!moves->leads || before->step == op->step) return;
     if (op->step == KW_MOVE_ENDED) {
-        kw_log(KW_LOG_NOTICE, "moves: the end: %u of %u slots have moved, with %llu keys%s%s", op->moved, op->total,
-               op->keys, op->why[0] ? ": " : "", op->why);
+        kw_log(KW_LOG_NOTICE, "migration: Finished after migrating %u of %u slot%s and %llu key%s%s%s.", op->moved,
+               op->total, op->total == 1 ? "" : "s", op->keys, op->keys == 1 ? "" : "s", op->why[0] ? ": " : "",
+               op->why);
     } else if (before->step == KW_MOVE_ENDED) {
-        kw_log(KW_LOG_NOTICE, "moves: %u slots go to other shards", op->total);
+        kw_log(KW_LOG_NOTICE, "migration: Migrating %u slot%s.", op->total, op->total == 1 ? "" : "s");
     }
 }
 
@@ -328,7 +331,9 @@ static void take_op(struct kw_moves *moves) {
     if (version == moves->op_version) return;
     bool known = kw_handover_read(&moves->op, state);
     if (!known) moves->op = (struct kw_move_op){.step = KW_MOVE_ENDED};
-    if (there && !known) kw_log(KW_LOG_WARNING, "moves: an operation that this version does not know: left to others");
+    if (there && !known)
+        kw_log(KW_LOG_WARNING,
+               "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
     if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
     moves->op_version = version;
     log_change(moves, &before);

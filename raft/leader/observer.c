@@ -78,10 +78,10 @@ static bool goes_back(const struct kw_map *map, const struct kw_topology *seen, 
 const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh) {
     unsigned reachable = 0;
     for (unsigned i = 0; i < seen->node_count; i++) reachable += seen->nodes[i].reachable;
-    if (reachable == 0) return "no node answers";
+    if (reachable == 0) return "no Redis node is reachable";
     if (seen->owned_slots == 0) return "no slot has an owner";
-    if (!seen->standalone && !shares_a_node(map, seen)) return "it is another cluster";
-    if (goes_back(map, seen, fresh, false)) return "only nodes answer that missed the last change";
+    if (!seen->standalone && !shares_a_node(map, seen)) return "the nodes belong to a different cluster";
+    if (goes_back(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
     return NULL;
 }
 
@@ -139,7 +139,7 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
     }
     if (code || result->code) {
         static struct kw_log_limit limit;
-        kw_log_limited(&limit, KW_LOG_VERBOSE, "observer: the map was not taken: %s",
+        kw_log_limited(&limit, KW_LOG_VERBOSE, "observer: Cannot store the slot map: %s.",
                        kw_error_text(code ? code : result->code));
         kw_topology_unref(observer->written);
         observer->written = NULL;
@@ -147,7 +147,7 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
         if (code || result->code == KW_ECONFLICT) remember(observer, NULL, NULL);
     } else {
         observer->written_version = result->version;
-        kw_log(KW_LOG_NOTICE, "observer: the nodes have changed: map version %llu",
+        kw_log(KW_LOG_NOTICE, "observer: The cluster topology changed. The slot map is now at version %llu.",
                (unsigned long long)result->version);
     }
     if (!code) look(observer);
@@ -182,7 +182,8 @@ static void look(struct kw_observer *observer) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
     } else if (refusal) {
         static struct kw_log_limit limit;
-        kw_log_limited(&limit, KW_LOG_NOTICE, "observer: what the nodes say is not taken: %s", refusal);
+        kw_log_limited(&limit, KW_LOG_NOTICE, "observer: Ignoring the topology that the Redis nodes report: %s.",
+                       refusal);
     } else if ((seen != observer->written || map->version != observer->written_version) && !kw_map_equal(map, fresh)) {
         submit(observer, map, fresh);
     }
@@ -228,13 +229,13 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     int err = kw_discovery_new(&observer->discovery, observer->loop, &options);
     if (err) {
         static struct kw_log_limit limit;
-        kw_log_limited(
-            &limit, KW_LOG_WARNING,
-            "observer: the map names no node that can be asked: changes of the cluster are not seen. Attach it anew: "
-            "`keyway-cli attach`");
+        kw_log_limited(&limit, KW_LOG_WARNING,
+                       "observer: The slot map has no usable node address. Topology changes will not be detected. Run "
+                       "`keyway-cli attach` again.");
         observer->discovery = NULL;
     } else {
-        kw_log(KW_LOG_NOTICE, "observer: watching the %u nodes of the cluster", map->node_count);
+        kw_log(KW_LOG_NOTICE, "observer: Monitoring %u Redis node%s.", map->node_count,
+               map->node_count == 1 ? "" : "s");
         observer->begun_with = kw_map_ref(map);
         kw_discovery_start(observer->discovery);
     }

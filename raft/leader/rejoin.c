@@ -25,8 +25,7 @@ bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *ma
 static void on_answer(void *ctx KW_UNUSED, const redisReply *reply) {
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR) return;
-    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: a replaced primary that is back does not follow: %.150s",
-                   reply->str);
+    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Cannot turn a former primary into a replica: %.150s", reply->str);
 }
 
 void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index) {
@@ -57,8 +56,8 @@ void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned inde
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
     const char *argv[] = {"EVAL", script, "0", expiry, primary->id, successor->replid2, offset};
     static struct kw_log_limit limit; /* it may refuse for a while */
-    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back, and is made a replica of %s:%u", node->host,
-                   node->port, primary->host, primary->port);
+    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
+                   node->host, node->port, primary->host, primary->port);
     (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
     kw_prober_ask(prober, node->id);
 }
@@ -79,7 +78,8 @@ void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned
     const char *argv[] = {"EVAL", script, "0", expiry, home->id};
     if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_prober_find(prober, home->id))) return;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
-    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: %s:%u is back in another shard, and is made a replica of %s:%u",
-                   node->host, node->port, home->host, home->port);
+    kw_log_limited(&limit, KW_LOG_NOTICE,
+                   "failover: Node %s:%u has rejoined in the wrong shard. Making it a replica of %s:%u.", node->host,
+                   node->port, home->host, home->port);
     (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }

@@ -24,10 +24,9 @@ void kw_sight_compare(struct kw_sight *sight, struct kw_replica *replica, const 
     if (!sight->since_ms) sight->since_ms = now_ms;
     if (now_ms - sight->since_ms < SURE_MS || (sight->moved_ms && now_ms - sight->moved_ms < PAUSE_MS)) return;
     sight->moved_ms = now_ms;
-    kw_log(
-        KW_LOG_WARNING,
-        "failover: %u Redis nodes do not answer here, %u at metadata node %llu: that one is to lead. Check the network "
-        "between this host and the Redis nodes",
-        down, fewer, (unsigned long long)other);
+    kw_log(KW_LOG_WARNING,
+           "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
+           "metadata node %llu. Check the network between this host and the Redis nodes.",
+           down, fewer, (unsigned long long)other);
     (void)kw_replica_transfer(replica, other, on_moved, NULL);
 }

@@ -24,7 +24,7 @@ static void on_reply(void *ctx, const redisReply *reply) {
     const struct setting *setting = ctx;
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR || strncmp(reply->str, "BUSY", 4) == 0) return;
-    kw_log_limited(&limit, KW_LOG_WARNING, "failover: a node refuses `CONFIG SET %s`: %.100s", setting->name,
+    kw_log_limited(&limit, KW_LOG_WARNING, "failover: A Redis node rejected `CONFIG SET %s`: %.100s", setting->name,
                    reply->str);
 }
 

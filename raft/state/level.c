@@ -31,9 +31,9 @@ uint32_t kw_format_since(unsigned level) {
 
 void kw_format_advice(char *out, size_t size, uint32_t since) {
     if (since == 0) {
-        snprintf(out, size, "it was written by a newer version: run that version on this node");
+        snprintf(out, size, "it was written by a newer version, so this node must be upgraded");
         return;
     }
-    snprintf(out, size, "it was written by a newer version: run Keyway %u.%u.%u or newer on this node", since >> 16,
-             since >> 8 & 0xff, since & 0xff);
+    snprintf(out, size, "it was written by a newer version and requires Keyway %u.%u.%u or later on this node",
+             since >> 16, since >> 8 & 0xff, since & 0xff);
 }

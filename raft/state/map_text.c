@@ -63,8 +63,8 @@ struct kw_topo_view *kw_map_view(const struct kw_map *map) {
     int err = kw_topo_view_parse(&view, text.data, text.len, map->nodes[0].host);
     if (err) {
         kw_log(KW_LOG_WARNING,
-               "metadata: map %llu is not used: %s. Proxy and metadata service may be of versions that do not go "
-               "together; the Redis nodes are asked instead",
+               "metadata: Cannot use slot map version %llu: %s. Reading the topology from the Redis nodes instead. "
+               "Check that the proxy and the metadata service run compatible versions.",
                (unsigned long long)map->version, kw_error_text(err));
     }
     kw_str_deinit(&text);

@@ -134,17 +134,17 @@ static int refuse_newer(struct loading *l, uint32_t since) {
 
 static int load_head(struct loading *l, size_t len) {
     const unsigned char *head = kw_reader_take(&l->reader, HEADER);
-    if (!head) return refuse(l, KW_EPROTOCOL, "too short for a snapshot");
-    if (memcmp(head, mark, sizeof(mark)) != 0) return refuse(l, KW_EPROTOCOL, "no snapshot of keyway-meta");
+    if (!head) return refuse(l, KW_EPROTOCOL, "too short to be a snapshot");
+    if (memcmp(head, mark, sizeof(mark)) != 0) return refuse(l, KW_EPROTOCOL, "not a keyway-meta snapshot");
     if (kw_get64(head + HEADER_SUMMED) != kw_hash64(head, HEADER_SUMMED, SEED)) {
-        return refuse(l, KW_EPROTOCOL, "the header is damaged");
+        return refuse(l, KW_EPROTOCOL, "corrupt header");
     }
     struct kw_reader fields = {head + TOTAL_AT, head + HEADER_SUMMED, false};
     struct kw_meta_state *state = l->state;
     state->level = kw_get16(head + 6);
     uint32_t since = kw_get32(head + SINCE_AT);
     if (state->level == 0 || state->level > kw_format_level()) return refuse_newer(l, since);
-    if (kw_reader_number(&fields, 8) != len) return refuse(l, KW_EPROTOCOL, "cut, or followed by something else");
+    if (kw_reader_number(&fields, 8) != len) return refuse(l, KW_EPROTOCOL, "truncated or followed by extra data");
     state->index = kw_reader_number(&fields, 8);
     state->recovery_epoch = kw_reader_number(&fields, 8);
     state->clock = kw_reader_number(&fields, 8);
@@ -157,22 +157,22 @@ static int load_head(struct loading *l, size_t len) {
     if (l->tables > tables_at(state->level) || flags > FLAG_TOUCHED) return refuse_newer(l, 0);
     bool possible = state->index <= KW_META_NUMBER_MAX && state->recovery_epoch <= KW_META_NUMBER_MAX &&
                     state->clock <= KW_META_NUMBER_MAX && since == kw_format_since(state->level);
-    return possible ? 0 : refuse(l, KW_EPROTOCOL, "impossible numbers in the header");
+    return possible ? 0 : refuse(l, KW_EPROTOCOL, "invalid values in the header");
 }
 
 static int load_map(struct loading *l) {
     const unsigned char *bytes = kw_reader_take(&l->reader, l->map_len);
     struct kw_map *map;
     int rc = bytes ? kw_map_decode(&map, bytes, l->map_len) : KW_EPROTOCOL;
-    if (rc != 0) return refuse(l, rc, "the map is damaged");
+    if (rc != 0) return refuse(l, rc, "corrupt slot map");
     kw_map_unref(l->state->map);
     l->state->map = map;
-    return map->version <= KW_META_NUMBER_MAX ? 0 : refuse(l, KW_EPROTOCOL, "impossible version of the map");
+    return map->version <= KW_META_NUMBER_MAX ? 0 : refuse(l, KW_EPROTOCOL, "invalid slot map version");
 }
 
 static int load_table(struct loading *l, unsigned nth) {
     struct kw_ptable *table, **place = table_place(l->state, nth);
-    const char *name = nth == 0 ? "the backup that was coming in" : kw_meta_tables[nth - 1].name;
+    const char *name = nth == 0 ? "partially restored backup" : kw_meta_tables[nth - 1].name;
     char why[128];
     size_t used;
     int rc = kw_ptable_load(&table, l->reader.at, kw_reader_left(&l->reader), &used, why, sizeof(why));
@@ -183,27 +183,29 @@ static int load_table(struct loading *l, unsigned nth) {
     kw_ptable_free(*place);
     *place = table;
     kw_reader_take(&l->reader, used);
-    return kw_ptable_newest(table) <= l->state->clock ? 0 : refuse(l, KW_EPROTOCOL, "a version from the future");
+    return kw_ptable_newest(table) <= l->state->clock
+               ? 0
+               : refuse(l, KW_EPROTOCOL, "record version is ahead of the snapshot");
 }
 
 static int load_requests(struct loading *l) {
     struct kw_requests *requests = &l->state->requests;
     size_t pages = kw_requests_pages(requests->added), used;
     int rc = kw_pages_load(&requests->pages, pages, l->reader.at, kw_reader_left(&l->reader), &used);
-    if (rc != 0) return refuse(l, rc, "the requests are damaged");
+    if (rc != 0) return refuse(l, rc, "corrupt request history");
     kw_reader_take(&l->reader, used);
-    return kw_requests_adopt(requests) ? 0 : refuse(l, KW_EPROTOCOL, "the requests are not possible ones");
+    return kw_requests_adopt(requests) ? 0 : refuse(l, KW_EPROTOCOL, "invalid request history");
 }
 
 static int load_all(struct loading *l, size_t len) {
     int rc = load_head(l, len);
     if (rc == 0) rc = load_map(l);
     for (unsigned i = 0; rc == 0 && i < l->tables; i++) rc = load_table(l, i);
-    if (rc == 0 && !kw_meta_parts_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible parts of a backup");
-    if (rc == 0 && !kw_lock_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible locks");
-    if (rc == 0 && !kw_recipe_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "impossible keys of lock libraries");
+    if (rc == 0 && !kw_meta_parts_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid backup parts");
+    if (rc == 0 && !kw_lock_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid lock state");
+    if (rc == 0 && !kw_recipe_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid keys under the lock prefix");
     if (rc == 0) rc = load_requests(l);
-    if (rc == 0 && kw_reader_left(&l->reader) > 0) rc = refuse(l, KW_EPROTOCOL, "bytes behind its end");
+    if (rc == 0 && kw_reader_left(&l->reader) > 0) rc = refuse(l, KW_EPROTOCOL, "unexpected trailing data");
     return rc;
 }
 

@@ -79,20 +79,20 @@ static bool check_item(struct loading *l, size_t bucket, const struct kw_item *i
     *record = item->plain;
     if (item->large) {
         size_t len;
-        if (item->number >= l->table->large.count) return refuse(l, "a reference to a page that is not there");
-        if (l->referred[item->number]) return refuse(l, "two references to one page");
+        if (item->number >= l->table->large.count) return refuse(l, "reference to a missing page");
+        if (l->referred[item->number]) return refuse(l, "duplicate reference to a page");
         l->referred[item->number] = 1;
         l->references++;
         const unsigned char *page = kw_pages_read(&l->table->large, item->number, &len);
-        if (!kw_item_read_large(record, page, len)) return refuse(l, "a large record whose lengths do not fit");
+        if (!kw_item_read_large(record, page, len)) return refuse(l, "large record with inconsistent lengths");
         if (KW_ITEM_HEADER + record->key_len + record->value_len <= KW_ITEM_SMALL_MAX) {
-            return refuse(l, "a small record on a page of its own");
+            return refuse(l, "small record on a large-record page");
         }
     }
     *hash = kw_ptable_hash(record->key, record->key_len);
-    if (item->large && *hash != item->hash) return refuse(l, "a reference to the page of another key");
-    if (kw_ptable_bucket(l->table, *hash) != bucket) return refuse(l, "a record in the wrong place");
-    if (record->version > l->table->newest) return refuse(l, "a version newer than the newest");
+    if (item->large && *hash != item->hash) return refuse(l, "reference to another key's page");
+    if (kw_ptable_bucket(l->table, *hash) != bucket) return refuse(l, "record in the wrong bucket");
+    if (record->version > l->table->newest) return refuse(l, "record version is ahead of the table");
     return true;
 }
 
@@ -135,7 +135,7 @@ static int check_bucket(struct loading *l, size_t bucket) {
     int rc = KW_EPROTOCOL;
 
     if (!count_items(page, len, &count)) {
-        l->wrong = "a page whose records do not fit";
+        l->wrong = "page with inconsistent record lengths";
         return rc;
     }
     if (count > FEW_ITEMS) {
@@ -153,7 +153,7 @@ static int check_bucket(struct loading *l, size_t bucket) {
         }
     }
     if (has_double(records, hashes, count)) {
-        l->wrong = "a key that is there twice";
+        l->wrong = "duplicate key";
         goto done;
     }
     l->items += count;
@@ -170,27 +170,27 @@ static int check_records(struct loading *l, size_t count) {
         int rc = check_bucket(l, i);
         if (rc != 0) return rc;
     }
-    l->wrong = "a page without a reference";
+    l->wrong = "unreferenced page";
     if (l->references != l->table->large.count) return KW_EPROTOCOL;
-    l->wrong = "another number of records than announced";
+    l->wrong = "record count does not match the header";
     return l->items == count ? 0 : KW_EPROTOCOL;
 }
 
 /* Header and pages; the records are checked afterwards. */
 static int load_pages(struct loading *l, const unsigned char *bytes, size_t len, size_t *used, size_t *count) {
     struct kw_ptable *table = l->table;
-    l->wrong = "cut within a header";
+    l->wrong = "truncated header";
     if (len < HEADER) return KW_EPROTOCOL;
-    l->wrong = "a damaged header";
+    l->wrong = "corrupt header";
     if (kw_get32(bytes) != MARK || kw_get64(bytes + HEADER_SUMMED) != kw_hash64(bytes, HEADER_SUMMED, MARK)) {
         return KW_EPROTOCOL;
     }
-    l->wrong = "a table of a newer format";
+    l->wrong = "table has a newer format";
     if (kw_get32(bytes + 4) != FORMAT) return KW_EUNKNOWN;
     size_t buckets = kw_get32(bytes + 8), large = kw_get32(bytes + 12), part;
     table->newest = kw_get64(bytes + 24);
     *count = (size_t)kw_get64(bytes + 16);
-    l->wrong = "a damaged or cut page";
+    l->wrong = "corrupt or truncated page";
     if (buckets == 0 || buckets + large > (len - HEADER) / KW_PAGE_HEADER) return KW_EPROTOCOL;
 
     *used = HEADER;

@@ -57,17 +57,17 @@ int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t 
     if (!colon) return refuse(why, why_size, text, len, "expected host:port");
     const char *host = bracketed ? text + 1 : text;
     size_t host_len = (size_t)(colon - host) - (bracketed ? 1 : 0);
-    if (!host_valid(host, host_len, bracketed)) return refuse(why, why_size, text, len, "the host is not valid");
+    if (!host_valid(host, host_len, bracketed)) return refuse(why, why_size, text, len, "invalid host");
 
     const char *second = memchr(colon + 1, ':', (size_t)(end - colon) - 1);
     unsigned port = port_parse(colon + 1, second ? second : end);
     unsigned raft_port = second ? port_parse(second + 1, end) : port + KW_META_RAFT_PORT_OFFSET;
-    if (port == 0 || raft_port == 0) return refuse(why, why_size, text, len, "a port is a number from 1 to 65535");
+    if (port == 0 || raft_port == 0) return refuse(why, why_size, text, len, "the port must be between 1 and 65535");
     if (raft_port > PORT_MAX) {
         return refuse(why, why_size, text, len,
-                      "the port + 10000 is above 65535: give the raft port, host:port:raftport");
+                      "the default Raft port (port + 10000) exceeds 65535, so use host:port:raftport");
     }
-    if (raft_port == port) return refuse(why, why_size, text, len, "the raft port must be another one than the port");
+    if (raft_port == port) return refuse(why, why_size, text, len, "the Raft port must differ from the client port");
 
     memcpy(out->host, host, host_len);
     out->host[host_len] = '\0';
@@ -91,18 +91,18 @@ static int peer_parse(struct kw_meta_peer *out, const char *word, size_t len, ch
     const char *equals = memchr(word, '=', len);
     if (!equals) return refuse(why, why_size, word, len, "expected id=host:port");
     for (const char *digit = word; digit < equals; digit++) {
-        if (*digit < '0' || *digit > '9') return refuse(why, why_size, word, len, "the id is a number from 1");
+        if (*digit < '0' || *digit > '9') return refuse(why, why_size, word, len, "the ID must be a positive integer");
     }
     size_t id = kw_digits(word, equals);
-    if (id == 0 || id == SIZE_MAX) return refuse(why, why_size, word, len, "the id is a number from 1");
+    if (id == 0 || id == SIZE_MAX) return refuse(why, why_size, word, len, "the ID must be a positive integer");
     out->id = id;
     return kw_meta_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - word), why, why_size);
 }
 
 static const char *clash(const struct kw_meta_peer *list, int count, const struct kw_meta_peer *peer) {
     for (int i = 0; i < count; i++) {
-        if (list[i].id == peer->id) return "this id is listed twice";
-        if (collides(&list[i].address, &peer->address)) return "another peer has this address";
+        if (list[i].id == peer->id) return "duplicate ID";
+        if (collides(&list[i].address, &peer->address)) return "duplicate address";
     }
     return NULL;
 }
@@ -115,7 +115,7 @@ int kw_meta_peers_parse(struct kw_meta_peer out[KW_META_PEERS_MAX], const char *
         int code = peer_parse(&peer, at, len, why, why_size);
         if (code) return code;
         const char *reason = clash(out, count, &peer);
-        if (!reason && count == KW_META_PEERS_MAX) reason = "more peers than the 9 that are allowed";
+        if (!reason && count == KW_META_PEERS_MAX) reason = "too many peers (the maximum is 9)";
         if (reason) return refuse(why, why_size, at, len, reason);
         out[count++] = peer;
         at += len;

@@ -45,12 +45,11 @@ int kw_disk_refuse_damage(const struct kw_disk_why *why, const char *file, uint6
     va_start(args, fmt);
     vsnprintf(what, sizeof(what), fmt, args);
     va_end(args);
-    return kw_disk_refuse(
-        why, KW_EPROTOCOL,
-        "the log is damaged: %s, byte %llu: %s. This node cannot go on from it. Move the folder away, "
-        "start with an empty one and a new id, then `keyway-cli meta remove %llu` and `keyway-cli meta "
-        "add NEW HOST:PORT` (folder: %s)",
-        file, (unsigned long long)at, what, (unsigned long long)why->id, why->dir);
+    return kw_disk_refuse(why, KW_EPROTOCOL,
+                          "The Raft log is corrupt: %s, byte %llu: %s. This node cannot start from it. Move the data "
+                          "directory aside and start with an empty one, a new 'id' and 'join yes'. Then run "
+                          "`keyway-cli meta remove %llu` and `keyway-cli meta add NEW HOST:PORT`. Data directory: %s",
+                          file, (unsigned long long)at, what, (unsigned long long)why->id, why->dir);
 }
 
 /* A name that is written on a line of its own and shown to people. */
@@ -77,11 +76,11 @@ static int folder_open(struct kw_disk *disk, const struct kw_disk_why *why) {
     if (!why->only_look && mkdir(why->dir, 0700) == 0) {
         sync_parent(why->dir);
     } else if (!why->only_look && errno != EEXIST) {
-        return kw_disk_refuse(why, KW_EIO, "cannot make the data folder %s: %s", why->dir, strerror(errno));
+        return kw_disk_refuse(why, KW_EIO, "Cannot create data directory %s: %s.", why->dir, strerror(errno));
     }
     disk->dir_fd = open(why->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (disk->dir_fd < 0) {
-        return kw_disk_refuse(why, KW_EIO, "cannot open the data folder %s: %s", why->dir, strerror(errno));
+        return kw_disk_refuse(why, KW_EIO, "Cannot open data directory %s: %s.", why->dir, strerror(errno));
     }
     return 0;
 }
@@ -93,24 +92,23 @@ static int folder_lock(struct kw_disk *disk, const struct kw_disk_why *why) {
     disk->lock_fd = openat(disk->dir_fd, KW_DISK_FILE_LOCK, how | O_CLOEXEC, 0600);
     if (disk->lock_fd < 0 && why->only_look && errno == ENOENT) return 0;
     if (disk->lock_fd < 0) {
-        return kw_disk_refuse(why, KW_EIO, "cannot open %s/%s: %s", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
+        return kw_disk_refuse(why, KW_EIO, "Cannot open %s/%s: %s.", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
     }
     if (flock(disk->lock_fd, LOCK_EX | LOCK_NB) != 0) {
         if (errno != EWOULDBLOCK) {
-            return kw_disk_refuse(why, KW_EIO, "cannot lock %s/%s: %s", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
+            return kw_disk_refuse(why, KW_EIO, "Cannot lock %s/%s: %s.", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
         }
         ssize_t got = pread(disk->lock_fd, text, sizeof(text) - 1, 0);
         if (got > 0) text[strcspn(text, "\n")] = '\0';
         return kw_disk_refuse(
             why, KW_ELIMIT,
-            "the data folder %s is in use by the process %s: end that one, or give this node a folder "
-            "of its own",
-            why->dir, text[0] ? text : "(not known)");
+            "Data directory %s is in use by process %s. Stop that process, or set 'dir' to a different directory.",
+            why->dir, text[0] ? text : "(unknown)");
     }
     if (why->only_look) return 0;
     int len = snprintf(text, sizeof(text), "%ld\n", (long)getpid());
     if (ftruncate(disk->lock_fd, 0) != 0 || pwrite(disk->lock_fd, text, (size_t)len, 0) != len) {
-        kw_log(KW_LOG_VERBOSE, "cannot write the process id to %s/%s", why->dir, KW_DISK_FILE_LOCK);
+        kw_log(KW_LOG_VERBOSE, "Cannot write the process ID to %s/%s.", why->dir, KW_DISK_FILE_LOCK);
     }
     return 0;
 }
@@ -131,7 +129,7 @@ static int folder_must_be_empty(const struct kw_disk *disk, const struct kw_disk
     if (!dir) {
         int saved = errno;
         if (fd >= 0) close(fd);
-        return kw_disk_refuse(why, KW_EIO, "cannot list the data folder %s: %s", why->dir, strerror(saved));
+        return kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(saved));
     }
     for (const struct dirent *entry; !stranger[0] && (entry = readdir(dir));) {
         if (!name_is_harmless(entry->d_name)) snprintf(stranger, sizeof(stranger), "%s", entry->d_name);
@@ -139,9 +137,8 @@ static int folder_must_be_empty(const struct kw_disk *disk, const struct kw_disk
     closedir(dir);
     if (!stranger[0]) return 0;
     return kw_disk_refuse(why, KW_EINVALID,
-                          "the data folder %s holds \"%.64s\" but no file \"%s\": it is not this node's. Give an empty "
-                          "folder; one that has lost its identity cannot be used again, begin with an empty one and a "
-                          "new id",
+                          "Data directory %s contains '%.64s' but no '%s' file. Set 'dir' to an empty directory. If "
+                          "this node has lost that file, it also needs a new 'id'.",
                           why->dir, stranger, KW_DISK_FILE_IDENTITY);
 }
 
@@ -163,7 +160,7 @@ static int identity_begin(struct kw_disk *disk, const char *cluster, const struc
     disk->identity = (struct kw_disk_identity){.id = why->id, .incarnation = draw_incarnation()};
     snprintf(disk->identity.cluster, sizeof(disk->identity.cluster), "%s", cluster);
     if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return 0;
-    return kw_disk_refuse(why, KW_EIO, "cannot write %s/%s: %s", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
+    return kw_disk_refuse(why, KW_EIO, "Cannot write %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
 }
 
 static int identity_compare(const struct kw_disk *disk, const char *cluster, const struct kw_disk_why *why) {
@@ -172,22 +169,19 @@ static int identity_compare(const struct kw_disk *disk, const char *cluster, con
     if (identity->retired) {
         return kw_disk_refuse(
             why, KW_EINVALID,
-            "node %llu was removed from the cluster \"%s\" and must not come back: start with an empty "
-            "folder and a new id, then `keyway-cli meta add NEW HOST:PORT` (folder: %s)",
+            "Node %llu was removed from cluster '%s' and cannot rejoin. Start with an empty data directory, a new 'id' "
+            "and 'join yes', then run `keyway-cli meta add NEW HOST:PORT`. Data directory: %s",
             id, identity->cluster, why->dir);
     }
     if (strcmp(identity->cluster, cluster) != 0) {
         return kw_disk_refuse(why, KW_EINVALID,
-                              "the data folder %s belongs to the cluster \"%s\", not to \"%s\": correct the name, or "
-                              "give another folder",
+                              "Data directory %s belongs to cluster '%s', not '%s'. Correct 'cluster-name' or 'dir'.",
                               why->dir, identity->cluster, cluster);
     }
     if (identity->id != why->id) {
-        return kw_disk_refuse(
-            why, KW_EINVALID,
-            "the data folder %s belongs to node %llu, not to node %llu: correct the id, or give another "
-            "folder",
-            why->dir, id, (unsigned long long)why->id);
+        return kw_disk_refuse(why, KW_EINVALID,
+                              "Data directory %s belongs to node %llu, not node %llu. Correct 'id' or 'dir'.", why->dir,
+                              id, (unsigned long long)why->id);
     }
     return 0;
 }
@@ -199,7 +193,7 @@ static int identity_compare(const struct kw_disk *disk, const char *cluster, con
 static int first_start_again(const struct kw_disk *disk, const struct kw_disk_log *log, const struct kw_disk_why *why) {
     if (!log->is_first_term || why->only_look) return 0;
     if ((unlinkat(disk->dir_fd, "metadata1", 0) != 0 && errno != ENOENT) || fsync(disk->dir_fd) != 0) {
-        return kw_disk_refuse(why, KW_EIO, "cannot remove %s/metadata1: %s", why->dir, strerror(errno));
+        return kw_disk_refuse(why, KW_EIO, "Cannot remove %s/metadata1: %s.", why->dir, strerror(errno));
     }
     return 0;
 }
@@ -211,10 +205,11 @@ static int log_compare(struct kw_disk *disk, const struct kw_disk_log *log, enum
         if (disk->identity.begun || why->only_look) return 0;
         disk->identity.begun = true;
         if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return 0;
-        return kw_disk_refuse(why, KW_EIO, "cannot write %s/%s: %s", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
+        return kw_disk_refuse(why, KW_EIO, "Cannot write %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
     }
     if (disk->identity.begun) {
-        return kw_disk_refuse_damage(why, "the log's files", 0, "are gone, although this node has had some");
+        return kw_disk_refuse_damage(why, "all log files", 0,
+                                     "the files are missing, although this node has written a log before");
     }
     *found = log->has_metadata && !log->is_first_term ? KW_DISK_OURS : KW_DISK_EMPTY;
     return first_start_again(disk, log, why);
@@ -238,7 +233,7 @@ static int open_all(struct kw_disk *disk, const char *cluster, enum kw_disk_foun
     if (code == 0) return open_known(disk, cluster, found, why);
     if (code != KW_EUNKNOWN) return code;
     if (why->only_look) {
-        return kw_disk_refuse(why, KW_EINVALID, "%s has no file \"%s\"", why->dir, KW_DISK_FILE_IDENTITY);
+        return kw_disk_refuse(why, KW_EINVALID, "Data directory %s has no '%s' file.", why->dir, KW_DISK_FILE_IDENTITY);
     }
     *found = KW_DISK_EMPTY;
     return identity_begin(disk, cluster, why);
@@ -246,14 +241,13 @@ static int open_all(struct kw_disk *disk, const char *cluster, enum kw_disk_foun
 
 static int open_judged(struct kw_disk **out, const char *cluster, enum kw_disk_found *found,
                        const struct kw_disk_why *why) {
-    if (why->id == 0) return kw_disk_refuse(why, KW_EINVALID, "a node's id is a number from 1 on");
+    if (why->id == 0) return kw_disk_refuse(why, KW_EINVALID, "The node ID must be a positive integer.");
     if (why->dir[0] == '\0' || strlen(why->dir) > DIR_MAX) {
-        return kw_disk_refuse(why, KW_EINVALID, "the data folder's path must have 1 to %d bytes", DIR_MAX);
+        return kw_disk_refuse(why, KW_EINVALID, "The data directory path must be 1 to %d bytes long.", DIR_MAX);
     }
     if (!cluster_is_plain(cluster)) {
         return kw_disk_refuse(why, KW_EINVALID,
-                              "the cluster's name must have 1 to %d bytes, none of them a control "
-                              "character",
+                              "The cluster name must be 1 to %d bytes long and must not contain control characters.",
                               KW_DISK_CLUSTER_MAX);
     }
     struct kw_disk *disk = kw_calloc(1, sizeof(*disk));
@@ -306,7 +300,8 @@ static void identity_mark_begun(struct kw_disk *disk) {
     disk->identity.begun = true;
     if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return;
     disk->identity.begun = false;
-    kw_log(KW_LOG_WARNING, "cannot write the file \"%s\" of the data folder: %s. See its disk and its owner",
+    kw_log(KW_LOG_WARNING,
+           "Cannot write the '%s' file in the data directory: %s. Check the disk and the directory's permissions.",
            KW_DISK_FILE_IDENTITY, strerror(errno));
 }
 

@@ -12,7 +12,7 @@
 
 struct kw_disk;
 
-enum { KW_DISK_WHY_SIZE = 768, KW_DISK_RESERVE_BYTES = 32 * 1024 * 1024 };
+enum { KW_DISK_WHY_SIZE = 896, KW_DISK_RESERVE_BYTES = 32 * 1024 * 1024 };
 
 enum kw_disk_found {
     KW_DISK_EMPTY, /* a new node; also one that was killed before its log held anything */

@@ -90,15 +90,16 @@ int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct
     int saved = errno;
     if (fd >= 0) close(fd);
     if (got < 0) {
-        return kw_disk_refuse(why, KW_EIO, "cannot read %s/%s: %s", why->dir, KW_DISK_FILE_IDENTITY, strerror(saved));
+        return kw_disk_refuse(why, KW_EIO, "Cannot read %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(saved));
     }
     if (parse(text, (size_t)got, out)) return 0;
     if (other_version(text, (size_t)got, &version)) {
-        return kw_disk_refuse(why, KW_EINVALID,
-                              "%s/%s has format %u, this program knows format %d: start the version that wrote it",
-                              why->dir, KW_DISK_FILE_IDENTITY, version, FORMAT_VERSION);
+        return kw_disk_refuse(
+            why, KW_EINVALID,
+            "File %s/%s has format %u, but this version supports format %d. Run the version that wrote it.", why->dir,
+            KW_DISK_FILE_IDENTITY, version, FORMAT_VERSION);
     }
-    return kw_disk_refuse_damage(why, KW_DISK_FILE_IDENTITY, 0, "not what a node writes, or its checksum is wrong");
+    return kw_disk_refuse_damage(why, KW_DISK_FILE_IDENTITY, 0, "invalid contents or checksum");
 }
 
 static int write_all(int fd, const char *text, size_t len) {

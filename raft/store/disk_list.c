@@ -69,7 +69,7 @@ static int take_name(struct kw_disk_list *list, const char *name, const struct k
         kw_disk_file_name(canonical, kind, &file);
         bool possible = strcmp(canonical, name) == 0;
         if (kind == KW_FILE_CLOSED) possible = possible && file.number[0] > 0 && file.number[1] >= file.number[0];
-        if (!possible) return kw_disk_refuse_damage(why, name, 0, "a name that no node gives to a file");
+        if (!possible) return kw_disk_refuse_damage(why, name, 0, "invalid file name");
         add(&list->of[kind], &file);
     }
     return 0;
@@ -90,7 +90,7 @@ int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk
     if (!dir) {
         int saved = errno;
         if (fd >= 0) close(fd);
-        return kw_disk_refuse(why, KW_EIO, "cannot list the data folder %s: %s", why->dir, strerror(saved));
+        return kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(saved));
     }
     int code = 0;
     while (code == 0) {
@@ -100,7 +100,7 @@ int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk
         code = take_name(out, entry->d_name, why);
     }
     if (code == 0 && errno != 0) {
-        code = kw_disk_refuse(why, KW_EIO, "cannot list the data folder %s: %s", why->dir, strerror(errno));
+        code = kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(errno));
     }
     closedir(dir);
     for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) {
@@ -143,12 +143,12 @@ int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_b
     }
     int saved = errno;
     if (fd >= 0) close(fd);
-    if (code == KW_EPROTOCOL && !regular) return kw_disk_refuse_damage(why, name, 0, "this is not a file");
-    if (code == KW_EPROTOCOL) return kw_disk_refuse_damage(why, name, max, "it is longer than a node makes it");
+    if (code == KW_EPROTOCOL && !regular) return kw_disk_refuse_damage(why, name, 0, "not a regular file");
+    if (code == KW_EPROTOCOL) return kw_disk_refuse_damage(why, name, max, "the file is too large");
     if (code == 0) return 0;
     return kw_disk_refuse(
         why, KW_EIO,
-        "cannot read %s/%s: %s. If the disk has failed, start with an empty folder on another one and a "
-        "new id, then `keyway-cli meta remove %llu` and `keyway-cli meta add NEW HOST:PORT`",
+        "Cannot read %s/%s: %s. If the disk has failed, start with an empty data directory on another disk, a new 'id' "
+        "and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli meta add NEW HOST:PORT`.",
         why->dir, name, strerror(saved), (unsigned long long)why->id);
 }

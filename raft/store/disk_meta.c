@@ -55,16 +55,16 @@ static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadat
     /* Its first write was cut off. libraft forgives the short file but not the one of zeros. */
     if (scan->bytes.len < METADATA_BYTES) return 0;
     if (all_zero(&scan->bytes)) {
-        kw_disk_repairs_remove(&scan->repairs, name, "it was made and never written");
+        kw_disk_repairs_remove(&scan->repairs, name, "the file was created but never written");
         return 0;
     }
     const uint8_t *at = scan->bytes.data;
     *out = (struct metadata){true, get64(at + 8), get64(at + 16), get64(at + VOTE_AT)};
-    if (get64(at) != FORMAT) return kw_disk_refuse_damage(scan->why, name, 0, "it has a format that is not known");
+    if (get64(at) != FORMAT) return kw_disk_refuse_damage(scan->why, name, 0, "unknown format");
     if (out->version == 0 || out->version % 2 != (nth + 1) % 2) {
-        return kw_disk_refuse_damage(scan->why, name, 8, "it has a version that is not its own");
+        return kw_disk_refuse_damage(scan->why, name, 8, "the version does not match the file name");
     }
-    if (out->term == 0) return kw_disk_refuse_damage(scan->why, name, 16, "it has no term");
+    if (out->term == 0) return kw_disk_refuse_damage(scan->why, name, 16, "the term is missing");
     return 0;
 }
 
@@ -88,19 +88,18 @@ int kw_disk_scan_metadata(struct kw_disk_scan *scan) {
     if (!scan->log->has_metadata) return 0;
     if (!both[0].written || (!both[1].written && both[0].version != 1)) {
         return kw_disk_refuse_damage(scan->why, metadata_names[both[0].written ? 1 : 0], 0,
-                                     "it is gone or cut off, and the latest term or vote may have been in it");
+                                     "the file is missing or truncated and may have held the latest term or vote");
     }
     unsigned newer = both[1].version > both[0].version ? 1 : 0;
     if (both[1].written && !is_successor(&both[!newer], &both[newer])) {
-        return kw_disk_refuse_damage(scan->why, metadata_names[newer], 8,
-                                     "it does not follow from %s (versions %llu and %llu, terms %llu and %llu)",
-                                     metadata_names[!newer], (unsigned long long)both[newer].version,
-                                     (unsigned long long)both[!newer].version, (unsigned long long)both[newer].term,
-                                     (unsigned long long)both[!newer].term);
+        return kw_disk_refuse_damage(
+            scan->why, metadata_names[newer], 8, "inconsistent with %s (versions %llu and %llu, terms %llu and %llu)",
+            metadata_names[!newer], (unsigned long long)both[newer].version, (unsigned long long)both[!newer].version,
+            (unsigned long long)both[newer].term, (unsigned long long)both[!newer].term);
     }
     if (both[newer].term == both[!newer].term && both[newer].vote == 0 && both[!newer].vote != 0) {
         kw_disk_repairs_put(&scan->repairs, metadata_names[newer], VOTE_AT, both[!newer].vote,
-                            "the vote of this term was being stored once more");
+                            "a rewrite of this term's vote was interrupted");
     }
     scan->log->term = both[newer].term;
     scan->log->is_first_term = !both[1].written && both[0].term == 1 && both[0].vote == 0;
@@ -111,16 +110,16 @@ int kw_disk_scan_metadata(struct kw_disk_scan *scan) {
 static const char *meta_flaw(const struct kw_disk_bytes *bytes, uint64_t index, uint64_t *at) {
     const uint8_t *head = bytes->data;
     *at = 0;
-    if (bytes->len < SNAPSHOT_HEAD_BYTES) return "it is too short";
-    if (get64(head) != FORMAT) return "it has a format that is not known";
+    if (bytes->len < SNAPSHOT_HEAD_BYTES) return "the file is too short";
+    if (get64(head) != FORMAT) return "unknown format";
     *at = 24;
     if (get64(head + 24) == 0 || get64(head + 24) != bytes->len - SNAPSHOT_HEAD_BYTES) {
-        return "its length is not the one that it gives";
+        return "the file size does not match its header";
     }
     *at = 8;
-    if (get64(head + 8) != kw_crc32(0, head + 16, bytes->len - 16)) return "its checksum is wrong";
+    if (get64(head + 8) != kw_crc32(0, head + 16, bytes->len - 16)) return "checksum mismatch";
     *at = 16;
-    return get64(head + 16) > index ? "it has a configuration from behind the snapshot" : NULL;
+    return get64(head + 16) > index ? "the configuration is newer than the snapshot" : NULL;
 }
 
 /* 0; KW_EPROTOCOL, KW_EIO with the reason in `why`. */
@@ -130,13 +129,13 @@ static int snapshot_check(struct kw_disk_scan *scan, const struct kw_disk_file *
     uint64_t at;
     kw_disk_file_name(name, KW_FILE_SNAPSHOT, file);
     if (fstatat(scan->dir_fd, name, &facts, 0) != 0) {
-        return kw_disk_refuse(scan->why, KW_EIO, "cannot read %s/%s: %s", scan->why->dir, name, strerror(errno));
+        return kw_disk_refuse(scan->why, KW_EIO, "Cannot read %s/%s: %s.", scan->why->dir, name, strerror(errno));
     }
-    if (!S_ISREG(facts.st_mode)) return kw_disk_refuse_damage(scan->why, name, 0, "this is not a file");
-    if (facts.st_size == 0) return kw_disk_refuse_damage(scan->why, name, 0, "it is empty");
+    if (!S_ISREG(facts.st_mode)) return kw_disk_refuse_damage(scan->why, name, 0, "not a regular file");
+    if (facts.st_size == 0) return kw_disk_refuse_damage(scan->why, name, 0, "the file is empty");
     kw_disk_file_name(name, KW_FILE_SNAPSHOT_META, file);
     int code = kw_disk_file_read(scan->dir_fd, name, SNAPSHOT_HEAD_BYTES + CONFIGURATION_MAX, &scan->bytes, scan->why);
-    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "it has vanished");
+    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "the file has disappeared");
     if (code) return code;
     const char *flaw = meta_flaw(&scan->bytes, file->number[1], &at);
     return flaw ? kw_disk_refuse_damage(scan->why, name, at, "%s", flaw) : 0;

@@ -64,7 +64,7 @@ int kw_disk_peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_di
     struct kw_disk_bytes bytes = {0};
     int code = kw_disk_file_read(dir_fd, KW_DISK_FILE_PEERS, FILE_MAX_BYTES, &bytes, why);
     if (code == 0 && !parse(out, &bytes)) {
-        code = kw_disk_refuse_damage(why, KW_DISK_FILE_PEERS, 0, "not what a node writes, or its checksum is wrong");
+        code = kw_disk_refuse_damage(why, KW_DISK_FILE_PEERS, 0, "invalid contents or checksum");
     }
     kw_free(bytes.data);
     return code == KW_EUNKNOWN ? 0 : code;
@@ -92,11 +92,10 @@ int kw_disk_peer_note(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
     int code = kw_disk_peer_check(disk, id, incarnation);
     if (code != KW_EUNKNOWN) return code;
     if (peers->count == KW_DISK_KNOWN_PEERS_MAX) {
-        kw_log_limited(
-            &peers->failures, KW_LOG_WARNING,
-            "the file \"%s\" of the data folder is full: it knows %d nodes, there is no room for node %" PRIu64
-            ". Replace this node by one with a new id",
-            KW_DISK_FILE_PEERS, KW_DISK_KNOWN_PEERS_MAX, id);
+        kw_log_limited(&peers->failures, KW_LOG_WARNING,
+                       "The '%s' file in the data directory is full (%d nodes). Cannot record node %" PRIu64
+                       ". Replace this node with one that has a new ID.",
+                       KW_DISK_FILE_PEERS, KW_DISK_KNOWN_PEERS_MAX, id);
         return KW_ELIMIT;
     }
     add(peers, id, incarnation);
@@ -106,8 +105,8 @@ int kw_disk_peer_note(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
     if (code == 0) return 0;
     peers->count--;
     kw_log_limited(&peers->failures, KW_LOG_WARNING,
-                   "cannot write node %" PRIu64
-                   " to the file \"%s\" of the data folder: %s. See its disk and its owner",
+                   "Cannot record node %" PRIu64
+                   " in the '%s' file in the data directory: %s. Check the disk and the directory's permissions.",
                    id, KW_DISK_FILE_PEERS, strerror(errno));
     return code;
 }

@@ -58,23 +58,22 @@ static bool apply(const struct kw_disk_repair *repair, int dir_fd) {
 
 int kw_disk_repairs_apply(const struct kw_disk_repairs *repairs, int dir_fd, const struct kw_disk_why *why) {
     static const char *const did[] = {
-        [KW_REPAIR_REMOVE] = "removed", [KW_REPAIR_CUT] = "cut", [KW_REPAIR_PUT] = "completed"};
+        [KW_REPAIR_REMOVE] = "removed", [KW_REPAIR_CUT] = "truncated", [KW_REPAIR_PUT] = "completed"};
     for (size_t i = 0; i < repairs->count; i++) {
         const struct kw_disk_repair *repair = &repairs->repair[i];
         if (why->only_look) {
-            kw_log(KW_LOG_NOTICE, "a start mends this after a crash, nothing is lost: %s: %s", repair->name,
-                   repair->reason);
+            kw_log(KW_LOG_NOTICE, "The next start will repair %s without data loss: %s.", repair->name, repair->reason);
             continue;
         }
         if (!apply(repair, dir_fd)) {
-            return kw_disk_refuse(why, KW_EIO, "cannot mend %s/%s after a crash: %s", why->dir, repair->name,
+            return kw_disk_refuse(why, KW_EIO, "Cannot repair %s/%s after a crash: %s.", why->dir, repair->name,
                                   strerror(errno));
         }
-        kw_log(KW_LOG_NOTICE, "the log is mended after a crash, nothing is lost: %s %s: %s", repair->name,
-               did[repair->kind], repair->reason);
+        kw_log(KW_LOG_NOTICE, "Repaired the Raft log after a crash, without data loss. File %s was %s: %s.",
+               repair->name, did[repair->kind], repair->reason);
     }
     if (repairs->count == 0 || why->only_look || fsync(dir_fd) == 0) return 0;
-    return kw_disk_refuse(why, KW_EIO, "cannot write the data folder %s: %s", why->dir, strerror(errno));
+    return kw_disk_refuse(why, KW_EIO, "Cannot sync data directory %s: %s.", why->dir, strerror(errno));
 }
 
 void kw_disk_repairs_deinit(struct kw_disk_repairs *repairs) {

@@ -30,7 +30,7 @@ static int segment_read(struct kw_disk_scan *scan, enum kw_disk_kind kind, const
     *out = (struct kw_segment){0};
     kw_disk_file_name(name, kind, file);
     int code = kw_disk_file_read(scan->dir_fd, name, SEGMENT_MAX, &scan->bytes, scan->why);
-    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "it has vanished");
+    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "the file has disappeared");
     if (code) return code;
     kw_segment_check(out, scan->bytes.data, scan->bytes.len, kind == KW_FILE_OPEN);
     scan->log->bytes += scan->bytes.len;
@@ -44,14 +44,14 @@ static int entries_follow(struct kw_disk_scan *scan, const char *name, const str
     uint64_t term = 0, first = log->last + 1, last = log->last + segment->entries;
     if (segment->entries == 0) return 0;
     if (segment->first_term < log->last_term) {
-        return kw_disk_refuse_damage(scan->why, name, 0, "its first entry has the term %llu, the one before has %llu",
+        return kw_disk_refuse_damage(scan->why, name, 0,
+                                     "the first entry has term %llu, but the previous entry has term %llu",
                                      (unsigned long long)segment->first_term, (unsigned long long)log->last_term);
     }
     if (log->snapshot_index >= first && log->snapshot_index <= last) {
         kw_segment_digest(scan->bytes.data, scan->bytes.len, log->snapshot_index - log->last, &term);
         if (term != log->snapshot_term) {
-            return kw_disk_refuse_damage(scan->why, name, 0,
-                                         "entry %llu has the term %llu, the snapshot of that entry has %llu",
+            return kw_disk_refuse_damage(scan->why, name, 0, "entry %llu has term %llu, but its snapshot has term %llu",
                                          (unsigned long long)log->snapshot_index, (unsigned long long)term,
                                          (unsigned long long)log->snapshot_term);
         }
@@ -68,7 +68,8 @@ static int closed_check(struct kw_disk_scan *scan, const struct kw_disk_file *fi
     if (code) return code;
     uint64_t expected = file->number[1] - file->number[0] + 1;
     if (segment.entries != expected) {
-        return kw_disk_refuse_damage(scan->why, name, segment.at, "it holds %llu entries, its name says %llu",
+        return kw_disk_refuse_damage(scan->why, name, segment.at,
+                                     "the entry count is %llu, but the file name indicates %llu",
                                      (unsigned long long)segment.entries, (unsigned long long)expected);
     }
     return entries_follow(scan, name, &segment);
@@ -99,9 +100,9 @@ static int twins_check(struct kw_disk_scan *scan, const struct kw_disk_file *sho
     kw_disk_file_name(name, KW_FILE_CLOSED, shorter);
     if (of_shorter != of_longer) {
         return kw_disk_refuse_damage(scan->why, name, 0,
-                                     "another segment begins with the same index and other entries");
+                                     "another segment starts at the same index with different entries");
     }
-    kw_disk_repairs_remove(&scan->repairs, name, "the segment that it was to replace is still there");
+    kw_disk_repairs_remove(&scan->repairs, name, "the segment that it was meant to replace still exists");
     return 0;
 }
 
@@ -119,7 +120,7 @@ static int closed_overlaps(struct kw_disk_scan *scan) {
         } else if (before && before->number[1] >= file.number[0]) {
             char name[KW_DISK_NAME_SIZE];
             kw_disk_file_name(name, KW_FILE_CLOSED, &file);
-            return kw_disk_refuse_damage(scan->why, name, 0, "its entries are in the segment before as well");
+            return kw_disk_refuse_damage(scan->why, name, 0, "its entries overlap the previous segment");
         }
         closed->file[kept++] = file;
     }
@@ -139,7 +140,7 @@ static void closed_drop_all(struct kw_disk_scan *scan) {
     char name[KW_DISK_NAME_SIZE];
     for (size_t i = 0; i < closed->count; i++) {
         kw_disk_file_name(name, KW_FILE_CLOSED, &closed->file[i]);
-        kw_disk_repairs_remove(&scan->repairs, name, "a snapshot from the leader has replaced it");
+        kw_disk_repairs_remove(&scan->repairs, name, "a snapshot from the leader replaced it");
     }
     closed->count = 0;
     scan->replaced = true;
@@ -165,7 +166,7 @@ static int closed_scan(struct kw_disk_scan *scan) {
         char name[KW_DISK_NAME_SIZE];
         kw_disk_file_name(name, KW_FILE_CLOSED, &closed->file[begin]);
         return kw_disk_refuse_damage(
-            scan->why, name, 0, "the entries before it, from %llu to %llu, are missing",
+            scan->why, name, 0, "the preceding entries %llu to %llu are missing",
             (unsigned long long)(begin > 0 ? closed->file[begin - 1].number[1] + 1 : log->snapshot_index + 1),
             (unsigned long long)(first - 1));
     }
@@ -187,20 +188,23 @@ static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file
     struct kw_segment segment;
     int code = segment_read(scan, KW_FILE_OPEN, file, name, &segment);
     if (code) return code;
-    if (order->counter > 0 && file->number[0] != order->counter + 1) order->ended = "the open segment before is gone";
+    if (order->counter > 0 && file->number[0] != order->counter + 1)
+        order->ended = "the previous open segment is missing";
     order->counter = file->number[0];
     bool used = segment.entries > 0 || segment.verdict == KW_SEGMENT_TORN;
     if (used && order->ended)
-        return kw_disk_refuse_damage(scan->why, name, 0, "it is in use although %s", order->ended);
+        return kw_disk_refuse_damage(scan->why, name, 0, "the segment is in use although %s", order->ended);
     if (segment.verdict == KW_SEGMENT_TORN) {
-        order->ended = "the one before ends in a torn write";
-        kw_log(KW_LOG_NOTICE, "%s ends at byte %" PRIu64 " in a write that a crash cut off; nobody was told of it",
+        order->ended = "the previous segment ends in a torn write";
+        kw_log(KW_LOG_NOTICE,
+               "Segment %s ends at byte %" PRIu64
+               " with a write that a crash interrupted. That write was never acknowledged.",
                name, segment.at);
     } else if (!used) {
-        order->ended = "the one before holds nothing";
+        order->ended = "the previous segment is empty";
     }
     if (segment.keep != scan->bytes.len) {
-        kw_disk_repairs_cut(&scan->repairs, name, segment.keep, "libraft cannot read what is behind the last entry");
+        kw_disk_repairs_cut(&scan->repairs, name, segment.keep, "libraft cannot read the data after the last entry");
     }
     return entries_follow(scan, name, &segment);
 }
@@ -222,7 +226,7 @@ static int orphans_check(struct kw_disk_scan *scan) {
     char name[KW_DISK_NAME_SIZE];
     if (images->count == 0 || images->file[images->count - 1].number[1] <= scan->log->last) return 0;
     kw_disk_file_name(name, KW_FILE_SNAPSHOT_META, &images->file[images->count - 1]);
-    return kw_disk_refuse_damage(scan->why, name, 0, "it is gone, and the log ends at entry %llu",
+    return kw_disk_refuse_damage(scan->why, name, 0, "the file is missing, and the log ends at entry %llu",
                                  (unsigned long long)scan->log->last);
 }
 
@@ -230,11 +234,11 @@ static int terms_check(struct kw_disk_scan *scan) {
     const struct kw_disk_log *log = scan->log;
     uint64_t term = log->last_term > log->snapshot_term ? log->last_term : log->snapshot_term;
     if (log->has_log && !log->has_metadata) {
-        return kw_disk_refuse_damage(scan->why, "metadata1 and metadata2", 0, "they are gone");
+        return kw_disk_refuse_damage(scan->why, "metadata1 and metadata2", 0, "both files are missing");
     }
     if (log->has_log && log->term < term) {
         return kw_disk_refuse_damage(scan->why, "metadata1 and metadata2", 16,
-                                     "the term %llu is older than that of the last entry, %llu",
+                                     "term %llu is older than the last entry's term %llu",
                                      (unsigned long long)log->term, (unsigned long long)term);
     }
     return 0;

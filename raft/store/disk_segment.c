@@ -175,8 +175,8 @@ static bool count_was_flipped(const uint8_t *bytes, size_t len, const struct bat
 static const char *why_not_torn(const uint8_t *bytes, size_t len, enum batch_state state, const struct batch *batch) {
     /* The format is written with the first batch. */
     size_t begin = batch->at == FORMAT_BYTES ? 0 : batch->at;
-    static const char missing_nothing[] = "a checksum is wrong although the whole batch was written";
-    static const char follows[] = "a bad batch with a good one behind it";
+    static const char missing_nothing[] = "checksum mismatch in a completely written batch";
+    static const char follows[] = "a corrupt batch is followed by a valid one";
     switch (state) {
     case BATCH_NONE:
         /* The sector that should hold the number of entries. */
@@ -187,7 +187,7 @@ static const char *why_not_torn(const uint8_t *bytes, size_t len, enum batch_sta
         if (count_was_flipped(bytes, len, batch)) return missing_nothing;
         return good_batch_follows(bytes, len, batch->at + ALIGN) ? follows : NULL;
     case BATCH_DATA:
-        if (find_nonzero(bytes, batch->end, len) < len) return "a bad batch with more behind it";
+        if (find_nonzero(bytes, batch->end, len) < len) return "a corrupt batch is followed by more data";
         if (!misses_sector(bytes, len, begin, batch->header_end, batch->end)) return missing_nothing;
         return NULL;
     case BATCH_SHORT:
@@ -195,7 +195,7 @@ static const char *why_not_torn(const uint8_t *bytes, size_t len, enum batch_sta
     case BATCH_ENTRY:
     case BATCH_GOOD: break;
     }
-    return "a batch that cannot have been written";
+    return "invalid batch";
 }
 
 static void corrupt(struct kw_segment *out, size_t at, const char *what) {
@@ -213,7 +213,7 @@ static void check_tail(struct kw_segment *out, const uint8_t *bytes, size_t len,
         what = why_not_torn(bytes, len, state, batch);
         out->verdict = KW_SEGMENT_TORN;
     } else if (at == FORMAT_BYTES) {
-        what = "the format without the batch that was written with it";
+        what = "the format header is present but the first batch is missing";
     } else if (len - at < CHECKSUM_BYTES + COUNT_BYTES) {
         /* libraft takes a rest that is too short for a batch's head for an error, and crashes on the way out. */
         out->keep = at;
@@ -227,7 +227,7 @@ static void check_unformatted(struct kw_segment *out, const uint8_t *bytes, size
     if (len < FORMAT_BYTES) out->keep = 0;
     if (find_nonzero(bytes, 0, len) == len) return;
     if (!misses_sector(bytes, len, 0, 0, 1) || good_batch_follows(bytes, len, FORMAT_BYTES)) {
-        corrupt(out, 0, "the format is missing although entries follow");
+        corrupt(out, 0, "the format header is missing although entries follow");
         return;
     }
     out->verdict = KW_SEGMENT_TORN;
@@ -249,12 +249,12 @@ static bool take_entries(struct kw_segment *out, const uint8_t *bytes, const str
 static const char *batch_text(enum batch_state state) {
     static const char *const texts[] = {
         [BATCH_GOOD] = "",
-        [BATCH_SHORT] = "it ends in the middle of a batch",
-        [BATCH_NONE] = "a batch without entries",
-        [BATCH_COUNT] = "a batch with more entries than can be",
-        [BATCH_HEADER] = "the checksum of a batch's header is wrong",
-        [BATCH_ENTRY] = "an entry that cannot have been written",
-        [BATCH_DATA] = "the checksum of a batch's data is wrong",
+        [BATCH_SHORT] = "truncated batch",
+        [BATCH_NONE] = "empty batch",
+        [BATCH_COUNT] = "invalid entry count in a batch",
+        [BATCH_HEADER] = "checksum mismatch in a batch header",
+        [BATCH_ENTRY] = "invalid entry",
+        [BATCH_DATA] = "checksum mismatch in batch data",
     };
     return texts[state];
 }
@@ -267,7 +267,7 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
         return;
     }
     if (format != FORMAT) {
-        corrupt(out, 0, len < FORMAT_BYTES ? "it is too short" : "it has a format that is not known");
+        corrupt(out, 0, len < FORMAT_BYTES ? "the file is too short" : "unknown format");
         return;
     }
     size_t at = FORMAT_BYTES;
@@ -279,7 +279,7 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
             return;
         }
         if (state != BATCH_GOOD || !take_entries(out, bytes, &batch)) {
-            corrupt(out, at, state != BATCH_GOOD ? batch_text(state) : "a term lower than the one before");
+            corrupt(out, at, state != BATCH_GOOD ? batch_text(state) : "the term is lower than the previous entry's");
             return;
         }
         at = batch.end;

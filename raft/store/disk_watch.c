@@ -80,8 +80,8 @@ struct last_words {
 static void *say(void *arg) {
     struct last_words *words = arg;
     kw_log(KW_LOG_WARNING,
-           "the disk stands still: an append has taken %llu ms (limit %u ms); this process ends, so that another node "
-           "can lead. See the disk and what else uses it; disk-timeout is the limit",
+           "The disk is stalled: a log write has taken %llums ('disk-timeout' is %ums). Exiting so that another node "
+           "can lead. Check the disk and what else is using it.",
            (unsigned long long)words->age_ms, words->limit_ms);
     atomic_store(&words->said, true);
     return NULL;

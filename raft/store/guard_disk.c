@@ -19,10 +19,10 @@ static int disk_result(struct kw_guard *guard, const char *operation, int code) 
         guard->options.on_disk_error(guard->options.ctx, operation, code);
         return code;
     }
-    kw_log(KW_LOG_WARNING,
-           "disk: %s failed: %s. This node ends, so that it does not promise what is not written. "
-           "Mend the disk, then start it again",
-           operation, raft_strerror(code));
+    kw_log(
+        KW_LOG_WARNING,
+        "Disk error while %s: %s. Exiting to avoid acknowledging unwritten data. Fix the disk, then restart this node.",
+        operation, raft_strerror(code));
     abort();
 }
 

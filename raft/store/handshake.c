@@ -65,7 +65,8 @@ const char *kw_handshake_reason_text(enum kw_handshake_reason reason) {
         KW_HANDSHAKE_REASON_MAP(X)
 #undef X
     };
-    return (unsigned)reason < KW_ARRAY_LEN(texts) ? texts[reason] : "a reason that this version does not know";
+    return (unsigned)reason < KW_ARRAY_LEN(texts) ? texts[reason]
+                                                  : "failed a check that this version does not recognize";
 }
 
 static void put_int(unsigned char *at, uint64_t value, unsigned bytes) {

@@ -53,14 +53,14 @@ enum kw_handshake_purpose {
 /* Why a handshake failed; the number travels in refusals, so rows are only ever added at the end.
  *        name        text, after "it " */
 #define KW_HANDSHAKE_REASON_MAP(X)                                                                                     \
-    X(NONE, "nothing wrong")                                                                                           \
-    X(GARBAGE, "does not speak this protocol")                                                                         \
-    X(VERSION, "speaks another version of this protocol")                                                              \
-    X(CLUSTER, "belongs to another cluster")                                                                           \
-    X(NODE, "disagrees on which node has which id")                                                                    \
-    X(SECRET, "does not know the secret")                                                                              \
-    X(INCARNATION, "has another data folder than the one with which its id took part before")                          \
-    X(RECORD, "is not known yet, and could not be written down")
+    X(NONE, "passed all checks")                                                                                       \
+    X(GARBAGE, "does not use the Keyway Raft protocol")                                                                \
+    X(VERSION, "uses a different protocol version")                                                                    \
+    X(CLUSTER, "has a different 'cluster-name'")                                                                       \
+    X(NODE, "has a conflicting node ID")                                                                               \
+    X(SECRET, "has the wrong secret")                                                                                  \
+    X(INCARNATION, "previously used its ID with a different data directory")                                           \
+    X(RECORD, "is new and could not be recorded on disk")
 
 enum kw_handshake_reason {
 #define X(name, text) KW_REASON_##name,

@@ -43,15 +43,15 @@ void kw_replica_fail(struct kw_replica *replica, unsigned delay_ms, const char *
     replica->fatal_due = true;
     replica->fatal_code = KW_EIO;
     replica->fatal_at_ms = kw_clock_ms() + delay_ms;
-    kw_log(KW_LOG_WARNING, "raft: node %llu stops: %s", (unsigned long long)replica->options.id, replica->fatal);
+    kw_log(KW_LOG_WARNING, "raft: Node %llu is stopping. %s", (unsigned long long)replica->options.id, replica->fatal);
     if (replica->handles_up) kw_replica_wake(replica);
 }
 
 /* Nothing may be acknowledged after a write that failed, and libraft would go on. */
 static void on_disk_error(void *ctx, const char *operation, int code) {
     struct kw_replica *replica = ctx;
-    kw_log(KW_LOG_WARNING, "raft: %s failed in %s: %s. The process ends: mend the disk, then start it again", operation,
-           replica->options.dir, raft_strerror(code));
+    kw_log(KW_LOG_WARNING, "raft: Disk error while %s in %s: %s. Exiting. Fix the disk, then restart this node.",
+           operation, replica->options.dir, raft_strerror(code));
     _exit(KW_REPLICA_EXIT_DISK);
 }
 
@@ -114,9 +114,9 @@ static void on_disowned(void *ctx, uint64_t by) {
     if (replica->failed || replica->closing) return;
     unsigned long long id = (unsigned long long)replica->options.id;
     kw_replica_fail(replica, 0,
-                    "this node's data folder is not the one with which node %llu took part before (node %llu remembers "
-                    "that one): start with an empty folder and a new id, then `keyway-cli meta remove %llu` and "
-                    "`keyway-cli meta add NEW HOST:PORT` (folder: %s)",
+                    "Node %llu previously used a different data directory, according to node %llu. Start with an empty "
+                    "data directory, a new 'id' and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli "
+                    "meta add NEW HOST:PORT`. Data directory: %s",
                     id, (unsigned long long)by, id, replica->options.dir);
     replica->fatal_code = KW_EINVALID;
 }
@@ -173,8 +173,8 @@ static int transport_open(struct kw_replica *replica, char *why, size_t why_size
     int code = kw_meta_transport_new(&replica->transport, replica->loop, &options);
     if (code) {
         snprintf(why, why_size,
-                 "the transport on '%s' port %u cannot be made: the cluster's name must have 1 to %d bytes, the secret "
-                 "none or at least %d, the port must be 1 to 65535",
+                 "Cannot create the Raft transport on '%s' port %u. The cluster name must be 1 to %d bytes long, the "
+                 "secret must be empty or at least %d bytes long, and the port must be between 1 and 65535.",
                  options.bind, options.raft_port, KW_HANDSHAKE_CLUSTER_MAX, KW_META_SECRET_MIN);
     }
     return code;
@@ -186,7 +186,7 @@ static int refuse_raft(struct kw_replica *replica, const char *what, int code, c
     if (replica->failed)
         snprintf(why, why_size, "%s", replica->fatal);
     else
-        snprintf(why, why_size, "%s: %s%s%s", what, raft_strerror(code), detail[0] ? ": " : "", detail);
+        snprintf(why, why_size, "%s: %s%s%s.", what, raft_strerror(code), detail[0] ? ": " : "", detail);
     return replica->failed ? KW_EPROTOCOL : KW_EIO;
 }
 
@@ -204,7 +204,7 @@ static int io_open(struct kw_replica *replica, char *why, size_t why_size) {
     replica->io = kw_guard_io(replica->guard);
     int code =
         raft_uv_init(replica->io, replica->loop, replica->options.dir, kw_meta_transport_raft(replica->transport));
-    if (code) return refuse_raft(replica, "cannot open the data folder", code, why, why_size);
+    if (code) return refuse_raft(replica, "Cannot open the data directory", code, why, why_size);
     replica->uv_up = true;
     raft_uv_set_segment_size(replica->io, SEGMENT_BYTES);
     raft_uv_set_connect_retry_delay(replica->io, CONNECT_RETRY_MS);
@@ -236,7 +236,7 @@ static int raft_open(struct kw_replica *replica, char *why, size_t why_size) {
     kw_meta_address_print(&replica->options.address, address);
     replica->raft.data = replica;
     int code = raft_init(&replica->raft, replica->io, &replica->fsm, replica->options.id, address);
-    if (code) return refuse_raft(replica, "cannot open the data folder", code, why, why_size);
+    if (code) return refuse_raft(replica, "Cannot open the data directory", code, why, why_size);
     replica->raft_up = true;
     /* libraft's own seed is the time in ms: nodes that were started together would stand for election together. */
     uint64_t seed = (kw_clock_wall_us() + replica->options.id) * 0x9e3779b97f4a7c15U;
@@ -264,7 +264,7 @@ static int bootstrap(struct kw_replica *replica, const struct kw_replica_options
     }
     if (code == 0) code = raft_bootstrap(&replica->raft, &conf);
     raft_configuration_close(&conf);
-    return code ? refuse_raft(replica, "cannot write the first entry", code, why, why_size) : 0;
+    return code ? refuse_raft(replica, "Cannot write the first log entry", code, why, why_size) : 0;
 }
 
 static void handles_open(struct kw_replica *replica) {
@@ -345,9 +345,9 @@ static int start(struct kw_replica *replica, char *why, size_t why_size) {
     /* Before libraft's own, which run first for that: the last handle started is the first to run. */
     kw_replica_turn_start(replica);
     int code = raft_start(&replica->raft);
-    if (code) return refuse_raft(replica, "cannot start", code, why, why_size);
+    if (code) return refuse_raft(replica, "Cannot start Raft", code, why, why_size);
     if (kw_disk_watch(replica->disk, replica->options.disk_timeout_ms)) {
-        snprintf(why, why_size, "the watchdog of the disk cannot be started");
+        snprintf(why, why_size, "Cannot start the disk watchdog thread.");
         return KW_EIO;
     }
     kw_replica_space_check(replica);
@@ -360,7 +360,7 @@ static int open_all(struct kw_replica *replica, const struct kw_replica_options 
     if (code) return code;
     if (kw_disk_reserve_make(replica->disk) != 0) {
         kw_log(KW_LOG_WARNING,
-               "no room for the reserve of %d MiB in %s. Make some: when the disk is full this node ends",
+               "Cannot reserve %d MiB of disk space in %s. This node will exit if the disk fills up. Free some space.",
                KW_DISK_RESERVE_BYTES / (1024 * 1024), options->dir);
         replica->short_of_space = true;
     }

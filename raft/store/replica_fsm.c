@@ -19,7 +19,7 @@ static void on_result(void *ctx, unsigned nth, const struct kw_meta_result *resu
 
 enum { ADVICE_SIZE = 128 };
 
-static const char damaged[] = "the log is damaged: wipe the folder and add this node under a new id";
+static const char damaged[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
 
 static void stop_at(struct kw_replica *replica, uint64_t index, int code, const struct raft_buffer *buffer) {
     char advice[ADVICE_SIZE];
@@ -27,8 +27,8 @@ static void stop_at(struct kw_replica *replica, uint64_t index, int code, const 
         kw_format_advice(advice, sizeof(advice), kw_entry_since(buffer->base, buffer->len));
     else
         snprintf(advice, sizeof(advice), "%s", damaged);
-    kw_replica_fail(replica, 0, "log entry %llu cannot be applied (%s): %s", (unsigned long long)index,
-                    kw_error_text(code), advice);
+    kw_replica_fail(replica, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index, kw_error_text(code),
+                    advice);
 }
 
 /* libraft advances last_applied when this has returned. A failure is not told to libraft, which would go on all the
@@ -115,8 +115,8 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
     int code = kw_meta_state_load(replica->state, buffer->base, buffer->len, why, sizeof(why));
     if (code) {
         bool newer = code == KW_EUNKNOWN; /* then `why` says what to do, too */
-        kw_replica_fail(replica, 0, "the snapshot cannot be read (%s): %s%s%s", kw_error_text(code), why,
-                        newer ? "" : ": ", newer ? "" : damaged);
+        kw_replica_fail(replica, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,
+                        newer ? "" : "; ", newer ? "" : damaged);
         return RAFT_MALFORMED;
     }
     raft_free(buffer->base);

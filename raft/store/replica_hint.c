@@ -40,7 +40,7 @@ static void stand(struct kw_replica *replica) {
     message.timeout_now.term = raft->current_term;
     message.timeout_now.last_log_index = raft_last_index(raft);
     message.timeout_now.last_log_term = last_term(raft);
-    kw_log(KW_LOG_NOTICE, "raft: the leader %llu is gone, node %llu stands for election",
+    kw_log(KW_LOG_NOTICE, "raft: Leader %llu is down. Node %llu is starting an election.",
            (unsigned long long)replica->hint.leader, (unsigned long long)replica->options.id);
     replica->hint.leader = 0;
     replica->hint.followed++;

@@ -34,7 +34,8 @@ static void on_risen(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_replica *replica = ctx;
     replica->level_rises = false;
     if (code == 0 && result->code == 0) {
-        kw_log(KW_LOG_NOTICE, "raft: all members read format level %u, so it is in force: older versions cannot join",
+        kw_log(KW_LOG_NOTICE,
+               "raft: Format level %u is now active because all members support it. Older versions can no longer join.",
                kw_replica_level(replica));
     }
 }
@@ -51,11 +52,10 @@ void kw_replica_level_check(struct kw_replica *replica) {
 void kw_replica_level_peer(struct kw_replica *replica, uint64_t id) {
     unsigned level = kw_replica_level_of(replica, id);
     if (level > 0 && level < kw_replica_level(replica)) {
-        kw_log(
-            KW_LOG_WARNING,
-            "raft: node %llu runs an older version, which reads format level %u; %u is in force, so it will end. Run "
-            "there what the others run",
-            (unsigned long long)id, level, kw_replica_level(replica));
+        kw_log(KW_LOG_WARNING,
+               "raft: Node %llu runs an older version that supports format level %u, but level %u is active. That node "
+               "will exit. Upgrade it to the version that the other nodes run.",
+               (unsigned long long)id, level, kw_replica_level(replica));
     }
     kw_replica_level_check(replica);
 }

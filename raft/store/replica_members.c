@@ -27,8 +27,8 @@ static void finish(struct kw_replica *replica, int code) {
     uv_timer_stop(&change->timer);
     change->step = KW_CHANGE_NONE;
     change->done = NULL;
-    kw_log(KW_LOG_NOTICE, "raft: the membership change of node %llu has ended: %s", (unsigned long long)change->id,
-           code ? kw_error_text(code) : "done");
+    kw_log(KW_LOG_NOTICE, "raft: Membership change for node %llu finished: %s.", (unsigned long long)change->id,
+           code ? kw_error_text(code) : "success");
     kw_replica_call(replica, done, change->ctx, code, NULL);
 }
 

@@ -62,7 +62,7 @@ static void role_changed(struct kw_replica *replica, uint64_t term, uint64_t lea
     /* Without a majority a node stands for election again and again: INFO shows that. */
     bool news = leader != 0 || replica->told_leader != 0;
     replica->told_leader = leader;
-    kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: node %llu is %s in term %llu, the leader is %llu",
+    kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: Node %llu is %s in term %llu (leader: %llu).",
            (unsigned long long)replica->options.id, names[kw_replica_role(replica)], (unsigned long long)term,
            (unsigned long long)leader);
     if (kw_replica_leads(replica)) leader_begin(replica);
@@ -88,9 +88,9 @@ static void state_poll(struct kw_replica *replica) {
 static void removed(struct kw_replica *replica) {
     if (replica->failed) return;
     int code = kw_disk_retire(replica->disk);
-    kw_replica_fail(replica, PARTING_MS, "node %llu was removed from the cluster%s",
+    kw_replica_fail(replica, PARTING_MS, "Node %llu was removed from the metadata service.%s",
                     (unsigned long long)replica->options.id,
-                    code ? "; that could not be written to its folder: delete it" : "");
+                    code ? " The removal could not be recorded on disk. Delete the data directory." : "");
     replica->fatal_code = KW_EINVALID; /* as a start on this folder is refused from now on */
 }
 

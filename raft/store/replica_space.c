@@ -31,12 +31,13 @@ void kw_replica_space_check(struct kw_replica *replica) {
         replica->short_of_space = true;
         bool had = kw_disk_reserve_drop(replica->disk);
         kw_log_limited(&limit, KW_LOG_WARNING,
-                       "the disk of %s is nearly full (%llu MiB free)%s. Make room: when it is full this node ends",
+                       "The disk is nearly full at %s (%llu MiB free).%s This node will exit if the disk fills up. "
+                       "Free some space.",
                        replica->options.dir, (unsigned long long)(free_bytes / MIB),
-                       had ? ": the reserve is given up" : "");
+                       had ? " Released the reserved space." : "");
         hand_on(replica);
     } else if (free_bytes < END_MIB * MIB && replica->short_of_space) {
-        kw_replica_fail(replica, 0, "the disk of %s is full (%llu MiB free): make room, then start this node again",
+        kw_replica_fail(replica, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
                         replica->options.dir, (unsigned long long)(free_bytes / MIB));
     }
 }

@@ -133,7 +133,8 @@ int kw_replica_refusal(struct kw_replica *replica, int code) {
     if (replica->no_space_ms == 0) replica->no_space_ms = now;
     if (code == RAFT_NOSPACE && now - replica->no_space_ms < NO_SPACE_PATIENCE_MS) return 0;
     static struct kw_log_limit limit;
-    kw_log_limited(&limit, KW_LOG_WARNING, "raft: writes are refused: %s. Make room on the disk of the data folder",
+    kw_log_limited(&limit, KW_LOG_WARNING,
+                   "raft: Rejecting writes: %s. Free some space on the disk that holds the data directory.",
                    raft_strerror(code));
     return KW_ELIMIT;
 }

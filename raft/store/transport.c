@@ -25,7 +25,7 @@ void kw_transport_gone(struct kw_meta_transport *transport) {
 static int transport_init(struct raft_uv_transport *raft, raft_id id, const char *address) {
     struct kw_meta_transport *transport = raft->impl;
     if (id == 0 || strlen(address) >= sizeof(transport->self.address)) {
-        snprintf(raft->errmsg, sizeof(raft->errmsg), "id 0, or an address that is too long");
+        snprintf(raft->errmsg, sizeof(raft->errmsg), "the node ID is 0 or the address is too long");
         return RAFT_INVALID;
     }
     transport->self.id = id;

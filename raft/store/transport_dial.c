@@ -31,17 +31,16 @@ static const char *subject_of(const struct kw_meta_dial *dial, char out[48]) {
 
 static void cannot(struct kw_meta_dial *dial, int err) {
     char subject[48];
-    kw_trouble_lasts(
-        subject_of(dial, subject), UNREACHABLE_MS,
-        "cannot be reached at %s, port %u: %s. Start it, or mend the network or the name; one that is gone "
-        "for good: `keyway-cli meta remove`",
-        dial->address.host, dial->address.raft_port, uv_strerror(err));
+    kw_trouble_lasts(subject_of(dial, subject), UNREACHABLE_MS,
+                     "Cannot connect to %s port %u: %s. Start that node, or check the network and DNS. If it is "
+                     "permanently gone, run `keyway-cli meta remove`.",
+                     dial->address.host, dial->address.raft_port, uv_strerror(err));
 }
 
 static void can(struct kw_meta_dial *dial) {
     char subject[48];
     uint64_t lasted_ms = kw_trouble_end(subject_of(dial, subject));
-    if (lasted_ms) kw_log(KW_LOG_NOTICE, "%s: reached again, after %.1f s", subject, (double)lasted_ms / 1000);
+    if (lasted_ms) kw_log(KW_LOG_NOTICE, "%s: Reachable again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
 static void on_ended(struct kw_meta_link *link, uv_tcp_t *tcp) {

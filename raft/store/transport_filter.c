@@ -129,7 +129,8 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
     if (stream->got == 0) stream->base = base;
     if (base == stream->base + stream->got && buf->len == stream->want - stream->got) return;
     kw_log_limited(&limit, KW_LOG_WARNING,
-                   "metadata transport: this libraft reads in another way than is known: messages are not checked");
+                   "metadata transport: The installed libraft reads messages in an unexpected way. Incoming Raft "
+                   "messages are not validated. Install the libraft version that Keyway was built with.");
     (*stream->unchecked)++;
     stream->tcp.alloc_cb = stream->alloc;
     stream->tcp.read_cb = stream->read;
@@ -142,8 +143,8 @@ static void on_read(uv_stream_t *handle, ssize_t count, const uv_buf_t *buf) {
         stream->got += (uint64_t)count;
         if (stream->got == stream->want && !next_part(stream)) {
             kw_log_limited(&limit, KW_LOG_WARNING,
-                           "metadata transport: node %llu sent what cannot be a message (type %u, header of %llu "
-                           "bytes); its connection is closed",
+                           "metadata transport: Node %llu sent an invalid message (type %u, %llu-byte header). Closed "
+                           "the connection.",
                            (unsigned long long)stream->peer_id, stream->filter.type,
                            (unsigned long long)stream->filter.header_len);
             count = UV_EPROTO;

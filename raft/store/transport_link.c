@@ -56,7 +56,7 @@ static void describe(const struct kw_meta_link *link, char *out, size_t size) {
     } else if (!link->accepted) {
         snprintf(out, size, "node %llu at %s", (unsigned long long)shake->peer_id, link->host);
     } else {
-        snprintf(out, size, "%s (says it is node %llu of cluster \"%s\")", link->host,
+        snprintf(out, size, "%s (claiming to be node %llu of cluster '%s')", link->host,
                  (unsigned long long)shake->peer_id, shake->peer_cluster);
     }
 }
@@ -67,17 +67,19 @@ static void tell(struct kw_meta_link *link) {
     char who[KW_LINK_HOST_SIZE + KW_HANDSHAKE_CLUSTER_MAX + 64];
     describe(link, who, sizeof(who));
     if (link->end == KW_LINK_LATE) {
-        kw_log_limited(&transport->lates, KW_LOG_NOTICE, "metadata transport: %s did not prove itself within %u ms",
+        kw_log_limited(&transport->lates, KW_LOG_NOTICE,
+                       "metadata transport: Closed the connection with %s, which did not authenticate within %ums.",
                        who, transport->handshake_timeout_ms);
     } else if (link->end == KW_LINK_CROWDED) {
         kw_log_limited(&transport->crowds, KW_LOG_WARNING,
-                       "metadata transport: dropped %s, the oldest of %u connections that have not proved themselves",
+                       "metadata transport: Dropped %s, the oldest of %u unauthenticated connections. Allow only "
+                       "metadata nodes to reach the Raft port.",
                        who, transport->pending_max);
     } else if (link->end == KW_LINK_REFUSED) {
         unsigned row = (unsigned)shake->reason < KW_REASON_COUNT ? shake->reason : KW_REASON_NONE;
-        kw_log_limited(&transport->refusals[row], KW_LOG_WARNING, "metadata transport: %s %s: %s %s",
-                       shake->by_peer ? "refused by" : "refused", who, shake->by_peer ? "this node, it says," : "it",
-                       kw_handshake_reason_text(shake->reason));
+        kw_log_limited(&transport->refusals[row], KW_LOG_WARNING, "metadata transport: %s %s: %s %s.",
+                       shake->by_peer ? "Rejected by" : "Rejected", who,
+                       shake->by_peer ? "it reports that this node" : "it", kw_handshake_reason_text(shake->reason));
     }
 }
 
@@ -215,7 +217,8 @@ static void draw_nonce(unsigned char nonce[KW_HANDSHAKE_NONCE]) {
 }
 
 static void on_tls_failed(const char *host, const char *why) {
-    kw_trouble("metadata transport", 1, "no secure connection to %s: %s. See docs/security/tls.md", host, why);
+    kw_trouble("metadata transport", 1, "Cannot establish a TLS connection to %s: %s. See docs/security/tls.md.", host,
+               why);
 }
 
 /* libraft reads and writes the socket itself, so TLS is a relay behind it. 0 or a libuv error. */

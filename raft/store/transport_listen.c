@@ -41,8 +41,8 @@ static void on_connection(uv_stream_t *listener, int status) {
     if (status == 0) status = kw_link_open(&guest->link, transport, on_ended);
     if (status != 0) {
         kw_log_limited(&transport->accepts, KW_LOG_WARNING,
-                       "metadata transport: cannot accept a connection: %s. For lack of files: raise the limit (ulimit "
-                       "-n, LimitNOFILE=)",
+                       "metadata transport: Cannot accept a connection: %s. If the process is out of file descriptors, "
+                       "raise the limit (ulimit -n, LimitNOFILE=).",
                        uv_strerror(status));
         kw_free(guest);
         return;
@@ -88,7 +88,7 @@ int kw_listen_open(struct kw_meta_transport *transport) {
         int rc = listen_on(transport, fds[i]);
         if (rc) err = rc;
     }
-    if (err) snprintf(why, why_size, "cannot listen on port %u: %s", transport->raft_port, uv_strerror(err));
+    if (err) snprintf(why, why_size, "Cannot listen on port %u: %s.", transport->raft_port, uv_strerror(err));
     return count < 0 || err ? RAFT_IOERR : 0;
 }
 

@@ -235,9 +235,9 @@ class Run:
         self.freeze(self.node("primary"), 3)
 
     def planned(self):
-        node, excuses = self.node("primary"), ["did not catch up", "leadership was lost"]
+        node, excuses = self.node("primary"), ["did not catch up", "no longer the leader"]
         if node not in self.cluster.nodes[:self.founders]:  # of a shard that comes and goes: moves.py
-            excuses.append("it has no slots")
+            excuses.append("the node owns no slots")
         with self.meta.raw() as c:
             reply = c("KEYWAY", "FAILOVER", node.addr)
         if isinstance(reply, ReplyError) and not any(why in reply.text for why in excuses):

@@ -136,7 +136,7 @@ static void test_arguments(void **state KW_UNUSED) {
 static void test_other_owner(void **state KW_UNUSED) {
     kw_disk_close(open_as(7, "main", 0));
     refused(8, "main", KW_EINVALID, "belongs to node 7");
-    refused(7, "other", KW_EINVALID, "belongs to the cluster \"main\"");
+    refused(7, "other", KW_EINVALID, "belongs to cluster 'main'");
     reopened(KW_DISK_EMPTY);
 }
 
@@ -145,7 +145,7 @@ static void test_retired(void **state KW_UNUSED) {
     assert_int_equal(kw_disk_retire(disk), 0);
     assert_int_equal(kw_disk_retire(disk), 0);
     kw_disk_close(disk);
-    refused(7, "main", KW_EINVALID, "removed from the cluster");
+    refused(7, "main", KW_EINVALID, "removed from cluster");
     assert_non_null(strstr(why, "keyway-cli meta add"));
 }
 
@@ -200,7 +200,7 @@ static void test_incarnation(void **state KW_UNUSED) {
     assert_int_equal(kw_disk_retire(disk), 0);
     assert_true(kw_disk_incarnation(disk) == first);
     kw_disk_close(disk);
-    refused(7, "main", KW_EINVALID, "removed from the cluster");
+    refused(7, "main", KW_EINVALID, "removed from cluster");
     folder_empty();
     disk = open_as(7, "main", 0);
     uint64_t second = kw_disk_incarnation(disk);
@@ -287,7 +287,7 @@ static void test_wiped(void **state KW_UNUSED) {
     kw_disk_append(disk, true);
     kw_disk_append(disk, false);
     kw_disk_close(disk);
-    refused(7, "main", KW_EPROTOCOL, "are gone");
+    refused(7, "main", KW_EPROTOCOL, "files are missing");
 }
 
 static const char first_term[32] = {1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1};
@@ -352,7 +352,7 @@ static void test_look_without_a_lock_file(void **state KW_UNUSED) {
 }
 
 static void test_look_refuses(void **state KW_UNUSED) {
-    looked_at(7, KW_EIO, "cannot open the data folder");
+    looked_at(7, KW_EIO, "Cannot open data directory");
     assert_int_equal(access(dir, F_OK), -1); /* it is not made */
     assert_int_equal(mkdir(dir, 0700), 0);
     looked_at(7, KW_EINVALID, KW_DISK_FILE_IDENTITY);
@@ -361,7 +361,7 @@ static void test_look_refuses(void **state KW_UNUSED) {
     assert_int_equal(kw_disk_peer_note(disk, 2, 22), 0);
     assert_int_equal(kw_disk_retire(disk), 0);
     kw_disk_close(disk);
-    looked_at(7, KW_EINVALID, "removed from the cluster");
+    looked_at(7, KW_EINVALID, "removed from cluster");
     text_write(KW_DISK_FILE_IDENTITY, "keyway-meta 1\n");
     looked_at(7, KW_EPROTOCOL, KW_DISK_FILE_IDENTITY);
     folder_empty();
@@ -371,7 +371,7 @@ static void test_look_refuses(void **state KW_UNUSED) {
     kw_disk_append(disk, true);
     kw_disk_append(disk, false);
     kw_disk_close(disk);
-    looked_at(8, KW_EPROTOCOL, "are gone");
+    looked_at(8, KW_EPROTOCOL, "files are missing");
 }
 
 /* The look holds the lock no longer than it takes. */
@@ -473,7 +473,7 @@ static void test_watchdog_ends_the_process(void **state KW_UNUSED) {
     assert_int_equal(WEXITSTATUS(status), 70);
     assert_true(kw_clock_ms() - begin_ms >= LIMIT_MS);
     text_read("log", log);
-    assert_non_null(strstr(log, "the disk stands still"));
+    assert_non_null(strstr(log, "The disk is stalled"));
     assert_ptr_equal(strchr(log, '\n') + 1, log + strlen(log)); /* one line */
     kw_disk_close(disk);
 }

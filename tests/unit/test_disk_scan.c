@@ -855,7 +855,7 @@ static void test_snapshot_does_not_fit_the_log(void **state KW_UNUSED) {
         file_rename(from, to);
     }
     file_remove(file_find("snapshot-3-8-", ""));
-    refused("the snapshot of that entry has 2");
+    refused("its snapshot has term 2");
 }
 
 /* What a snapshot covers may be gone. */

@@ -86,7 +86,7 @@ static void test_prefixes(void **state KW_UNUSED) {
     for (unsigned i = 0; i < 16; i++) assert_int_equal(call.request_id[i], i);
     assert_memory_equal(call.args[0].data, "a", 1);
     assert_string_equal(resolved("keyway id 1 put config a b", &call, &insist),
-                        "-ERR the request id must be 32 hex digits, not all zero\r\n");
+                        "-ERR the request ID must be 32 hex digits and must not be all zeros\r\n");
     assert_string_equal(resolved("keyway linear put config a b", &call, &insist),
                         "-ERR KEYWAY LINEAR is for reads, 'keyway|put' is none\r\n");
     assert_string_equal(resolved("keyway id", &call, &insist),
@@ -378,11 +378,11 @@ static void test_what_the_observer_believes(void **state KW_UNUSED) {
     all_reachable(after, true);
     assert_null(refusal(before, after));
     all_reachable(after, false);
-    assert_string_equal(refusal(before, after), "no node answers");
+    assert_string_equal(refusal(before, after), "no Redis node is reachable");
     /* The old primary is cut off and knows nothing of its successor, which does not answer us. */
     all_reachable(old, true);
     old->nodes[1].reachable = false;
-    assert_string_equal(refusal(after, old), "only nodes answer that missed the last change");
+    assert_string_equal(refusal(after, old), "all reachable nodes missed the latest change");
     /* The successor itself says so: then it is so. */
     old->nodes[1].reachable = true;
     assert_null(refusal(after, old));
@@ -391,7 +391,7 @@ static void test_what_the_observer_believes(void **state KW_UNUSED) {
     assert_string_equal(refusal(before, after), "no slot has an owner");
     after->owned_slots = KW_SLOT_COUNT;
     for (unsigned i = 0; i < after->node_count; i++) after->nodes[i].id[0] = 'f';
-    assert_string_equal(refusal(before, after), "it is another cluster");
+    assert_string_equal(refusal(before, after), "the nodes belong to a different cluster");
     kw_topology_unref(before);
     kw_topology_unref(after);
     kw_topology_unref(old);
@@ -477,19 +477,19 @@ static void test_settings_that_do_not(void **state KW_UNUSED) {
     static const struct {
         const char *text, *why;
     } cases[] = {
-        {"", "peers is empty"},
-        {"peers 2=10.0.0.1:7380\n", "does not name this node"},
+        {"", "'peers' is not set"},
+        {"peers 2=10.0.0.1:7380\n", "does not include this node"},
         {"peers 1=10.0.0.1\n", "peers '1=10.0.0.1'"},
-        {"join yes\nbind 10.0.0.1\n", "secret is empty"},
-        {"join yes\nbind 127.0.0.1 *\n", "secret is empty"},
-        {"join yes\nbind 1270.0.0.1\n", "secret is empty"},
+        {"join yes\nbind 10.0.0.1\n", "'secret' is not set"},
+        {"join yes\nbind 127.0.0.1 *\n", "'secret' is not set"},
+        {"join yes\nbind 1270.0.0.1\n", "'secret' is not set"},
         {"secret short\n", "at least 8 characters"},
-        {"join yes\nbind -10.0.0.1\n", "secret is empty"},
-        {"join yes\nbind 0.0.0.0\nsecret longenough\n", "set announce"},
-        {"join yes\nbind ::*\nsecret longenough\n", "set announce"},
-        {"join yes\nport 60000\n", "set raft-port"},
+        {"join yes\nbind -10.0.0.1\n", "'secret' is not set"},
+        {"join yes\nbind 0.0.0.0\nsecret longenough\n", "Set 'announce'"},
+        {"join yes\nbind ::*\nsecret longenough\n", "Set 'announce'"},
+        {"join yes\nport 60000\n", "Set 'raft-port'"},
         {"join yes\nheartbeat 200\n", "election-timeout 300 ms"},
-        {"cluster-name \"two words\"\n", "without blanks"},
+        {"cluster-name \"two words\"\n", "without spaces"},
     };
     struct kw_meta_identity identity;
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {

@@ -772,7 +772,7 @@ static void test_other_bytes_end_the_link_and_nothing_else(void **state KW_UNUSE
         begin_with(1, NULL, false);
         RUN_UNTIL(seen.downs == 1);
         assert_int_equal(seen.maps, 0);
-        assert_null(strstr(seen.last.why, "silent")); /* at once */
+        assert_null(strstr(seen.last.why, "stopped responding")); /* at once */
         kw_meta_client_close(client, on_closed, NULL);
         RUN_UNTIL(seen.closed == 1);
         memset(&seen, 0, sizeof(seen));

@@ -692,25 +692,25 @@ static void forged_headers_are_refused(void **state) {
         int code;
         const char *why;
     } lies[] = {
-        {0, 1, 'X', KW_EPROTOCOL, "no snapshot"},
+        {0, 1, 'X', KW_EPROTOCOL, "not a keyway-meta snapshot"},
         {6, 2, KW_FORMAT_LEVEL + 1, KW_EUNKNOWN, "newer version"},
         {6, 2, 0, KW_EUNKNOWN, "newer version"},
-        {6, 2, 2, KW_EPROTOCOL, "impossible numbers"}, /* without the version that reads it */
+        {6, 2, 2, KW_EPROTOCOL, "invalid values"}, /* without the version that reads it */
         {8, 8, 7, KW_EPROTOCOL, "cut"},
-        {16, 8, UINT64_MAX, KW_EPROTOCOL, "impossible numbers"},
-        {24, 8, UINT64_MAX, KW_EPROTOCOL, "impossible numbers"},
-        {32, 8, UINT64_MAX, KW_EPROTOCOL, "impossible numbers"},
-        {32, 8, 1, KW_EPROTOCOL, "from the future"},
+        {16, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
+        {24, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
+        {32, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
+        {32, 8, 1, KW_EPROTOCOL, "ahead of the snapshot"},
         {40, 8, UINT64_MAX, KW_EPROTOCOL, "requests"},
-        {40, 8, 0, KW_EPROTOCOL, "behind its end"},
+        {40, 8, 0, KW_EPROTOCOL, "trailing data"},
         {40, 8, 2, KW_EPROTOCOL, "requests"},
-        {48, 8, 1, KW_EPROTOCOL, "parts of a backup"},
+        {48, 8, 1, KW_EPROTOCOL, "backup parts"},
         {56, 4, 2, KW_EUNKNOWN, "newer version"},
         {60, 4, 99, KW_EUNKNOWN, "newer version"},
         {60, 4, 3, KW_EPROTOCOL, "requests"},
         {64, 4, UINT32_MAX, KW_EPROTOCOL, "map"},
         {64, 4, 0, KW_EPROTOCOL, "map"},
-        {68, 4, 1, KW_EPROTOCOL, "impossible numbers"},
+        {68, 4, 1, KW_EPROTOCOL, "invalid values"},
     };
     struct kw_meta_state *meta = sample_state(), *other = kw_meta_state_new();
     struct kw_str bytes = {0};

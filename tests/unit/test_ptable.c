@@ -438,10 +438,10 @@ static void lies_are_refused(void **state) {
         {8, 4, 0, KW_EPROTOCOL, "page"},
         {8, 4, UINT32_MAX, KW_EPROTOCOL, "page"},
         {12, 4, UINT32_MAX, KW_EPROTOCOL, "page"},
-        {16, 8, 31, KW_EPROTOCOL, "number of records"},
-        {16, 8, UINT64_MAX, KW_EPROTOCOL, "number of records"},
-        {24, 8, 30, KW_EPROTOCOL, "newer than the newest"},
-        {12, 4, 1, KW_EPROTOCOL, "not there"}, /* one large page fewer: a reference leads nowhere */
+        {16, 8, 31, KW_EPROTOCOL, "record count"},
+        {16, 8, UINT64_MAX, KW_EPROTOCOL, "record count"},
+        {24, 8, 30, KW_EPROTOCOL, "ahead of the table"},
+        {12, 4, 1, KW_EPROTOCOL, "missing page"}, /* one large page fewer: a reference leads nowhere */
     };
     struct kw_ptable *table = sample(), *out = NULL;
     struct kw_str bytes = {0};
@@ -515,13 +515,13 @@ static void forged_pages_are_refused(void **state) {
     put_item(&items, "key:7", 5, 1);
     assert_forged(&items, 201, "twice");
     put_item(&items, "a", 1, 1100); /* too large for a bucket's page */
-    assert_forged(&items, 1, "do not fit");
+    assert_forged(&items, 1, "inconsistent");
     put_item(&items, "a", 1, 3);
     items.len--;
-    assert_forged(&items, 1, "do not fit");
+    assert_forged(&items, 1, "inconsistent");
     put_item(&items, "a", 1, 3);
     kw_str_append(&items, "12345", 5);
-    assert_forged(&items, 1, "do not fit");
+    assert_forged(&items, 1, "inconsistent");
     kw_str_deinit(&items);
 }
 
@@ -542,7 +542,7 @@ static void wrong_bucket_is_refused(void **state) {
     kw_str_append(&swapped, bytes.data + HEADER, first);
     kw_str_append(&swapped, bytes.data + HEADER + first + second, bytes.len - HEADER - first - second);
     assert_int_equal(load(&out, swapped.data, swapped.len, why, sizeof(why)), KW_EPROTOCOL);
-    assert_non_null(strstr(why, "wrong place"));
+    assert_non_null(strstr(why, "wrong bucket"));
     kw_str_deinit(&bytes);
     kw_str_deinit(&swapped);
     kw_ptable_free(table);

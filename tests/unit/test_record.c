@@ -284,9 +284,9 @@ static void an_older_version_learns_which_one_it_needs(void **state) {
         assert_int_equal(kw_entry_since(entry.data, entry.len), ahead ? 0x010203 : 0);
     }
     kw_format_advice(advice, sizeof(advice), 0x010203);
-    assert_non_null(strstr(advice, "run Keyway 1.2.3 or newer on this node"));
+    assert_non_null(strstr(advice, "requires Keyway 1.2.3 or later on this node"));
     kw_format_advice(advice, sizeof(advice), 0);
-    assert_non_null(strstr(advice, "run that version on this node"));
+    assert_non_null(strstr(advice, "this node must be upgraded"));
     kw_str_deinit(&entry);
 }
 
@@ -779,7 +779,7 @@ static void snapshot_sample_is_read(void **state) {
     read_sample(&bytes, "snapshot-2");
     kw_format_pretend("1");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
-    assert_non_null(strstr(why, "run Keyway 0.1.0 or newer"));
+    assert_non_null(strstr(why, "requires Keyway 0.1.0 or later"));
     kw_format_pretend("3");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_int_equal(kw_meta_state_level(meta), 2);

@@ -696,7 +696,7 @@ static void test_membership(void **state KW_UNUSED) {
     assert_int_equal(kw_replica_remove(head->replica, 4, on_done, &tally), 0);
     if (!wait_for(is_fatal, &t.nodes[4])) fail_msg("the removed node does not notice");
     assert_int_equal(t.nodes[4].fatal_code, KW_EINVALID);
-    assert_string_equal(t.nodes[4].why, "node 4 was removed from the cluster");
+    assert_string_equal(t.nodes[4].why, "Node 4 was removed from the metadata service.");
     stop(4);
     await(&tally, 2);
     assert_int_equal(tally.last, 0);
@@ -862,7 +862,7 @@ static void test_a_wiped_node_ends(void **state KW_UNUSED) {
         start(id, count);
         if (!wait_for(is_fatal, lost)) fail_msg("the node goes on with an empty folder");
         assert_int_equal(lost->fatal_code, KW_EINVALID);
-        assert_non_null(strstr(lost->why, "not the one with which node"));
+        assert_non_null(strstr(lost->why, "previously used a different data directory"));
         assert_non_null(strstr(lost->why, "keyway-cli meta add NEW HOST:PORT"));
         if (count == 0) break;
     }
@@ -878,7 +878,7 @@ static void test_a_short_secret(void **state KW_UNUSED) {
     struct kw_replica *none = NULL;
     t.options.secret = "seven77";
     assert_int_equal(try_open(1, 1, dir_of(1), &none, why, sizeof(why)), KW_EINVALID);
-    assert_non_null(strstr(why, "cluster's name must have 1 to 64 bytes"));
+    assert_non_null(strstr(why, "cluster name must be 1 to 64 bytes"));
     assert_non_null(strstr(why, "at least 8"));
     assert_non_null(strstr(why, "1 to 65535"));
 }

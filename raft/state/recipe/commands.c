@@ -236,7 +236,8 @@ static void publish(struct kw_recipe_run *run, const struct kw_arg *words, unsig
     run->message_count++;
     kw_str_resp_bulk(&run->messages, words[1].data, words[1].len);
     kw_str_resp_bulk(&run->messages, words[2].data, words[2].len);
-    if (run->messages.len > KW_RECIPE_REPLY_MAX) kw_recipe_refuse(run, "ERR one command publishes too much");
+    if (run->messages.len > KW_RECIPE_REPLY_MAX)
+        kw_recipe_refuse(run, "ERR the command publishes too much data on the lock prefix");
     kw_str_resp_int(out, 0);
 }
 
@@ -308,8 +309,10 @@ static void refuse(struct kw_recipe_run *run, const struct kw_arg *word) {
     struct kw_arg prefixes = kw_recipe_prefixes(run);
     char name[32];
     lower(name, sizeof(name), word);
-    kw_recipe_refuse(run, "ERR '%s' is not served on the lock prefix '%.*s': only what lock libraries send is", name,
-                     (int)(prefixes.len < 64 ? prefixes.len : 64), prefixes.data);
+    kw_recipe_refuse(
+        run,
+        "ERR '%s' is not supported on the lock prefix '%.*s', which accepts only the commands that lock libraries use",
+        name, (int)(prefixes.len < 64 ? prefixes.len : 64), prefixes.data);
 }
 
 void kw_recipe_perform(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {

@@ -27,7 +27,7 @@ static const char *push_value(lua_State *lua, const char *at) {
     const char *text = at + 1, *end = strchr(text, '\r');
     size_t len = (size_t)(end - text);
     long number = *at == '*' || *at == '$' ? strtol(text, NULL, 10) : 0;
-    luaL_checkstack(lua, 4, "a reply is too deep");
+    luaL_checkstack(lua, 4, "reply is nested too deeply");
     switch (*at) {
     case '-': kw_recipe_push_error(lua, at, len + 1); break;
     case ':': lua_pushnumber(lua, (lua_Number)strtoll(text, NULL, 10)); break;
@@ -112,7 +112,7 @@ static bool write_value(lua_State *lua, struct kw_str *out, int depth) {
     size_t len;
     const char *text;
     if (depth > DEPTH_MAX || out->len > KW_RECIPE_REPLY_MAX) return false;
-    luaL_checkstack(lua, 4, "a reply is too deep");
+    luaL_checkstack(lua, 4, "reply is nested too deeply");
     switch (lua_type(lua, -1)) {
     case LUA_TSTRING:
         text = lua_tolstring(lua, -1, &len);

@@ -59,7 +59,8 @@ void kw_recipe_script_spend(struct lua_State *lua, long steps) {
     struct kw_recipe_script *script = kw_recipe_script_of(lua);
     struct kw_recipe_run *run = script->run;
     script->steps -= steps;
-    if (script->steps < 0) kw_recipe_refuse(run, "ERR a script on the lock prefix may not do so much: it was ended");
+    if (script->steps < 0)
+        kw_recipe_refuse(run, "ERR a script on the lock prefix exceeded the execution limit and was aborted");
     script->over = script->over || run->refusal.len > 0 || (!run->to && run->changes);
     if (!script->over) return;
     lua_sethook(lua, on_steps, LUA_MASKCOUNT, 1);
@@ -126,7 +127,7 @@ static bool compile(lua_State *lua, struct kw_recipe_script *script, int env) {
     struct kw_arg text = without_shebang(&script->text);
     bool compiled_before = text.len > 0 && text.data[0] == LUA_SIGNATURE[0]; /* bytes that could do anything */
     if (compiled_before || lua_load(lua, read_text, &text, "@user_script") != 0) {
-        const char *why = compiled_before ? "no text" : lua_tostring(lua, -1);
+        const char *why = compiled_before ? "the script is not source text" : lua_tostring(lua, -1);
         kw_str_resp_error(script->out, "ERR Error compiling script (new function): %s", why);
         return false;
     }
@@ -193,7 +194,7 @@ static int live(lua_State *lua) {
     } else if (failed) {
         luaL_error(lua, "memory");
     } else if (!kw_recipe_write_reply(lua, script->out)) {
-        kw_recipe_refuse(script->run, "ERR the reply of a script on the lock prefix may have %d bytes",
+        kw_recipe_refuse(script->run, "ERR the reply of a script on the lock prefix is limited to %d bytes",
                          KW_RECIPE_REPLY_MAX);
     }
     return 0;
@@ -209,7 +210,7 @@ static void run_script(struct kw_recipe_run *run, struct kw_recipe_script *scrip
     KW_ASSERT(lua);
     int failed = lua_cpcall(lua, live, script);
     if (failed && !script->over)
-        kw_recipe_refuse(run, "ERR a script on the lock prefix may not use so much memory: it was ended");
+        kw_recipe_refuse(run, "ERR a script on the lock prefix exceeded the memory limit and was aborted");
     lua_close(lua);
     kw_str_deinit(&script->reply);
     if (run->refusal.len > 0) out->len = start;
@@ -239,7 +240,7 @@ void kw_recipe_eval(struct kw_recipe_run *run, const struct kw_arg *words, unsig
     struct kw_recipe_script script = {.text = words[1]};
     if (!read_keys(&script, words, count, out)) return;
     if (script.text.len > KW_RECIPE_VALUE_MAX) {
-        kw_recipe_refuse(run, "ERR a script on the lock prefix may have %d bytes", KW_RECIPE_VALUE_MAX);
+        kw_recipe_refuse(run, "ERR a script on the lock prefix is limited to %d bytes", KW_RECIPE_VALUE_MAX);
         return;
     }
     kw_sha1_hex(script.text.data, script.text.len, script.sha1);

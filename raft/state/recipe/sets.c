@@ -124,7 +124,7 @@ void kw_recipe_zadd(struct kw_recipe_run *run, const struct kw_arg *words, unsig
     long long added = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(options); i++) {
         if (!kw_arg_is(&words[2], options[i])) continue;
-        kw_recipe_refuse(run, "ERR 'zadd' with '%s' is not served on the lock prefix", options[i]);
+        kw_recipe_refuse(run, "ERR 'zadd' with '%s' is not supported on the lock prefix", options[i]);
         return;
     }
     if (count % 2 != 0) {

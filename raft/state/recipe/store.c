@@ -58,9 +58,9 @@ struct kw_arg kw_recipe_prefixes(const struct kw_recipe_run *run) {
 static bool is_served(struct kw_recipe_run *run, const struct kw_arg *name) {
     struct kw_arg prefixes = kw_recipe_prefixes(run);
     if (name->len <= KW_RECIPE_NAME_MAX && kw_recipe_name_matches(&prefixes, name)) return true;
-    kw_recipe_refuse(run,
-                     "ERR '%.*s' is not on the lock prefix '%.*s': the names of one command must be all on it, or none",
-                     shown(name), name->data, shown(&prefixes), prefixes.data);
+    kw_recipe_refuse(
+        run, "ERR '%.*s' is not on the lock prefix '%.*s'. Either all keys of a command or none must match the prefix",
+        shown(name), name->data, shown(&prefixes), prefixes.data);
     return false;
 }
 
@@ -124,7 +124,7 @@ static void note(struct kw_recipe_run *run, const struct key *key) {
     kw_str_append(out, key->data, key->len);
     if (there) kw_str_append(out, item.value, item.value_len);
     kw_str_append_number(out, NOTE_SIZE, out->len - start);
-    if (out->len > NOTES_MAX) kw_recipe_refuse(run, "ERR one command changes too much on the lock prefix");
+    if (out->len > NOTES_MAX) kw_recipe_refuse(run, "ERR the command changes too much data on the lock prefix");
 }
 
 static bool put_one_back(struct kw_recipe_run *run, const char *entry, uint64_t since) {
@@ -175,7 +175,7 @@ void kw_recipe_put(struct kw_recipe_run *run, const struct kw_arg *name, const s
     struct key key;
     if (!is_served(run, name)) return;
     if (value->content.len > KW_RECIPE_VALUE_MAX)
-        kw_recipe_refuse(run, "ERR a value on the lock prefix may have %d bytes", KW_RECIPE_VALUE_MAX);
+        kw_recipe_refuse(run, "ERR a value on the lock prefix is limited to %d bytes", KW_RECIPE_VALUE_MAX);
     run->changes = true;
     if (!run->to || run->refusal.len > 0) return;
     make_key(run, name, &key);
@@ -187,7 +187,7 @@ void kw_recipe_put(struct kw_recipe_run *run, const struct kw_arg *name, const s
     kw_str_append(bytes, value->content.data, value->content.len);
     size_t count = kw_ptable_count(run->to->tables[KW_META_RECIPE_KEYS]);
     if (count >= kw_meta_tables[KW_META_RECIPE_KEYS].count_max || run->head.key_bytes + bytes->len > KEY_BYTES_MAX)
-        kw_recipe_refuse(run, "OOM too much is stored on the lock prefix");
+        kw_recipe_refuse(run, "OOM the storage limit for the lock prefix has been reached");
     else
         write(run, &key, bytes->data, bytes->len, run->version);
 }

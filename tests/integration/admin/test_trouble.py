@@ -140,7 +140,7 @@ class Descriptors(harness.ProxyTest):
             spent, began = proxy.cpu_seconds(), time.monotonic()
             wait_until(lambda: time.monotonic() - began > 1, 10, "a second to pass")
             self.assertLess(proxy.cpu_seconds() - spent, 0.3 * harness.TIME_SCALE)
-            self.assertLess(log.text().count("cannot be accepted") + log.text().count("none can be accepted"), 3)
+            self.assertLess(log.text().count("Cannot accept connections") + log.text().count("none can be accepted"), 3)
             self.assertEqual(c("PING"), b"PONG")
             resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, before)
             self.assertEqual(waiting.read(), b"PONG")
@@ -390,14 +390,14 @@ class Metadata(harness.ProxyTest):
         leader.kill()
         other.kill()
         log.wait("metadata service: has no leader", "more than half", timeout=20)
-        wait_until(lambda: "metadata service: this node knows no leader" in last.log(), 20, "the node to say so")
-        wait_until(lambda: "metadata node %d: cannot be reached" % other.id in last.log(), 20, "who is missing")
+        wait_until(lambda: "metadata service: No leader has been elected" in last.log(), 20, "the node to say so")
+        wait_until(lambda: "metadata node %d: Cannot connect to" % other.id in last.log(), 20, "who is missing")
         other.restart()
         log.wait("metadata service: has a leader again, ", timeout=20)
         self.assertLess(log.text().count("metadata: follows"), 3, log.text())
         with Client(last.port) as guesser:
             self.assertError(guesser("AUTH", "wrong secret"), "WRONGPASS")
-        wait_until(lambda: "client %s: gives a wrong secret" % HOST in last.log(), 10, "the guess")
+        wait_until(lambda: "client %s: Authentication failed because the secret is wrong" % HOST in last.log(), 10, "the guess")
 
 
 class Page(unittest.TestCase):

@@ -288,7 +288,7 @@ class Metadata(LocalTest):
         # The test process has adopted the daemon. Reap it here, because the supervisor does not know that this exit is planned.
         self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), REMOVED)
         for _ in range(2):  # while the others run, and when all are started
-            self.good(folder.up(), "Metadata node 3", "still have a majority", "was removed from the cluster")
+            self.good(folder.up(), "Metadata node 3", "still have a majority", "was removed from cluster")
             self.assertEqual([m["state"] for m in folder.status()["meta"]], ["ok", "ok", "down"])
             self.serves(folder)
             self.keyway(folder, "PUT", "config", "colour", "blue")

@@ -616,7 +616,7 @@ class Members(CliTest):
         node.proc.expect_exit()  # a removed node exits
         self.good(self.cli("meta", "remove", node.id), "Removed metadata node %d" % node.id)
         self.assertEqual([m["id"] for m in json.loads(self.cli("meta", "list", "--json").stdout)], [1, 2, 3])
-        self.gives(self.cli("meta", "remove", node.id), FAILED, "no metadata node has the id 4")
+        self.gives(self.cli("meta", "remove", node.id), FAILED, "no metadata node has ID 4")
         if node.alive():
             node.kill()
         self.meta.nodes.remove(node)
@@ -679,7 +679,7 @@ class Backup(CliTest):
             for bad in (image[:-1], image[: len(image) // 2], image[:100] + b"X" + image[101:], b"no backup at all"):
                 with open(path, "wb") as f:
                     f.write(bad)
-                self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "no backup")
+                self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "the backup is invalid")
             with open(path, "wb"):
                 pass
             self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "it is empty")

@@ -94,7 +94,7 @@ class Failover(FailoverTest):
         leader = self.meta.leader()
         leader("CONFIG", "SET", "failover", "no")
         try:
-            self.gives(self.cli("failover", 1), FAILED, "left to the Redis nodes", "failover yes")
+            self.gives(self.cli("failover", 1), FAILED, "Redis Cluster handles failover", "failover yes")
         finally:
             leader("CONFIG", "SET", "failover", "yes")
 
@@ -102,29 +102,29 @@ class Failover(FailoverTest):
 class Warnings(FailoverTest):
     def test_keys_in_memory_only(self):
         first, second = self.primary(1)[0], self.primary(2)[0]
-        said = self.wait_warning("write nothing to their disks", "appendonly yes")
+        said = self.wait_warning("have persistence disabled", "appendonly yes")
         self.assertIn(first, said)
         self.assertIn(second, said)
         self.node(first)("CONFIG", "SET", "appendonly", "yes")
         self.node(second)("CONFIG", "SET", "save", "3600 1")
         self.wait_no_warning("disk")
         self.node(second)("CONFIG", "SET", "save", "")
-        self.wait_warning(second, "writes nothing to its disk")
+        self.wait_warning(second, "has persistence disabled")
         self.node(first)("CONFIG", "SET", "appendonly", "no")
 
     def test_status_shows_them_and_is_healthy(self):
-        said = self.wait_warning("write nothing to their disks")
+        said = self.wait_warning("have persistence disabled")
         self.gives(self.healthy(), HEALTHY, "WARNINGS", said)
         shown = json.loads(self.healthy("--json").stdout)
         self.assertIn(said, shown["warnings"])
-        self.assertEqual([s["warnings"] for s in shown["shards"]], [["%s writes nothing to its disk" % s["address"]] for s in shown["shards"]])
+        self.assertEqual([s["warnings"] for s in shown["shards"]], [["%s has persistence disabled" % s["address"]] for s in shown["shards"]])
 
     def test_a_replica_that_lost_its_primary(self):
         replica = self.node(self.primary(1)[1][0])
         replica("CONFIG", "SET", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
         try:
-            self.wait_warning("%s has no link to its primary" % replica.addr, "masterauth")
+            self.wait_warning("%s has no replication link to its primary" % replica.addr, "masterauth")
         finally:
             replica("CONFIG", "SET", "masterauth", "")
         self.wait_no_warning("link")
@@ -139,7 +139,7 @@ class Warnings(FailoverTest):
         try:
             self.node(replica).kill()
             self.node(replica).start()
-            self.wait_warning("%s is still copying the data of its primary" % replica)
+            self.wait_warning("%s is still syncing from its primary" % replica)
         finally:
             primary("CONFIG", "SET", "rdb-key-save-delay", 0)
         self.wait_no_warning("copying")
@@ -159,9 +159,9 @@ class Warnings(FailoverTest):
     def test_a_shard_that_nobody_can_help(self):
         primary, (address,) = self.primary(2)
         self.node(address).kill()
-        self.wait_warning("%s has no replica that answers" % primary)
+        self.wait_warning("%s has no reachable replica" % primary)
         self.node(primary).kill()
-        said = self.wait_warning("%s has no successor: its replicas do not answer. Start it again" % primary)
+        said = self.wait_warning("Failover is blocked for %s: its replicas are unreachable. The shard may be unavailable" % primary)
         self.gives(self.cli("status"), DEGRADED, said)
 
 

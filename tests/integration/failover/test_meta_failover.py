@@ -193,12 +193,12 @@ class Death(Base):
             old.thaw()
             self.assertEqual(c.read(), b"OK")
         wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()), 20, "the report")
-        wait_until(lambda: "%s keeps its old data" % old.addr in leader.log(), 20, "its data to be kept")
+        wait_until(lambda: "Preserving the old data of %s" % old.addr in leader.log(), 20, "its data to be kept")
         kept = wait_until(lambda: set(glob.glob(files)) - before, 20, "the file").pop()
         with harness.Server(config={"dbfilename": os.path.basename(kept)}, directory=os.path.dirname(kept)) as copy:
             self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
         warnings = pairs(leader.keyway("STATUS"))["warnings"]
-        self.assertTrue([text for text in warnings if text.startswith(b"%s had 50" % old.addr.encode())], warnings)
+        self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
 
     @pytest.mark.timing
     def test_what_is_only_busy_is_left_alone(self):
@@ -214,7 +214,7 @@ class Death(Base):
         old("BGSAVE")
         writer.wait_more()
         self.assertEqual(self.primary(0).port, old.port)
-        self.assertNotIn("failover: primary", leader.log()[before:])
+        self.assertNotIn("failover: Primary", leader.log()[before:])
 
     def test_one_primary_after_the_other(self):
         """A leader that dies in between loses nothing: the next goes on."""
@@ -284,8 +284,8 @@ class Asked(Base):
 
     def test_what_cannot_be_done_is_refused_with_the_reason(self):
         old = self.primary(2)
-        self.assertError(self.failover("nobody:1"), "ERR there is no node")
-        self.assertError(self.failover(old.addr, "TO", self.primary(0).addr), "ERR the node after TO is no replica")
+        self.assertError(self.failover("nobody:1"), "ERR no such node")
+        self.assertError(self.failover(old.addr, "TO", self.primary(0).addr), "ERR the TO node is not a replica")
         self.assertError(self.failover(old.addr, "NOW"), "ERR syntax")
         replica = self.cluster.replicas_of(old)[0]
         replica.kill()
@@ -311,7 +311,7 @@ class Settings(Base):
         leader = self.meta.leader()
         for node in silent:
             node.freeze()
-        wait_until(lambda: "more than a third of the shards look dead" in leader.log(), 20, "the alarm")
+        wait_until(lambda: "more than a third of the primaries appear to be down" in leader.log(), 20, "the alarm")
         self.assertEqual([self.primary(0).port, self.primary(1).port], [node.port for node in silent])
         silent[0].thaw()
         wait_until(lambda: self.primary(1).port != silent[1].port, 20, "the other to be replaced, once one is back")

@@ -139,7 +139,7 @@ class Locks(LockTest):
             client.send(b"".join(harness.encode(*words[:4], "%d:%d" % (i, n), *words[5:]) for n in range(counts[i])))
         wait_until(lambda: self.waiters("full") == 16384, 60, "the queue to be full")
         reply = self.c("LOCK", "ACQUIRE", "full", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
-        self.assertEqual(reply, ReplyError("QUEUEFULL 16384 wait for this lock already"))
+        self.assertEqual(reply, ReplyError("QUEUEFULL the wait queue for this lock is full (length 16384)"))
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "full", "OWNER", "bob", "PX", LONG))
         for client in clients[1:]:
             client.close()
@@ -211,7 +211,7 @@ class Locks(LockTest):
             ("ACQUIRE l OWNER a PX 5 SHARED LIMIT 2", "ERR a lock is SHARED or has a LIMIT"),
             ("ACQUIRE l l OWNER a PX 5", "ERR a lock is named twice"),
             ("ACQUIRE l PX 5 WAIT", "ERR syntax error"),
-            ("ACQUIRE %s OWNER a PX 5" % ("l" * 513), "ERR the name of a lock has 1 to 512 bytes"),
+            ("ACQUIRE %s OWNER a PX 5" % ("l" * 513), "ERR a lock name must be 1 to 512 bytes long"),
             ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner has 1 to 128 bytes"),
             ("NONE", "ERR unknown subcommand"),
         ):

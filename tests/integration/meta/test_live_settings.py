@@ -82,7 +82,7 @@ class LiveSettings(harness.ProxyTest):
         with self.meta.nodes[0].raw() as m:
             wait_until(lambda: m("KEYWAY", "PROXIES"), 10, "the proxy to register")
             reply = m("KEYWAY", "CONFIG", "SET", "slowlog-max-len", "5")
-            self.assertError(reply, "ERR only a proxy knows its settings")
+            self.assertError(reply, "ERR settings are validated by the proxies")
             self.assertIn(self.proxy.addr if hasattr(self.proxy, "addr") else ":%d" % self.proxy.port, reply.text)
             self.assertError(m("KEYWAY", "PUT", "config", "requirepass", "x"), "ERR 'requirepass' is a secret")
             # Written past the proxies: seen to be nobody's, with the reason.

@@ -145,26 +145,26 @@ class Connections(MetaTest):
             (("keyway", "get", "config"), "ERR wrong number of arguments for 'keyway|get' command"),
             (("KEYWAY", "CONFIG", "SET", "a"), "ERR wrong number of arguments for 'keyway|config|set' command"),
             (("KEYWAY", "LINEAR"), "ERR wrong number of arguments for 'keyway|linear' command"),
-            (("KEYWAY", "LINEAR", "PUT", CONF, "a", "1"), "ERR KEYWAY LINEAR is for reads"),
-            (("KEYWAY", "ID", "xy", "PUT", CONF, "a", "1"), "ERR the request id must be 32 hex digits"),
-            (("KEYWAY", "ID", "0" * 32, "PUT", CONF, "a", "1"), "ERR the request id must be"),
+            (("KEYWAY", "LINEAR", "PUT", CONF, "a", "1"), "ERR KEYWAY LINEAR requires a read command"),
+            (("KEYWAY", "ID", "xy", "PUT", CONF, "a", "1"), "ERR the request ID must be 32 hex digits"),
+            (("KEYWAY", "ID", "0" * 32, "PUT", CONF, "a", "1"), "ERR the request ID must be"),
             (("KEYWAY", "ID", "1" * 32, "GET", CONF, "a"), "ERR 'keyway|get' takes no request id"),
             (("KEYWAY", "PUT", "nosuch", "a", "1"), "ERR there is no table 'nosuch'"),
             (("KEYWAY", "PUT", CONF, "a", "1", "EXPECT"), "ERR syntax error"),
-            (("KEYWAY", "PUT", CONF, "a", "1", "EXPECT", "-1"), "ERR EXPECT takes"),
-            (("KEYWAY", "PUT", CONF, "", "1"), "ERR the key is empty"),
-            (("KEYWAY", "PUT", CONF, "k" * 257, "1"), "ERR the key has 257 bytes"),
-            (("KEYWAY", "PUT", CONF, "k", b"v" * 65537), "ERR the value has 65537 bytes"),
+            (("KEYWAY", "PUT", CONF, "a", "1", "EXPECT", "-1"), "ERR EXPECT requires"),
+            (("KEYWAY", "PUT", CONF, "", "1"), "ERR the key must not be empty"),
+            (("KEYWAY", "PUT", CONF, "k" * 257, "1"), "ERR the key is too long (257 bytes)"),
+            (("KEYWAY", "PUT", CONF, "k", b"v" * 65537), "ERR the value is too long (65537 bytes)"),
             (("KEYWAY", "SCAN", CONF, "x"), "ERR invalid cursor"),
             (("KEYWAY", "SCAN", CONF, "0", "COUNT", "0"), "ERR syntax error"),
             (("KEYWAY", "WATCH", "VERSION"), "ERR syntax error"),
-            (("KEYWAY", "META", "ADD", "0", "127.0.0.1:1"), "ERR the id of a metadata node"),
-            (("KEYWAY", "META", "ADD", "9", "nowhere"), "ERR address"),
+            (("KEYWAY", "META", "ADD", "0", "127.0.0.1:1"), "ERR the metadata node ID must be"),
+            (("KEYWAY", "META", "ADD", "9", "nowhere"), "ERR invalid address"),
             (("KEYWAY", "META", "REMOVE", "99"), "NOTFOUND"),
             (("KEYWAY", "META", "TRANSFER", "99"), "NOTFOUND"),
-            (("KEYWAY", "ATTACH", "no nodes"), "ERR the text is no reply of CLUSTER NODES"),
+            (("KEYWAY", "ATTACH", "no nodes"), "ERR cannot parse the argument as CLUSTER NODES output"),
             (("KEYWAY", "DETACH"), "ERR no cluster is attached"),
-            (("KEYWAY", "PROXY", "REGISTER", "a b", "h:1", "1", "1", "0"), "ERR the id of a proxy"),
+            (("KEYWAY", "PROXY", "REGISTER", "a b", "h:1", "1", "1", "0"), "ERR the proxy ID must be"),
             (("KEYWAY", "PROXY", "REGISTER", "a", "h:1", "1", "x", "0"), "ERR value is not an integer"),
             (("KEYWAY", "RESTORE", "junk"), "ERR"),
         ):
@@ -301,13 +301,13 @@ class Tables(MetaTest):
         c = self.raw()
         for table in ("locks", "claims", "sessions"):
             for words in (("PUT", table, "k", "v"), ("DELETE", table, "k"), ("GROUP", 4, "PUT", table, "k", "v")):
-                self.assertError(c("KEYWAY", *words), "ERR '%s' is written by LOCK and SESSION alone" % table)
+                self.assertError(c("KEYWAY", *words), "ERR table '%s' can only be modified by LOCK and SESSION" % table)
 
     def test_expect(self):
         c = self.raw()
         first = c("KEYWAY", "PUT", "families", "f", "1", "EXPECT", "ABSENT")
         self.assertEqual(c("KEYWAY", "PUT", "families", "f", "2", "EXPECT", "ABSENT"),
-                         ReplyError("CONFLICT the version that stands is %d" % first))
+                         ReplyError("CONFLICT the current version is %d" % first))
         second = c("KEYWAY", "PUT", "families", "f", "2", "EXPECT", first)
         self.assertGreater(second, first)
         self.assertError(c("KEYWAY", "PUT", "families", "f", "3", "EXPECT", first), "CONFLICT")
@@ -411,7 +411,7 @@ class Failures(MetaTest):
     def test_orderly_end_hands_on(self):
         old = self.meta.leader()
         self.assertEqual(old.end(), 0)
-        self.assertRegex(old.log(), r"(?s)stopping.*leadership was handed on\n.*bye")
+        self.assertRegex(old.log(), r"(?s)Shutting down.*Leadership was transferred\.\n.*Shutdown complete")
         new = self.meta.wait_leader(old)
         old.start()
         self.assertIsNot(new, old)
@@ -587,12 +587,12 @@ class Backups(MetaTest):
                 image = c("KEYWAY", "BACKUP")
                 self.assertGreater(len(image), 300 * 20000)
                 self.assertEqual(c.pipeline([("PING",), ("KEYWAY", "BACKUP"), ("ECHO", "x")])[::2], [b"PONG", b"x"])
-                self.assertError(c("KEYWAY", "RESTORE", image), "ERR something was written here already")
+                self.assertError(c("KEYWAY", "RESTORE", image), "ERR the metadata service already contains data")
                 texts = {i: c("KEYWAY", "GET", "scripts", "s%d" % i) for i in (0, 150, 299)}
         with MetaCluster(3, CALM) as meta:
             with meta.raw() as c:
                 for bad in (b"", b"junk", image[:-1], image[:1000] + b"x" + image[1001:]):
-                    self.assertError(c("KEYWAY", "RESTORE", bad), "ERR these bytes are no backup, or a damaged one")
+                    self.assertError(c("KEYWAY", "RESTORE", bad), "ERR the backup is invalid or corrupt")
                 self.assertEqual(meta.leader().status()["recovery_epoch"], 0)
                 # Proxies that lived through it all are there before anybody.
                 c.ok("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "17")
@@ -675,19 +675,19 @@ class Process(MetaTest):
         self.assertIn("| `election-timeout` |", self.run_once("--reference")[1])
 
     def test_refused_settings(self):
-        self.refused(self.node(bind="0.0.0.0"), 1, "secret is empty", "0.0.0.0")
-        self.refused(self.node(bind=["127.0.0.1", "::"]), 1, "secret is empty")
+        self.refused(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")
+        self.refused(self.node(bind=["127.0.0.1", "::"]), 1, "'secret' is not set")
         self.refused(self.node(secret="short"), 1, "at least 8 characters")
-        self.refused(self.node(peers="2=127.0.0.1:7000"), 1, "peers does not name this node")
+        self.refused(self.node(peers="2=127.0.0.1:7000"), 1, "'peers' does not include this node")
         self.refused(self.node(peers="1=nowhere"), 1, "peers '1=nowhere'")
-        self.refused(self.node(peers=""), 1, "peers is empty", "join yes")
+        self.refused(self.node(peers=""), 1, "'peers' is not set", "join yes")
         self.refused(self.node(election_timeout=60), 1, "election-timeout")
         self.refused(self.node(nosuch="1"), 1, "nosuch")
 
     def test_ready_line_pidfile_and_end(self):
         node = self.node(pidfile=os.path.join(self.dir, "pid"))
         node.start()
-        self.assertIn("ready: node 1 serves clients on %s" % node.addr, node.log())
+        self.assertIn("Ready to accept connections as node 1 on %s" % node.addr, node.log())
         with open(os.path.join(self.dir, "pid")) as f:
             self.assertEqual(int(f.read()), node.pid)
         wait_until(lambda: node.status()["role"] == "leader", 10, "the only node to lead")
@@ -718,7 +718,7 @@ class Process(MetaTest):
         self.assertEqual((code, "node 1" in text), (0, True), text)
         renamed = self.node(cluster_name="other")
         renamed.data = node.data
-        self.refused(renamed, 2, "belongs to the cluster")
+        self.refused(renamed, 2, "belongs to cluster")
         self.assertEqual(self.run_once("--check-dir", os.path.join(self.dir, "nothing"))[0], 2)
 
     def test_check_dir_changes_nothing(self):
@@ -730,7 +730,7 @@ class Process(MetaTest):
             before = contents(node.data)
             code, out, err = self.run_once("--check-dir", node.data)
             self.assertEqual(code, 0, err)
-            for text in ("everything in it can be read", *texts):
+            for text in ("No problems found", *texts):
                 self.assertIn(text, out + err)
             self.assertEqual(contents(node.data), before)
 
@@ -750,12 +750,12 @@ class Process(MetaTest):
         for name, text in (("metadata2", bytes(32)), (unused, bytes(5))):
             with open(os.path.join(node.data, name), "wb") as f:
                 f.write(text)
-        looked_at("a start mends this", "metadata2: ", unused + ": ")
+        looked_at("The next start will repair", "metadata2: ", unused + ": ")
         os.unlink(os.path.join(node.data, "lock"))
-        looked_at("a start mends this")
+        looked_at("The next start will repair")
         node.start()
         self.assertEqual(node.keyway("GET", CONF, "k49"), b"x" * 5000)
-        self.assertIn("the log is mended after a crash", node.log())
+        self.assertIn("Repaired the Raft log after a crash", node.log())
         self.assertEqual(node.end(), 0)
         looked_at()
 
@@ -828,10 +828,10 @@ class Attached(MetaTest):
         self.assertIsInstance(self.keyway("ATTACH", self.cluster.nodes[1]("CLUSTER", "NODES")), int)
         with harness.Server(cluster=True) as stranger:
             wait_until(lambda: b"myself" in stranger("CLUSTER", "NODES"), 15, "the stranger")
-            self.assertError(self.keyway("ATTACH", stranger("CLUSTER", "NODES")), "ERR the cluster has no slots")
+            self.assertError(self.keyway("ATTACH", stranger("CLUSTER", "NODES")), "ERR the cluster has no assigned slots")
             stranger("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
             text = stranger("CLUSTER", "NODES")
-            self.assertError(self.keyway("ATTACH", text), "ERR another cluster is attached: detach first")
+            self.assertError(self.keyway("ATTACH", text), "ERR another cluster is attached. Run KEYWAY DETACH first")
             version = self.meta.leader().status()["map_version"]
             replaced = self.keyway("ATTACH", text, "REPLACE")
             self.assertGreater(replaced, version)
@@ -909,7 +909,7 @@ class Attached(MetaTest):
             logged = {node.id: len(node.log()) for node in self.meta.nodes}
             old.kill()
             new = self.meta.wait_leader(old)
-            wait_until(lambda: "observer: watching the 1 nodes" in new.log()[logged[new.id] :], 10, "the new leader to ask")
+            wait_until(lambda: "observer: Monitoring 1 Redis node." in new.log()[logged[new.id] :], 10, "the new leader to ask")
             self.assertNotIn(1, [n["reachable"] for n in self.nodes(new).values()])
             version = self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"), "REPLACE")
             self.assertIsInstance(version, int)
@@ -1006,7 +1006,7 @@ class SlowWatcher(MetaTest):
             rounds += 1
             self.assertLess(pushed, 256 * 1024 * 1024, "it is not closed")
         self.assertGreater(pushed, 64 * 1024 * 1024)
-        self.assertIn("it does not read what it is sent", node.log())
+        self.assertIn("it is not reading its replies", node.log())
         wait_until(lambda: node.info("clients")["watchers"] == "1", 15, "only the quick one")
         slow.close()
 

@@ -184,10 +184,10 @@ class Service(harness.unittest.TestCase):
                 lost.start(wait=False)
                 self.assertEqual(lost.wait_end(), FOLDER_REFUSED)
                 said = lost.log()[seen:]
-                self.assertIn("not the one with which node %d took part before" % lost.id, said)
+                self.assertIn("Node %d previously used a different data directory" % lost.id, said)
                 self.assertIn("keyway-cli meta remove %d" % lost.id, said)
-                self.assertRegex(said, "refused by .*it says, has another data folder")
-                refusal = r"refused (?!by).*\bnode %d .*another data folder" % lost.id
+                self.assertRegex(said, "Rejected by .*it reports that this node previously used its ID with a different data directory")
+                refusal = r"Rejected (?!by).*\bnode %d .*a different data directory" % lost.id
                 self.assertTrue(any(re.search(refusal, node.log()) for node in others))
                 self.put("the others go on")
                 self.assertEqual([node.alive() for node in others], [True, True])

@@ -283,9 +283,9 @@ class ThreeNodes(FollowTest):
 
     def test_wrong_secret(self):
         proxy = self.start({"meta-secret": "not this one"}, nodes=self.cluster)
-        wait_until(lambda: "refuses the secret" in proxy.log(), 10, "the reason in the log")
+        wait_until(lambda: "the secret was rejected" in proxy.log(), 10, "the reason in the log")
         self.assertNotIn("not this one", proxy.log())
-        self.assertIn("meta-secret", proxy.log().split("refuses the secret", 1)[1])
+        self.assertIn("meta-secret", proxy.log().split("the secret was rejected", 1)[1])
         info = proxy.info("metadata")
         self.assertEqual(info["meta_link"], "down")
         self.assertIn("WRONGPASS", info["meta_last_error"])
@@ -295,7 +295,7 @@ class ThreeNodes(FollowTest):
 
     def test_no_secret(self):
         proxy = self.start({"meta-secret": None}, nodes=self.cluster)
-        wait_until(lambda: "wants a secret" in proxy.log(), 10, "the reason in the log")
+        wait_until(lambda: "a secret is required" in proxy.log(), 10, "the reason in the log")
 
     def test_cluster_nodes_beside_a_service_that_is_not_there(self):
         proxy = self.start({"meta-nodes": "%s:%d" % (HOST, free_port())}, nodes=self.cluster)

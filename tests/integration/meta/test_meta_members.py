@@ -43,7 +43,7 @@ class AddedTwice(MembersTest):
         self.puts("meanwhile", 130)
         code, text = adding.finish()
         self.assertEqual(code, 1, text)
-        self.assertIn("node 4 did not come in time", text)
+        self.assertIn("timed out waiting for metadata node 4", text)
         self.assertEqual(sorted(self.members()), [1, 2, 3])
         self.puts("after", 130)
 
@@ -68,11 +68,11 @@ class Removed(MembersTest):
     def ends(self, node):
         """Of a node that was removed: its process, and each later one on its folder."""
         self.assertEqual(node.wait_end(), REMOVED, node.log())
-        self.assertIn("node %d was removed from the cluster" % node.id, node.log())
+        self.assertIn("Node %d was removed from the metadata service" % node.id, node.log())
         seen = len(node.log())
         node.start(wait=False)
         self.assertEqual(node.wait_end(), REMOVED, node.log())
-        self.assertIn("must not come back", node.log()[seen:])
+        self.assertIn("cannot rejoin", node.log()[seen:])
         self.meta.nodes.remove(node)
 
     def test_a_removed_node_ends_with_2(self):

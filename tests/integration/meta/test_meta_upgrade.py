@@ -118,7 +118,7 @@ class Upgrade(UpgradeTest):
             self.assertEqual(self.level(cluster), 1)
 
         self.hand_over(cluster, first)  # a new leader serves an old follower, also with snapshots
-        self.assertIn("not all metadata nodes run a version that can read this", self.refused(first, *GROUP))
+        self.assertIn("requires a newer version on all metadata nodes", self.refused(first, *GROUP))
         before = first.info("raft")["snapshots"]
         last.kill()
         wait_until(lambda: int(first.info("raft")["snapshots"]) >= int(before) + 2, 30, "two snapshots")
@@ -133,7 +133,7 @@ class Upgrade(UpgradeTest):
         self.replace(cluster, last, load)
         wait_until(lambda: self.level(cluster) == LEVEL, 10, "the level to rise")
         self.assertIsInstance(self.keyway(cluster.leader(), *GROUP), int)
-        self.assertIn("CONFLICT nothing was done: write 1 ", self.refused(cluster.leader(), *GROUP))
+        self.assertIn("CONFLICT write 1 ", self.refused(cluster.leader(), *GROUP))
         load.goes_on()
         self.assertEqual(load.end(), [])
         cluster.wait_applied()
@@ -149,7 +149,7 @@ class Downgrade(UpgradeTest):
         make_old(node)
         node.start(wait=False)
         self.assertNotEqual(node.wait_end(), 0)
-        self.assertRegex(node.log()[seen:], "it was written by a newer version: run .* on this node")
+        self.assertRegex(node.log()[seen:], "it was written by a newer version( and requires .* on this node|, so this node must be upgraded)")
 
     def test_an_old_version_cannot_come_back(self):
         cluster = self.cluster(3)
@@ -177,7 +177,7 @@ class Downgrade(UpgradeTest):
         self.hand_over(target, target.node(3))
         self.assertIn("written by a newer version", self.refused(target.node(3), "RESTORE", backup))
         self.hand_over(target, target.node(1))
-        self.assertIn("not all metadata nodes run a version", self.refused(target.node(1), "RESTORE", backup))
+        self.assertIn("requires a newer version on all metadata nodes", self.refused(target.node(1), "RESTORE", backup))
         self.assertEqual(target.node(3).end(), 0)
         make_new(target.node(3))
         target.node(3).start()

@@ -350,13 +350,13 @@ class Moves(harness.ProxyTest):
         self.assertEqual([self.owner(slot) for slot in (first, last)], [int(target["address"].split(":")[1])] * 2)
         code, _, err = self.cli(*order)
         self.assertEqual(code, 1)
-        self.assertIn("slot %d is not one of that shard's" % first, err)
+        self.assertIn("slot %d does not belong to the source shard" % first, err)
         leader = self.meta.leader()
         ends = ("FROM", source["id"], "TO", target["id"])
         with leader.raw() as c:
             self.assertError(c("KEYWAY", "RESHARD", "SLOTS", "1-", *ends), "ERR '1-' are no slots")
             back = ("SLOTS", first, "FROM", target["id"], "TO", source["id"])
-            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", self.last_slot(source), *ends, *back), "ERR a shard cannot give slots and get some")
+            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", self.last_slot(source), *ends, *back), "ERR a shard cannot be both a source and a target")
             self.assertError(c("KEYWAY", "REBALANCE", "WEIGHT", source["id"], "much"), "ERR 'much' is no weight")
 
     def slots_of(self, primary):
@@ -561,7 +561,7 @@ class Moves(harness.ProxyTest):
             c.ok("MSET", *[word for i in range(first, first + 1000) for word in (i, i)])
         code, _, err = self.send_away(6232)
         self.assertEqual(code, 1)
-        self.assertIn("1 slot was not migrated: slot 6232 stays, since it is database 3 with 51", err)
+        self.assertIn("1 slot was not migrated: slot 6232 was skipped because it holds database 3 with 51", err)
         self.assertEqual(self.send_away(6232, "--large")[::2], (0, ""))
         self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
         c.ok("FLUSHDB")
