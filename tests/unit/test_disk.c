@@ -122,7 +122,7 @@ static void test_arguments(void **state KW_UNUSED) {
     assert_int_equal(KW_DISK_CLUSTER_MAX, KW_HANDSHAKE_CLUSTER_MAX); /* what one takes the other does not refuse */
     memset(long_name, 'n', sizeof(long_name) - 1);
     long_name[sizeof(long_name) - 1] = '\0';
-    refused(0, "main", KW_EINVALID, "id");
+    refused(0, "main", KW_EINVALID, "ID");
     refused(7, "", KW_EINVALID, "name");
     refused(7, "two\nlines", KW_EINVALID, "name");
     refused(7, long_name, KW_EINVALID, "name");
@@ -388,7 +388,7 @@ static void test_look_leaves_nothing_open(void **state KW_UNUSED) {
 static void test_lock(void **state KW_UNUSED) {
     char pid[32];
     struct kw_disk *disk = open_as(7, "main", 0);
-    snprintf(pid, sizeof(pid), "process %ld:", (long)getpid());
+    snprintf(pid, sizeof(pid), "process %ld.", (long)getpid());
     refused(7, "main", KW_ELIMIT, pid);
     kw_disk_close(disk);
     reopened(KW_DISK_EMPTY);

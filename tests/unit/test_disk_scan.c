@@ -513,7 +513,7 @@ static void test_closed_missing(void **state KW_UNUSED) {
     folder_copy(segments, dir);
     file_remove(CLOSED_6);
     refused(CLOSED_10);
-    assert_non_null(strstr(why, "from 6 to 9"));
+    assert_non_null(strstr(why, "entries 6 to 9"));
     folder_copy(segments, dir);
     file_remove(CLOSED_1);
     refused(CLOSED_2);

@@ -65,7 +65,7 @@ static void test_refuses(void **state KW_UNUSED) {
         {"h:1:2:3", "the port must be"},
         {"h:1:65536", "the port must be"},
         {"h:55536", "use host:port:raftport"},
-        {"h:7380:7380", "another one"},
+        {"h:7380:7380", "must differ"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_meta_address address;

@@ -88,11 +88,11 @@ static void test_prefixes(void **state KW_UNUSED) {
     assert_string_equal(resolved("keyway id 1 put config a b", &call, &insist),
                         "-ERR the request ID must be 32 hex digits and must not be all zeros\r\n");
     assert_string_equal(resolved("keyway linear put config a b", &call, &insist),
-                        "-ERR KEYWAY LINEAR is for reads, 'keyway|put' is none\r\n");
+                        "-ERR KEYWAY LINEAR requires a read command, and 'keyway|put' is not one\r\n");
     assert_string_equal(resolved("keyway id", &call, &insist),
                         "-ERR wrong number of arguments for 'keyway|id' command\r\n");
     assert_string_equal(resolved("keyway id 11111111111111111111111111111111 meta remove 1", &call, &insist),
-                        "-ERR 'keyway|meta|remove' takes no request id\r\n");
+                        "-ERR 'keyway|meta|remove' does not accept a request ID\r\n");
 }
 
 static void test_numbers_of_words(void **state KW_UNUSED) {
@@ -280,9 +280,8 @@ static void test_tables_and_what_fits(void **state KW_UNUSED) {
     assert_false(kw_api_table_fits(&out, &table, &none, NULL));
     kw_str_clear(&out);
     assert_false(kw_api_table_find(&out, &wrong, &table));
-    assert_string_equal(out.data,
-                        "-ERR there is no table 'lock'; there are: config scripts families proxies operations "
-                        "sessions locks claims recipe-keys recipe-scripts recipe-answers users\r\n");
+    assert_string_equal(out.data, "-ERR unknown table 'lock'. Valid tables: config scripts families proxies operations "
+                                  "sessions locks claims recipe-keys recipe-scripts recipe-answers users\r\n");
     kw_str_deinit(&out);
 }
 
@@ -479,7 +478,7 @@ static void test_settings_that_do_not(void **state KW_UNUSED) {
     } cases[] = {
         {"", "'peers' is not set"},
         {"peers 2=10.0.0.1:7380\n", "does not include this node"},
-        {"peers 1=10.0.0.1\n", "peers '1=10.0.0.1'"},
+        {"peers 1=10.0.0.1\n", "'peers' value '1=10.0.0.1'"},
         {"join yes\nbind 10.0.0.1\n", "'secret' is not set"},
         {"join yes\nbind 127.0.0.1 *\n", "'secret' is not set"},
         {"join yes\nbind 1270.0.0.1\n", "'secret' is not set"},
@@ -488,7 +487,7 @@ static void test_settings_that_do_not(void **state KW_UNUSED) {
         {"join yes\nbind 0.0.0.0\nsecret longenough\n", "Set 'announce'"},
         {"join yes\nbind ::*\nsecret longenough\n", "Set 'announce'"},
         {"join yes\nport 60000\n", "Set 'raft-port'"},
-        {"join yes\nheartbeat 200\n", "election-timeout 300 ms"},
+        {"join yes\nheartbeat 200\n", "'election-timeout' (300ms)"},
         {"cluster-name \"two words\"\n", "without spaces"},
     };
     struct kw_meta_identity identity;

@@ -507,13 +507,13 @@ static void forged_pages_are_refused(void **state) {
     put_item(&items, "a", 1, 3);
     put_item(&items, "b", 1, 3);
     put_item(&items, "a", 1, 5);
-    assert_forged(&items, 3, "twice");
+    assert_forged(&items, 3, "duplicate");
     for (uint32_t i = 0; i < 200; i++) { /* so many that they are sorted */
         char key[64];
         put_item(&items, key, key_of(i, key), 1);
     }
     put_item(&items, "key:7", 5, 1);
-    assert_forged(&items, 201, "twice");
+    assert_forged(&items, 201, "duplicate");
     put_item(&items, "a", 1, 1100); /* too large for a bucket's page */
     assert_forged(&items, 1, "inconsistent");
     put_item(&items, "a", 1, 3);

@@ -821,7 +821,7 @@ static void test_unreadable_entry(void **state KW_UNUSED) {
     assert_int_equal(put(head, "behind", "v", 1, NULL, &behind), 0);
     for (uint64_t id = 1; id <= 3; id++) {
         if (!wait_for(is_fatal, &t.nodes[id])) fail_msg("node %u goes on", (unsigned)id);
-        assert_non_null(strstr(t.nodes[id].why, "cannot be applied"));
+        assert_non_null(strstr(t.nodes[id].why, "Cannot apply log entry"));
         assert_false(has(&t.nodes[id], "behind", "v"));
         assert_int_equal(kw_replica_role(t.nodes[id].replica), KW_ROLE_STOPPED);
     }
@@ -880,7 +880,7 @@ static void test_a_short_secret(void **state KW_UNUSED) {
     assert_int_equal(try_open(1, 1, dir_of(1), &none, why, sizeof(why)), KW_EINVALID);
     assert_non_null(strstr(why, "cluster name must be 1 to 64 bytes"));
     assert_non_null(strstr(why, "at least 8"));
-    assert_non_null(strstr(why, "1 to 65535"));
+    assert_non_null(strstr(why, "between 1 and 65535"));
 }
 
 #define MIB ((uint64_t)1024 * 1024)
@@ -930,7 +930,8 @@ static void test_a_disk_that_fills_up(void **state KW_UNUSED) {
     look_at_space(full, 16 * MIB - 1);
     if (!wait_for(is_fatal, full)) fail_msg("the node goes on without room");
     assert_int_equal(full->fatal_code, KW_EIO);
-    assert_non_null(strstr(full->why, "is full (15 MiB free)"));
+    assert_non_null(strstr(full->why, "The disk is full"));
+    assert_non_null(strstr(full->why, "(15 MiB free)"));
     assert_non_null(strstr(full->why, dir_of(id)));
     look_at_space(full, 200 * MIB); /* it has ended: nothing is begun any more */
     assert_false(has_reserve(id));

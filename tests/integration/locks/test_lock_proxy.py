@@ -115,7 +115,7 @@ class Commands(LockProxyTest):
         self.assertIn(b"[KEEPALIVE CONNECTION]", b"".join(self.c("LOCK", "HELP")))
         self.assertError(self.c("LOCK", "ACQUIRE", "l"), "ERR wrong number of arguments for 'lock|acquire' command")
         self.assertError(self.c("LOCK", "NONE"), "ERR unknown subcommand")
-        self.assertError(self.c("LOCK", "ACQUIRE", "l", "OWNER", "a", "PX", "0"), "ERR the number after px")
+        self.assertError(self.c("LOCK", "ACQUIRE", "l", "OWNER", "a", "PX", "0"), "ERR px must be between")
 
     def test_not_in_transactions(self):
         self.c.ok("MULTI")
@@ -451,7 +451,7 @@ class Tagged(LockProxyTest):
     def test_refusals(self):
         c = self.tagged()
         c.cmd(1, "KEYWAY", "WATCH")
-        self.assertError(self.reply(c)[1], "ERR 'keyway|watch' is not for a tagged connection")
+        self.assertError(self.reply(c)[1], "ERR 'keyway|watch' is not allowed on a tagged connection")
         c.cmd("LOCK", "LIST")
         with self.assertRaises(harness.ConnectionClosed):
             self.reply(c)

@@ -206,13 +206,13 @@ class Locks(LockTest):
     def test_refusals(self):
         for words, error in (
             ("ACQUIRE l OWNER", "ERR wrong number"),
-            ("ACQUIRE l OWNER a SHARED", "ERR say for how long"),
-            ("ACQUIRE l OWNER a PX 0", "ERR the number after px must be 1"),
-            ("ACQUIRE l OWNER a PX 5 SHARED LIMIT 2", "ERR a lock is SHARED or has a LIMIT"),
-            ("ACQUIRE l l OWNER a PX 5", "ERR a lock is named twice"),
+            ("ACQUIRE l OWNER a SHARED", "ERR LOCK ACQUIRE requires PX"),
+            ("ACQUIRE l OWNER a PX 0", "ERR px must be between 1"),
+            ("ACQUIRE l OWNER a PX 5 SHARED LIMIT 2", "ERR SHARED and LIMIT cannot be used together"),
+            ("ACQUIRE l l OWNER a PX 5", "ERR duplicate lock name"),
             ("ACQUIRE l PX 5 WAIT", "ERR syntax error"),
             ("ACQUIRE %s OWNER a PX 5" % ("l" * 513), "ERR a lock name must be 1 to 512 bytes long"),
-            ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner has 1 to 128 bytes"),
+            ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner must be 1 to 128 bytes"),
             ("NONE", "ERR unknown subcommand"),
         ):
             self.assertRefused(self.c("LOCK", *words.split()), error)

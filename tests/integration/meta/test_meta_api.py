@@ -148,8 +148,8 @@ class Connections(MetaTest):
             (("KEYWAY", "LINEAR", "PUT", CONF, "a", "1"), "ERR KEYWAY LINEAR requires a read command"),
             (("KEYWAY", "ID", "xy", "PUT", CONF, "a", "1"), "ERR the request ID must be 32 hex digits"),
             (("KEYWAY", "ID", "0" * 32, "PUT", CONF, "a", "1"), "ERR the request ID must be"),
-            (("KEYWAY", "ID", "1" * 32, "GET", CONF, "a"), "ERR 'keyway|get' takes no request id"),
-            (("KEYWAY", "PUT", "nosuch", "a", "1"), "ERR there is no table 'nosuch'"),
+            (("KEYWAY", "ID", "1" * 32, "GET", CONF, "a"), "ERR 'keyway|get' does not accept a request ID"),
+            (("KEYWAY", "PUT", "nosuch", "a", "1"), "ERR unknown table 'nosuch'"),
             (("KEYWAY", "PUT", CONF, "a", "1", "EXPECT"), "ERR syntax error"),
             (("KEYWAY", "PUT", CONF, "a", "1", "EXPECT", "-1"), "ERR EXPECT requires"),
             (("KEYWAY", "PUT", CONF, "", "1"), "ERR the key must not be empty"),
@@ -440,8 +440,8 @@ class Members(MetaTest):
         self.assertError(new.raw()("KEYWAY", "PUT", CONF, "a", "1"), "NOLEADER")
         leader = self.meta.leader()
         leader("KEYWAY", "PUT", CONF, "m", "1")
-        self.assertError(leader.raw()("KEYWAY", "META", "ADD", leader.id, new.full_addr), "ERR a metadata node has this id")
-        self.assertError(leader.raw()("KEYWAY", "META", "ADD", 77, leader.full_addr), "ERR a metadata node has this id or this address")
+        self.assertError(leader.raw()("KEYWAY", "META", "ADD", leader.id, new.full_addr), "ERR this ID or address is already in use")
+        self.assertError(leader.raw()("KEYWAY", "META", "ADD", 77, leader.full_addr), "ERR this ID or address is already in use")
         self.assertEqual(leader.keyway("META", "ADD", new.id, new.full_addr), b"OK")
         members = {m["id"]: m for m in (pairs(m) for m in leader.keyway("META", "LIST"))}
         self.assertEqual(sorted(members), [1, 2, 3, 4])
@@ -679,7 +679,7 @@ class Process(MetaTest):
         self.refused(self.node(bind=["127.0.0.1", "::"]), 1, "'secret' is not set")
         self.refused(self.node(secret="short"), 1, "at least 8 characters")
         self.refused(self.node(peers="2=127.0.0.1:7000"), 1, "'peers' does not include this node")
-        self.refused(self.node(peers="1=nowhere"), 1, "peers '1=nowhere'")
+        self.refused(self.node(peers="1=nowhere"), 1, "'peers' value '1=nowhere'")
         self.refused(self.node(peers=""), 1, "'peers' is not set", "join yes")
         self.refused(self.node(election_timeout=60), 1, "election-timeout")
         self.refused(self.node(nosuch="1"), 1, "nosuch")
@@ -750,7 +750,7 @@ class Process(MetaTest):
         for name, text in (("metadata2", bytes(32)), (unused, bytes(5))):
             with open(os.path.join(node.data, name), "wb") as f:
                 f.write(text)
-        looked_at("The next start will repair", "metadata2: ", unused + ": ")
+        looked_at("The next start will repair", "metadata2 without data loss: ", unused + " without data loss: ")
         os.unlink(os.path.join(node.data, "lock"))
         looked_at("The next start will repair")
         node.start()

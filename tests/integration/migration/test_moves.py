@@ -354,10 +354,10 @@ class Moves(harness.ProxyTest):
         leader = self.meta.leader()
         ends = ("FROM", source["id"], "TO", target["id"])
         with leader.raw() as c:
-            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", "1-", *ends), "ERR '1-' are no slots")
+            self.assertError(c("KEYWAY", "RESHARD", "SLOTS", "1-", *ends), "ERR invalid slot ranges '1-'")
             back = ("SLOTS", first, "FROM", target["id"], "TO", source["id"])
             self.assertError(c("KEYWAY", "RESHARD", "SLOTS", self.last_slot(source), *ends, *back), "ERR a shard cannot be both a source and a target")
-            self.assertError(c("KEYWAY", "REBALANCE", "WEIGHT", source["id"], "much"), "ERR 'much' is no weight")
+            self.assertError(c("KEYWAY", "REBALANCE", "WEIGHT", source["id"], "much"), "ERR invalid weight 'much'")
 
     def slots_of(self, primary):
         """Of them the highest move first. Those of numbered databases, which move last, are left out."""
