@@ -28,7 +28,7 @@ void kw_alloc_fail_nth(long nth) {
 }
 
 KW_NORETURN static void out_of_memory(size_t size) {
-    fprintf(stderr, "keyway: out of memory allocating %zu bytes\n", size);
+    fprintf(stderr, "keyway: Out of memory allocating %zu bytes. Exiting.\n", size);
     abort();
 }
 

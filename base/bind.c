@@ -95,7 +95,7 @@ static int open_all(struct opening *o, const struct kw_bind_host *word, const st
             continue;
         }
         if (o->count == KW_BIND_MAX) {
-            snprintf(o->why, o->why_size, "bind names more than %d addresses", KW_BIND_MAX);
+            snprintf(o->why, o->why_size, "'bind' has more than %d addresses", KW_BIND_MAX);
             return KW_EINVALID;
         }
         int fd = listen_on(at, o->backlog);
@@ -114,7 +114,7 @@ static int open_all(struct opening *o, const struct kw_bind_host *word, const st
 static int open_word(struct opening *o, const struct kw_bind_host *word) {
     char name[NAME_SIZE], service[16];
     if (word->len >= sizeof(name)) {
-        snprintf(o->why, o->why_size, "bind %.40s...: longer than a host name can be", word->host);
+        snprintf(o->why, o->why_size, "'bind' address '%.40s...' is too long for a host name", word->host);
         return KW_EINVALID;
     }
     snprintf(name, sizeof(name), "%.*s", (int)word->len, word->host);
@@ -124,7 +124,8 @@ static int open_word(struct opening *o, const struct kw_bind_host *word) {
     if (is(word->host, word->len, "::*")) hints.ai_family = AF_INET6;
     int err = getaddrinfo(hints.ai_family == AF_UNSPEC ? name : NULL, service, &hints, &found);
     if (err) {
-        snprintf(o->why, o->why_size, "bind %.*s: %s", (int)word->len, word->host, gai_strerror(err));
+        snprintf(o->why, o->why_size, "cannot resolve 'bind' address '%.*s': %s", (int)word->len, word->host,
+                 gai_strerror(err));
         return KW_EINVALID;
     }
     err = open_all(o, word, found);
@@ -140,7 +141,7 @@ int kw_bind_open(int fds[KW_BIND_MAX], const char *bind, unsigned port, int back
     for (; !err && kw_bind_next(&cursor, &word); words++) err = open_word(&o, &word);
     if (!err && o.count == 0) {
         snprintf(why, why_size,
-                 words > 0 ? "this machine has none of the addresses that bind names" : "bind names no address");
+                 words > 0 ? "none of the 'bind' addresses exist on this host" : "'bind' has no addresses");
         err = KW_EINVALID;
     }
     if (!err) return o.count;

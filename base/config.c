@@ -63,7 +63,7 @@ static int set_default(struct kw_config *cfg, const struct kw_config_row *row) {
                                         sizeof(why));
     }
     if (rc == KW_ENOMEM) return rc;
-    if (rc) fprintf(stderr, "default of '%s': %s\n", row->name, why);
+    if (rc) fprintf(stderr, "Invalid default value for '%s': %s\n", row->name, why);
     KW_ASSERT(rc == 0);
     kw_config_value_swap(cfg, row, &value); /* the field was zero, so there is no old value to free */
     return 0;

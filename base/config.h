@@ -61,7 +61,7 @@ struct kw_config_row {
      */
     const char *shape;
     const char *unit; /* "milliseconds", "connections"; NULL: none */
-    const char *help; /* one line without a full stop */
+    const char *help; /* one or more sentences on one line; the final period is optional */
     /*
      * Optional. Checks a value that already has the right type: the text of a scalar, one word of a list, or one entry
      * of a table (words quoted where needed). Returns 0, or KW_EINVALID with the reason in `why`.
@@ -234,7 +234,16 @@ int kw_config_save_secret(const char *path, const char *data, size_t len, struct
 
 /* ---- pages from the table: config_help.c ---- */
 
-void kw_config_help(const struct kw_config *cfg, FILE *to);      /* for --help: one paragraph for each directive */
-void kw_config_reference(const struct kw_config *cfg, FILE *to); /* a Markdown table */
+/* A section of the reference page. An array of topics ends with an entry whose title is NULL. */
+struct kw_config_topic {
+    const char *title;
+    const char *directives; /* names separated by spaces, in the order in which to print them */
+};
+
+/* Prints one paragraph for each directive, for --help. */
+void kw_config_help(const struct kw_config *cfg, FILE *to);
+
+/* Prints the directives of each topic as Markdown. Every name in `topics` must be a directive of `cfg`. */
+void kw_config_reference(const struct kw_config *cfg, const struct kw_config_topic *topics, FILE *to);
 
 #endif

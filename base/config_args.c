@@ -71,8 +71,8 @@ static int take_option(struct kw_config *cfg, char *const *argv, int count, stru
     int rc = kw_config_words_split(&head, option, strlen(option));
     if (rc == KW_ENOMEM) return kw_config_fail_nomem(err);
     if (rc || head.count == 0) {
-        kw_config_fail(err, rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: '--' without the name of a directive",
-                       where, (int)(name_len < 64 ? name_len : 64), option);
+        kw_config_fail(err, rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: missing directive name after '--'", where,
+                       (int)(name_len < 64 ? name_len : 64), option);
         rc = KW_EINVALID;
     } else {
         rc = take_words(cfg, head.word, head.count, values, value_count, err);
@@ -100,8 +100,9 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
     if (rc == 0 && from_stdin) rc = kw_config_load_stdin(cfg, err);
     while (rc == 0 && i < end) {
         if (!is_option(argv[i])) {
-            kw_config_fail(err, "%s: unexpected argument '%.64s' (first the file, then --directive value ...)", where,
-                           argv[i]);
+            kw_config_fail(
+                err, "%s: unexpected argument '%.64s' (pass the configuration file first, then --directive value ...)",
+                where, argv[i]);
             return KW_EINVALID;
         }
         int count = option_extent(cfg, end, argv, i);

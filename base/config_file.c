@@ -79,7 +79,7 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
     int rc = kw_config_value_parse(row, words + 1, count - 1, base, !cfg->checking, &value, why, sizeof(why));
     if (rc) {
         show_words(row, words + 1, count - 1, shown, sizeof(shown));
-        kw_config_fail(err, "%s: bad value '%s' for '%s%s': %s", where, shown, option_prefix, row->name, why);
+        kw_config_fail(err, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name, why);
         return rc;
     }
     kw_config_value_swap(cfg, row, &value);
@@ -94,22 +94,23 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
 static int include_one(struct kw_config *cfg, const struct source *source, const char *where, const char *path,
                        struct kw_config_error *err) {
     if (source->depth + 1 > KW_CONFIG_INCLUDE_DEPTH_MAX) {
-        kw_config_fail(err, "%s: include of '%.100s': files nested more than %d deep", where, path,
+        kw_config_fail(err, "%s: cannot include '%.100s': files are nested more than %d deep", where, path,
                        KW_CONFIG_INCLUDE_DEPTH_MAX);
         return KW_ELIMIT;
     }
     if (*source->files >= KW_CONFIG_INCLUDE_FILES_MAX) {
-        kw_config_fail(err, "%s: include of '%.100s': more than %d files", where, path, KW_CONFIG_INCLUDE_FILES_MAX);
+        kw_config_fail(err, "%s: cannot include '%.100s': more than %d files are included", where, path,
+                       KW_CONFIG_INCLUDE_FILES_MAX);
         return KW_ELIMIT;
     }
     struct stat id;
     if (stat(path, &id) != 0) {
-        kw_config_fail(err, "%s: include of '%.100s': %s", where, path, strerror(errno));
+        kw_config_fail(err, "%s: cannot include '%.100s': %s", where, path, strerror(errno));
         return KW_EIO;
     }
     for (const struct source *s = source; s; s = s->from) {
         if (!s->path || s->id.st_dev != id.st_dev || s->id.st_ino != id.st_ino) continue;
-        kw_config_fail(err, "%s: include of '%.100s': the file includes itself", where, path);
+        kw_config_fail(err, "%s: cannot include '%.100s': the file includes itself", where, path);
         return KW_EINVALID;
     }
     return load_path(cfg, path, source, source->files, err);
@@ -130,7 +131,7 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
     int rc = glob(pattern, 0, NULL, &found);
     if (rc == GLOB_NOMATCH) return 0; /* an empty conf.d is no error, as in Redis */
     if (rc) {
-        kw_config_fail(err, "%s: include of '%.100s': the pattern cannot be expanded", where, pattern);
+        kw_config_fail(err, "%s: cannot include '%.100s': the pattern cannot be expanded", where, pattern);
         return rc == GLOB_NOSPACE ? KW_ENOMEM : KW_EIO;
     }
     for (size_t i = 0; i < found.gl_pathc && rc == 0; i++) {
@@ -143,11 +144,11 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
 static int include(struct kw_config *cfg, const struct source *source, const char *where, const struct kw_arg *words,
                    size_t count, struct kw_config_error *err) {
     if (!source->may_include) {
-        kw_config_fail(err, "%s: include is not possible here", where);
+        kw_config_fail(err, "%s: 'include' is not allowed here", where);
         return KW_EINVALID;
     }
     if (count != 2 || words[1].len == 0 || memchr(words[1].data, '\0', words[1].len)) {
-        kw_config_fail(err, "%s: include takes the path of one file", where);
+        kw_config_fail(err, "%s: 'include' requires exactly one path", where);
         return KW_EINVALID;
     }
     char *path = resolve(source, words[1].data);
@@ -177,7 +178,7 @@ static int load_line(struct kw_config *cfg, const struct source *source, const c
     if (rc == KW_ENOMEM) {
         kw_config_fail_nomem(err);
     } else if (rc) {
-        kw_config_fail(err, "%s: unbalanced quotes, or text glued to a closing quote", where);
+        kw_config_fail(err, "%s: unbalanced quotes, or no space after a closing quote", where);
     } else if (words.count > 0 && strcasecmp(words.word[0].data, "include") == 0) {
         rc = include(cfg, source, where, words.word, words.count, err);
     } else if (words.count > 0) {
@@ -212,7 +213,7 @@ int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct k
         ssize_t n = read(fd, chunk, sizeof(chunk));
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) {
-            kw_config_fail(err, "can't read '%.200s': %s", name, strerror(errno));
+            kw_config_fail(err, "cannot read '%.200s': %s", name, strerror(errno));
             kw_config_text_deinit(&all);
             return KW_EIO;
         }
@@ -236,7 +237,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
     source.depth = from ? from->depth + 1 : 0;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &source.id) != 0) {
-        kw_config_fail(err, "can't open the configuration file '%.200s': %s", path, strerror(errno));
+        kw_config_fail(err, "cannot open configuration file '%.200s': %s", path, strerror(errno));
         if (fd >= 0) close(fd);
         return KW_EIO;
     }
@@ -260,7 +261,7 @@ int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_confi
     if (rc) return rc;
     char *absolute = realpath(path, NULL);
     if (!absolute) {
-        kw_config_fail(err, "can't resolve '%.200s': %s", path, strerror(errno));
+        kw_config_fail(err, "cannot resolve '%.200s': %s", path, strerror(errno));
         return KW_EIO;
     }
     kw_free(cfg->path);

@@ -6,7 +6,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/base.h"
 #include "base/config_internal.h"
+#include "base/str.h"
+
+enum { HELP_INDENT = 6, HELP_COLUMNS = 80, PAGE_COLUMNS = 120 };
 
 static void print_number(char *buf, size_t size, const struct kw_config_row *row, long long value) {
     if (row->type == KW_CONFIG_BYTES) {
@@ -35,7 +39,7 @@ static void describe_shape(const struct kw_config_row *row, char *buf, size_t si
     size_t used = 0;
     buf[0] = '\0';
     if (!row->shape) {
-        snprintf(buf, size, "words; may be repeated");
+        snprintf(buf, size, "arguments; may be repeated");
         return;
     }
     for (const char *letter = row->shape; *letter && used < size; letter++) {
@@ -72,43 +76,74 @@ static void print_default(const struct kw_config_row *row, const char *between, 
     }
 }
 
+/* Prints `text` as a paragraph that ends with a period, wrapped at `columns`. */
+static void print_paragraph(const char *text, int indent, size_t columns, FILE *to) {
+    size_t width = columns - (size_t)indent - 1; /* leaves room for the period */
+    while (strlen(text) > width) {
+        size_t len = width;
+        while (len > 0 && text[len] != ' ') len--;
+        if (len == 0) break;
+        fprintf(to, "%*s%.*s\n", indent, "", (int)len, text);
+        text += len + 1;
+    }
+    size_t len = strlen(text);
+    fprintf(to, "%*s%s%s\n", indent, "", text, len > 0 && text[len - 1] == '.' ? "" : ".");
+}
+
 void kw_config_help(const struct kw_config *cfg, FILE *to) {
     char type[512];
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
         describe_type(row, type, sizeof(type));
-        fprintf(to, "  --%s <%s>%s%s\n      %s (default: ", row->name, type, row->unit ? " " : "",
-                row->unit ? row->unit : "", row->help);
-        if (row->value[0] == '\0') fputs("none", to);
+        fprintf(to, "  --%s <%s>%s%s\n", row->name, type, row->unit ? " " : "", row->unit ? row->unit : "");
+        print_paragraph(row->help, HELP_INDENT, HELP_COLUMNS, to);
+        fprintf(to, "%*s(default: %s", HELP_INDENT, "", row->value[0] ? "" : "unset");
         print_default(row, "; ", to);
-        fprintf(to, "%s)\n", row->flags & KW_CONFIG_MUTABLE ? "" : "; at start only");
+        fprintf(to, "%s)\n", row->flags & KW_CONFIG_MUTABLE ? "" : "; changes require a restart");
     }
 }
 
-static void print_cell(const char *text, FILE *to) {
+/* Appends `text`, escaping what Markdown would interpret as emphasis or HTML outside code spans. */
+static void append_markdown(struct kw_str *out, const char *text) {
+    bool in_code = false;
     for (; *text; text++) {
-        if (*text == '|' || *text == '<') fputc('\\', to);
-        fputc(*text, to);
+        if (*text == '`') in_code = !in_code;
+        kw_str_printf(out, "%s%c", !in_code && (*text == '*' || *text == '<') ? "\\" : "", *text);
     }
 }
 
-void kw_config_reference(const struct kw_config *cfg, FILE *to) {
+static void print_directive(const struct kw_config_row *row, FILE *to) {
     char type[512];
-    fputs("| directive | value | default | at run time | meaning |\n|---|---|---|---|---|\n", to);
-    for (size_t i = 0; i < cfg->row_count; i++) {
-        const struct kw_config_row *row = &cfg->rows[i];
-        describe_type(row, type, sizeof(type));
-        fprintf(to, "| `%s` | ", row->name);
-        print_cell(type, to);
-        if (row->unit) fprintf(to, " (%s)", row->unit);
-        fputs(" | ", to);
-        if (row->value[0] != '\0') {
-            fputc('`', to);
-            print_default(row, "`<br>`", to);
-            fputc('`', to);
+    struct kw_str description = {0}, value = {0};
+    describe_type(row, type, sizeof(type));
+    append_markdown(&description, row->help);
+    append_markdown(&value, type);
+    if (row->unit) kw_str_printf(&value, " (%s)", row->unit);
+
+    fprintf(to, "\n### `%s`\n\n", row->name);
+    print_paragraph(description.data, 0, PAGE_COLUMNS, to);
+    fprintf(to, "\n- Value: %s%s\n- Default: ", row->type == KW_CONFIG_ENUM ? "one of " : "", value.data);
+    if (row->value[0]) {
+        fputc('`', to);
+        print_default(row, "`, `", to);
+        fputc('`', to);
+    } else {
+        fputs("unset", to);
+    }
+    fprintf(to, "\n- Can change at run time: %s\n", row->flags & KW_CONFIG_MUTABLE ? "yes" : "no");
+    kw_str_deinit(&description);
+    kw_str_deinit(&value);
+}
+
+void kw_config_reference(const struct kw_config *cfg, const struct kw_config_topic *topics, FILE *to) {
+    for (const struct kw_config_topic *topic = topics; topic->title; topic++) {
+        fprintf(to, "\n## %s\n", topic->title);
+        const char *cursor = topic->directives, *name;
+        size_t len;
+        while ((name = kw_config_list_next(&cursor, &len))) {
+            const struct kw_config_row *row = kw_config_find(cfg, name, len);
+            KW_ASSERT(row);
+            print_directive(row, to);
         }
-        fprintf(to, " | %s | ", row->flags & KW_CONFIG_MUTABLE ? "yes" : "no");
-        print_cell(row->help, to);
-        fputs(" |\n", to);
     }
 }

@@ -37,7 +37,7 @@ int kw_config_remember_file(struct kw_config *cfg, struct kw_config_error *err) 
 
 static void note(struct kw_str *names, const char *name) {
     if (names->len) kw_str_append_text(names, ", ");
-    kw_str_append_text(names, name);
+    kw_str_printf(names, "'%s'", name);
 }
 
 static void compare(const struct kw_config *cfg, const struct kw_config *fresh, struct reload *reload) {
@@ -61,13 +61,12 @@ static void compare(const struct kw_config *cfg, const struct kw_config *fresh, 
 }
 
 static void say(const struct kw_config *cfg, const struct reload *reload) {
-    if (reload->set.len) kw_log(KW_LOG_NOTICE, "configuration: as %s says now: %s", cfg->path, reload->set.data);
+    if (reload->set.len) kw_log(KW_LOG_NOTICE, "Reloaded %s. Applied changes to %s.", cfg->path, reload->set.data);
     if (reload->later.len) {
-        kw_log(KW_LOG_WARNING, "configuration: %s says something else now of %s, which counts from the next start on",
-               cfg->path, reload->later.data);
+        kw_log(KW_LOG_WARNING, "Reloaded %s. Changes to %s require a restart.", cfg->path, reload->later.data);
     }
     if (reload->outvoted.len) {
-        kw_log(KW_LOG_WARNING, "configuration: %s says something else now of %s, but the command line wins", cfg->path,
+        kw_log(KW_LOG_WARNING, "Reloaded %s. Changes to %s are overridden by the command line.", cfg->path,
                reload->outvoted.data);
     }
 }
@@ -95,7 +94,7 @@ void kw_config_reload(struct kw_config *cfg) {
         if (reload.arg_count) rc = kw_config_set_many(cfg, reload.args, reload.arg_count, &err);
     }
     if (rc) {
-        kw_log(KW_LOG_WARNING, "configuration: %s is not read anew, and all stays as it was: %s", cfg->path, err.text);
+        kw_log(KW_LOG_WARNING, "Cannot reload %s, so all settings are unchanged: %s", cfg->path, err.text);
         kw_config_scratch_deinit(&fresh);
     } else {
         say(cfg, &reload);

@@ -42,7 +42,7 @@ static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, s
     int rc = rw->path ? kw_config_load_text_at(scratch->cfg, rw->path, rw->path, text, rw->out.len, &why)
                       : kw_config_load_text(scratch->cfg, "rewritten", text, rw->out.len, &why);
     if (rc == 0) return 0;
-    kw_config_fail(err, "the file can't be rewritten: %s", why.text);
+    kw_config_fail(err, "cannot rewrite the configuration file: %s", why.text);
     kw_config_scratch_deinit(scratch);
     return rc;
 }
@@ -339,7 +339,8 @@ static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bo
     *done = true;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
         if (holds(rw, scratch.cfg, &rw->cfg->rows[i])) continue;
-        kw_config_fail(err, "the file can't be rewritten: '%s' would not keep its value", rw->cfg->rows[i].name);
+        kw_config_fail(err, "cannot rewrite the configuration file: the value of '%s' would not be preserved",
+                       rw->cfg->rows[i].name);
         *done = false;
     }
     kw_config_scratch_deinit(&scratch);

@@ -18,7 +18,7 @@
 #include "base/error.h"
 
 static int fail(struct kw_config_error *err, const char *what, const char *path) {
-    kw_config_fail(err, "can't %s '%.200s': %s", what, path, strerror(errno));
+    kw_config_fail(err, "cannot %s '%.200s': %s", what, path, strerror(errno));
     return KW_EIO;
 }
 
@@ -38,7 +38,7 @@ static int sync_folder(const char *path, struct kw_config_error *err) {
     char *slash = strrchr(folder, '/');
     if (slash) slash[slash == folder ? 1 : 0] = '\0';
     int fd = open(slash ? folder : ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    int rc = fd < 0 || fsync(fd) != 0 ? fail(err, "sync the folder of", path) : 0;
+    int rc = fd < 0 || fsync(fd) != 0 ? fail(err, "sync the directory of", path) : 0;
     if (fd >= 0) close(fd);
     kw_free(folder);
     return rc;
@@ -56,11 +56,11 @@ static int save(const char *path, const struct stat *like, bool holds_secret, co
     int rc = 0;
     int fd = mkostemp(temporary, O_CLOEXEC);
     if (fd < 0) {
-        rc = fail(err, "create a file beside", path);
+        rc = fail(err, "create a temporary file next to", path);
         goto err_after_name;
     }
     if (!write_all(fd, data, len)) {
-        rc = fail(err, "write the new", path);
+        rc = fail(err, "write the new version of", path);
         goto err_after_create;
     }
     /* The old file may have been readable by others because it had no secrets yet. */
@@ -71,11 +71,11 @@ static int save(const char *path, const struct stat *like, bool holds_secret, co
      */
     bool foreign = like && fchown(fd, like->st_uid, like->st_gid) != 0 && errno != EPERM;
     if (foreign || (like && fchmod(fd, mode) != 0)) {
-        rc = fail(err, "keep the mode of", path);
+        rc = fail(err, "preserve the permissions of", path);
         goto err_after_create;
     }
     if (fsync(fd) != 0) {
-        rc = fail(err, "sync the new", path);
+        rc = fail(err, "sync the new version of", path);
         goto err_after_create;
     }
     int closed = close(fd);
@@ -107,7 +107,7 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
         return *data ? 0 : kw_config_fail_nomem(err);
     }
     if (fd < 0 || fstat(fd, like) != 0) {
-        kw_config_fail(err, "can't open '%.200s': %s", path, strerror(errno));
+        kw_config_fail(err, "cannot open '%.200s': %s", path, strerror(errno));
         if (fd >= 0) close(fd);
         return KW_EIO;
     }
@@ -115,7 +115,7 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
     if (S_ISREG(like->st_mode)) {
         rc = kw_config_slurp(fd, path, data, len, err);
     } else {
-        kw_config_fail(err, "'%.200s' is not a regular file: it can't be rewritten", path);
+        kw_config_fail(err, "cannot rewrite '%.200s': not a regular file", path);
     }
     close(fd);
     return rc;
@@ -161,7 +161,8 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
 int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err) {
     struct stat like;
     if (len > KW_CONFIG_FILE_MAX) {
-        kw_config_fail(err, "'%.200s' would be too large to be read again", path);
+        kw_config_fail(err, "cannot rewrite '%.200s': the result would exceed the size limit for configuration files",
+                       path);
         return KW_ELIMIT;
     }
     char *real = realpath(path, NULL);

@@ -37,7 +37,7 @@ static int stage(struct kw_config *cfg, struct change *changes, size_t at, const
     const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
     if (!row) return refuse_unknown(cfg, name, err);
     if (!(row->flags & KW_CONFIG_MUTABLE)) {
-        return refuse(err, row, KW_EINVALID, "can't set immutable config: it can't be set at run time, only at start");
+        return refuse(err, row, KW_EINVALID, "can't set immutable config: changing it requires a restart");
     }
     for (size_t i = 0; i < at; i++) {
         if (changes[i].row == row) return refuse(err, row, KW_EINVALID, "duplicate parameter");
@@ -83,12 +83,13 @@ static int apply_all(struct kw_config *cfg, struct change *changes, size_t count
         const struct kw_config_row *row = changes[i].row;
         bool due = changes[i].changed || (row->flags & KW_CONFIG_VOLATILE);
         if (!row->apply || !due || hook_ran(changes, i, row)) continue;
-        char why[KW_CONFIG_WHY_MAX] = "it could not be applied";
+        char why[KW_CONFIG_WHY_MAX] = "the value could not be applied";
         int rc = row->apply(cfg->ctx, why, sizeof(why));
         if (rc) {
             size_t stuck = roll_back(cfg, changes, count, i);
             size_t used = strlen(why);
-            if (stuck) snprintf(why + used, sizeof(why) - used, " (and %zu old values could not be applied)", stuck);
+            if (stuck)
+                snprintf(why + used, sizeof(why) - used, " (previous values that could not be restored: %zu)", stuck);
             return refuse(err, row, rc, why);
         }
         changes[i].applied = true;
@@ -100,7 +101,7 @@ int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t 
                        struct kw_config_error *err) {
     size_t count = arg_count / 2, staged = 0;
     if (count == 0 || arg_count % 2 != 0) {
-        kw_config_fail(err, "wrong number of arguments for CONFIG SET: it takes pairs of name and value");
+        kw_config_fail(err, "wrong number of arguments for CONFIG SET: expected name and value pairs");
         return KW_EINVALID;
     }
     struct change *changes = kw_calloc_try(count, sizeof(*changes));

@@ -147,7 +147,7 @@ static int append_word(const struct kw_config_row *row, char letter, const struc
         break;
     case 'i':
         ok = kw_config_parse_int(word->data, word->len, 10, &value) && value >= 0;
-        if (!ok) snprintf(why, why_size, "'%.40s' must be an integer, 0 or more", word->data);
+        if (!ok) snprintf(why, why_size, "'%.40s' must be a non-negative integer", word->data);
         break;
     default: kw_config_text_word(entry, word->data, word->len); return 0;
     }
@@ -181,7 +181,7 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
     bool clear = count == 1 && words[0].len == 0 && !kw_config_table_keyed(row);
     size_t width = row->shape ? strlen(row->shape) : count;
     if (!clear && count % width != 0) {
-        snprintf(why, why_size, "wrong number of arguments: %zu words an entry expected, %zu given", width, count);
+        snprintf(why, why_size, "wrong number of arguments: expected %zu per entry, got %zu", width, count);
         return KW_EINVALID;
     }
     struct kw_config_text copy = {0};

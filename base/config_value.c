@@ -219,7 +219,7 @@ static int check_words(const struct kw_arg *words, size_t count, char *why, size
     size_t total = 0;
     for (size_t i = 0; i < count; i++) {
         if (memchr(words[i].data, '\0', words[i].len)) {
-            snprintf(why, why_size, "argument must not hold a NUL byte");
+            snprintf(why, why_size, "argument must not contain a NUL byte");
             return KW_EINVALID;
         }
         total += words[i].len + 1;
@@ -234,13 +234,13 @@ static int check_arity(const struct kw_config_row *row, const struct kw_arg *wor
     bool one = row->type != KW_CONFIG_LIST && row->type != KW_CONFIG_TABLE;
     if (count == 1 || (count > 1 && !one)) return 0;
     if (count == 0) {
-        snprintf(why, why_size, "wrong number of arguments: it needs a value");
+        snprintf(why, why_size, "wrong number of arguments: a value is required");
         return KW_EINVALID;
     }
     bool comment = words[1].len > 0 && words[1].data[0] == '#';
-    snprintf(why, why_size, "wrong number of arguments: one expected, %zu given%s", count,
-             comment ? " (a comment needs a line of its own)"
-                     : (row->type == KW_CONFIG_STRING ? " (text with spaces goes in quotes)" : ""));
+    snprintf(why, why_size, "wrong number of arguments: expected 1, got %zu%s", count,
+             comment ? " (put comments on their own line)"
+                     : (row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : ""));
     return KW_EINVALID;
 }
 
@@ -258,7 +258,7 @@ int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *
         return kw_config_table_parse(row, words, count, base, hooks, &value->text, why, why_size);
     }
     if (kw_config_is_secret(row) && strcmp(words[0].data, KW_SECRET_SHOWN) == 0) {
-        snprintf(why, why_size, "%s is what CONFIG GET shows in place of a secret: give the secret itself",
+        snprintf(why, why_size, "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
                  KW_SECRET_SHOWN);
         return KW_EINVALID;
     }
@@ -306,7 +306,7 @@ int kw_config_value_parse_text(const struct kw_config_row *row, const char *text
     *value = (struct kw_config_value){0};
     snprintf(why, why_size, "%s", kw_error_text(KW_ENOMEM));
     if (memchr(text, '\0', len)) {
-        snprintf(why, why_size, "argument must not hold a NUL byte");
+        snprintf(why, why_size, "argument must not contain a NUL byte");
         return KW_EINVALID;
     }
     if (row->type == KW_CONFIG_TABLE) return parse_table_text(row, text, len, base, hooks, value, why, why_size);

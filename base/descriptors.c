@@ -47,12 +47,11 @@ struct kw_descriptors kw_descriptors_fit(long long wanted, long long reserve) {
     struct kw_descriptors got = kw_descriptors_ask(wanted, reserve);
     if (got.clients < wanted) {
         long long limit = raise_to(0);
-        kw_log(
-            KW_LOG_WARNING,
-            "maxclients is lowered from %lld to %lld: the limit of file descriptors is %lld, and %lld of them are kept "
-            "for links, files and the log. Raise it to %lld (ulimit -n, LimitNOFILE= of a systemd service) and start "
-            "again",
-            wanted, got.clients, limit, kept(limit, reserve), wanted + reserve);
+        kw_log(KW_LOG_WARNING,
+               "Reduced 'maxclients' from %lld to %lld: the file descriptor limit is %lld, of which %lld are reserved "
+               "for backend connections and files. Raise the limit to %lld (`ulimit -n`, or LimitNOFILE= with systemd) "
+               "and restart.",
+               wanted, got.clients, limit, kept(limit, reserve), wanted + reserve);
     }
     return got;
 }

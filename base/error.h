@@ -16,15 +16,15 @@
     X(IO, true, false, "input/output error")                                                                           \
     X(PROTOCOL, false, false, "protocol error")                                                                        \
     X(LIMIT, true, false, "limit reached")                                                                             \
-    X(UNREACHABLE, true, false, "peer not reachable")                                                                  \
+    X(UNREACHABLE, true, false, "peer unreachable")                                                                    \
     X(LINKLOST, true, true, "connection lost before the reply")                                                        \
-    X(TIMEOUT, true, true, "no reply in time")                                                                         \
+    X(TIMEOUT, true, true, "timed out waiting for a reply")                                                            \
     X(NOOWNER, true, false, "no node serves the slot")                                                                 \
-    X(CONFLICT, false, false, "changed meanwhile by another")                                                          \
+    X(CONFLICT, false, false, "modified concurrently")                                                                 \
     X(NOTLEADER, true, false, "not the leader")                                                                        \
     X(INDOUBT, true, true, "outcome unknown")                                                                          \
     X(CLOSED, false, false, "closed")                                                                                  \
-    X(OLDMEMBER, true, false, "not all members can read it yet")
+    X(OLDMEMBER, true, false, "not supported by every metadata node")
 
 enum kw_error {
     KW_OK = 0,

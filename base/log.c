@@ -81,17 +81,19 @@ int kw_log_open(const char *path, enum kw_log_level level) {
 
 void kw_log_reopen(void) {
     if (!log_path[0]) {
-        kw_log(KW_LOG_NOTICE, "signal to open the log anew: it goes to standard output, there is nothing to open");
+        kw_log(KW_LOG_NOTICE,
+               "Received SIGHUP. There is no log file to reopen, because the log goes to standard output.");
         return;
     }
     int fd = open(log_path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
     if (fd < 0 || dup3(fd, atomic_load(&log_fd), O_CLOEXEC) < 0) {
         kw_log(KW_LOG_WARNING,
-               "cannot open logfile %s anew: %s. The log goes on in the file that was open. Mend it, then send SIGHUP",
+               "Cannot reopen log file %s: %s. Logging continues in the previous file. Fix the problem, then send "
+               "SIGHUP again.",
                log_path, strerror(errno));
     } else {
         note_kind(fd);
-        kw_log(KW_LOG_NOTICE, "logfile opened anew (signal SIGHUP)");
+        kw_log(KW_LOG_NOTICE, "Received SIGHUP. Reopened the log file.");
     }
     if (fd >= 0) close(fd);
 }
@@ -169,8 +171,9 @@ static void tell_lost(void) {
     uint64_t lost = atomic_exchange(&log_lost, 0);
     char text[KW_LOG_TEXT_SIZE];
     if (!lost) return;
-    snprintf(text, sizeof(text), "%llu lines of the log were lost here: %s. Make room on its disk, or read its pipe",
-             (unsigned long long)lost, strerror(atomic_load(&log_lost_errno)));
+    snprintf(text, sizeof(text),
+             "Lost %llu log line%s: %s. Free up disk space, or check the process that reads the log.",
+             (unsigned long long)lost, lost == 1 ? "" : "s", strerror(atomic_load(&log_lost_errno)));
     if (!emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, true)) atomic_fetch_add(&log_lost, lost);
 }
 
@@ -178,9 +181,8 @@ void kw_log_tick(void) {
     uint64_t left_out = atomic_exchange(&over_rate, 0);
     char text[KW_LOG_TEXT_SIZE];
     if (!left_out) return;
-    snprintf(text, sizeof(text),
-             KW_TROUBLE("%llu lines were left out of the log: more came in a second than log-rate-limit allows"),
-             (unsigned long long)left_out);
+    snprintf(text, sizeof(text), KW_TROUBLE("Suppressed %llu log line%s because of 'log-rate-limit'."),
+             (unsigned long long)left_out, left_out == 1 ? "" : "s");
     emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, false);
 }
 
@@ -248,7 +250,8 @@ void kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const c
     va_start(args, fmt);
     write_line(NULL, level, fmt, args);
     va_end(args);
-    if (left_out) kw_log(level, "(%llu similar lines left out)", (unsigned long long)left_out);
+    if (left_out)
+        kw_log(level, "Suppressed %llu similar log line%s.", (unsigned long long)left_out, left_out == 1 ? "" : "s");
 }
 
 void kw_assert_failed(const char *cond, const char *file, int line) {

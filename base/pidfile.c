@@ -16,8 +16,8 @@ void kw_pidfile_write(const char *path) {
     if (file && fclose(file) != 0) failure = errno;
     if (!failure) return;
     kw_log(KW_LOG_WARNING,
-           "cannot write pidfile %s: %s. The process goes on without it; what reads the file (a service manager, "
-           "logrotate) will not find the process",
+           "Cannot write PID file %s: %s. The process keeps running, but tools that read this file will not find it. "
+           "Check 'pidfile' and the permissions of its directory.",
            path, strerror(failure));
 }
 

@@ -12,7 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 
-enum { PLACES = 128, SUBJECT_SIZE = 128, TEXT_SIZE = 480, QUIET_MS = 10 * 1000 };
+enum { PLACES = 128, SUBJECT_SIZE = 128, TEXT_SIZE = 640, QUIET_MS = 10 * 1000 };
 
 struct trouble {
     char subject[SUBJECT_SIZE]; /* "" marks a free entry */
@@ -47,13 +47,13 @@ static struct trouble *place_for(const char *subject, const char *text, uint64_t
     return oldest;
 }
 
-/* How often or how long: "(12 times in 60 s)", or "(for 60 s)" for what lasts. */
+/* How often or how long: "(12 times in 60s)", or "(for 60s)" for what lasts. */
 static const char *extent(const struct trouble *at, uint64_t until_ms, char out[64]) {
     unsigned long long s = (until_ms - at->since_ms) / 1000;
     if (at->times > 0) {
-        snprintf(out, 64, "(%llu times in %llu s)", (unsigned long long)at->times, s);
+        snprintf(out, 64, "(%llu time%s in %llus)", (unsigned long long)at->times, at->times == 1 ? "" : "s", s);
     } else {
-        snprintf(out, 64, "(for %llu s)", s);
+        snprintf(out, 64, "(for %llus)", s);
     }
     return out;
 }
@@ -113,6 +113,14 @@ uint64_t kw_trouble_end(const char *subject) {
     return now_ms - since_ms;
 }
 
+/* Returns the length of the first sentence of `text`, without its period. */
+static int first_sentence_len(const char *text) {
+    const char *end = strstr(text, ". ");
+    if (end) return (int)(end - text);
+    size_t len = strlen(text);
+    return (int)(len > 0 && text[len - 1] == '.' ? len - 1 : len);
+}
+
 void kw_trouble_tick(void) {
     uint64_t now_ms = kw_clock_ms();
     char text[64];
@@ -120,10 +128,9 @@ void kw_trouble_tick(void) {
     for (unsigned i = 0; i < PLACES; i++) {
         struct trouble *at = &places[i];
         if (!at->subject[0] || now_ms - at->last_ms < QUIET_MS) continue;
-        const char *help = strstr(at->text, ". ");
         if (at->tellings)
-            kw_log_about(at->subject, KW_LOG_NOTICE, "over: %.*s %s", help ? (int)(help - at->text) : TEXT_SIZE,
-                         at->text, extent(at, at->last_ms, text));
+            kw_log_about(at->subject, KW_LOG_NOTICE, "Resolved: %.*s %s.", first_sentence_len(at->text), at->text,
+                         extent(at, at->last_ms, text));
         at->subject[0] = '\0';
     }
     pthread_mutex_unlock(&lock);

@@ -2,9 +2,9 @@
  * Logs problems that repeat or last, without flooding the log. A problem is reported when it begins, then ever more
  * rarely, with how often it happened and for how long, and once more when it is over.
  *
- *    # node 10.0.0.7:7001: refuses writes: out of memory (OOM). Raise maxmemory, or ...
- *    # node 10.0.0.7:7001: refuses writes: out of memory (OOM). Raise maxmemory, or ... (8312 times in 60 s)
- *    * node 10.0.0.7:7001: over: refuses writes: out of memory (OOM) (9120 times in 74 s)
+ *    # node 10.0.0.7:7001: Out of memory (OOM). Raise 'maxmemory'.
+ *    # node 10.0.0.7:7001: Out of memory (OOM). Raise 'maxmemory'. (8312 times in 60s)
+ *    * node 10.0.0.7:7001: Resolved: Out of memory (OOM) (9120 times in 74s).
  *
  * Any thread. Each call takes a lock, so do not call for every request: add them up and report the sum.
  */

@@ -35,11 +35,10 @@ static bool is_done(const struct kw_session *session) {
 /* The time is over: logs what is lost. */
 static void give_up(struct kw_worker *worker) {
     if (worker->abandoned) {
-        kw_log(
-            KW_LOG_WARNING,
-            "shutdown-timeout is over: nodes have not said whether %u blocked commands, whose clients have left, took "
-            "an element; one that was taken is lost",
-            worker->abandoned);
+        kw_log(KW_LOG_WARNING,
+               "Shutdown timed out with %u blocking command%s of disconnected clients unresolved. Any elements already "
+               "popped for them are lost.",
+               worker->abandoned, worker->abandoned == 1 ? "" : "s");
     }
     kw_put_back_give_up(worker);
 }
@@ -58,8 +57,8 @@ bool kw_drain_step(struct kw_worker *worker) {
         kw_session_close(session);
     }
     if (requests) {
-        kw_log(KW_LOG_WARNING, "shutdown-timeout is over: %u requests of %u clients have not been answered", requests,
-               clients);
+        kw_log(KW_LOG_WARNING, "Shutdown timed out with %u unanswered request%s from %u client%s.", requests,
+               requests == 1 ? "" : "s", clients, clients == 1 ? "" : "s");
     }
     /* Requests that other threads answer (a visit, a job) are answered soon, and need this worker until then. */
     if (worker->sessions || worker->async_requests) return false;

@@ -126,7 +126,7 @@ static void rename_session(struct kw_session *session) {
     struct kw_link *watching = kw_watch_link(&session->pipeline);
     if (session->pipeline.database == 0) {
         if (queued && kw_names_change_concerns(change, queued->data, queued->len)) kw_transaction_spoil(session);
-        if (watching) kw_link_close(watching, "the families have changed");
+        if (watching) kw_link_close(watching, "key families changed");
     }
     if (hears_by_old_names(session)) kw_session_close(session);
 }
@@ -203,7 +203,7 @@ static void on_renamed(struct kw_families_work *work, bool good KW_UNUSED) {
 static void use_next(struct kw_families_work *work) {
     const struct kw_families *next = atomic_load(&work->change.next);
     kw_space_use_families(next);
-    kw_log(KW_LOG_NOTICE, "families: others are in force, %zu in all", kw_families_count(next));
+    kw_log(KW_LOG_NOTICE, "Key families updated (%zu active).", kw_families_count(next));
     each_worker(work, rename_all);
     ask(work, has_come, on_renamed);
 }
@@ -213,8 +213,8 @@ static const char *written(struct kw_families_work *work, char *why, size_t size
     uv_mutex_lock(&work->change.lock);
     bool any = work->change.written[0] != '\0';
     snprintf(why, size,
-             "nothing was changed: a client has just written '%s', and would not find it any more. Set a family before "
-             "its first key, or say FORCE",
+             "A client just wrote key '%s', which this change would make inaccessible. No changes were made. Define a "
+             "family before writing its keys, or use FORCE.",
              work->change.written);
     uv_mutex_unlock(&work->change.lock);
     return any && work->phase == KW_FAMILIES_HELD ? why : NULL;
@@ -278,7 +278,8 @@ static const struct kw_families *keep(struct kw_families_work *work, const char 
 }
 
 static void on_unknown(struct kw_families_work *work, bool good KW_UNUSED) {
-    end(work, "nothing was changed: a proxy is of an older version, and cannot read the new families");
+    end(work, "A proxy runs an older version that cannot read the new key families. No changes were made. Upgrade that "
+              "proxy.");
 }
 
 void kw_families_work_enter(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done *done,
@@ -297,10 +298,10 @@ void kw_families_work_enter(void *ctx, enum kw_family_phase phase, const char *l
     }
     const struct kw_families *next = keep(work, lines, why, sizeof(why));
     if (!next && phase == KW_FAMILIES_CHANGED) {
-        kw_log(KW_LOG_WARNING,
-               "families: this proxy ends, because it cannot read those of the whole (%s): run the "
-               "version that the others have",
-               why);
+        kw_log(
+            KW_LOG_WARNING,
+            "Exiting: cannot read the cluster's key families (%s). Run the same Keyway version as the other proxies.",
+            why);
         _exit(1);
     }
     if (!next) {

@@ -86,13 +86,20 @@ static void answered(struct kw_fingerprint *check) {
 
 static void on_loaded(void *ctx, const redisReply *reply) {
     if (reply && reply->type == REDIS_REPLY_ERROR && !strstr(reply->str, "already exists")) {
-        kw_log(KW_LOG_NOTICE, "names: a shard does not keep this proxy's families and databases: %.150s", reply->str);
+        kw_log(KW_LOG_NOTICE, "Cannot record this proxy's key family and database settings on a shard: %.150s",
+               reply->str);
     }
     answered(((struct shard *)ctx)->check);
 }
 
 static const char *settings_in(const char *code) {
-    return strlen(code) >= sizeof(head) ? code + sizeof(head) : "the default ones;";
+    return strlen(code) >= sizeof(head) ? code + sizeof(head) : "defaults";
+}
+
+/* Returns how much of `settings` to log: at most 300 bytes, without the final semicolon. */
+static int shown_len(const char *settings) {
+    size_t len = strnlen(settings, 300);
+    return (int)(len > 0 && settings[len - 1] == ';' ? len - 1 : len);
 }
 
 static void on_listed(void *ctx, const redisReply *reply) {
@@ -100,10 +107,12 @@ static void on_listed(void *ctx, const redisReply *reply) {
     const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
     const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
     if (code && strcmp(code, check->code.data) != 0) {
+        const char *own = settings_in(check->code.data), *recorded = settings_in(code);
         kw_log(KW_LOG_WARNING,
-               "names: this proxy ends, because its families and databases are not those that the shards were used "
-               "with. Here: %.300s there: %.300s correct them, or see docs/develop/families.md for how to change them",
-               settings_in(check->code.data), settings_in(code));
+               "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
+               "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
+               "configuration, or see docs/develop/families.md to change the recorded settings.",
+               shown_len(own), own, shown_len(recorded), recorded);
         _exit(1);
     }
     answered(check);

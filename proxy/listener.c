@@ -31,14 +31,14 @@ struct kw_listener {
 
 static int check_ports(const long long ports[KW_PORT_KINDS]) {
     if (!ports[0] && !ports[KW_PORT_TLS]) {
-        fprintf(stderr, "keyway-proxy: port is 0 and there is no tls-port: set one of them\n");
+        fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port' or 'tls-port'.\n");
         return KW_EINVALID;
     }
     for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
         for (unsigned other = 0; other < kind; other++) {
             if (!ports[kind] || ports[kind] != ports[other]) continue;
-            fprintf(stderr, "keyway-proxy: %s %lld is the %s too: give it another\n", directives[kind], ports[kind],
-                    other ? directives[other] : "port of ordinary clients");
+            fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
+                    directives[kind], ports[kind], other ? directives[other] : "port");
             return KW_EINVALID;
         }
     }
@@ -112,11 +112,10 @@ static void on_ready(uv_poll_t *poll, int status, int events) {
         if (fd < 0) {
             if (errno == EINTR || errno == ECONNABORTED) continue;
             if (errno != EAGAIN && errno != EWOULDBLOCK) {
-                kw_trouble(
-                    "clients", 1,
-                    "wait, because none can be accepted: %s. For lack of files or memory: end what takes them, or "
-                    "raise the limit (ulimit -n, LimitNOFILE=, fs.file-max)",
-                    strerror(errno));
+                kw_trouble("clients", 1,
+                           "Cannot accept connections (%s). New clients must wait. Free up memory or raise the file "
+                           "descriptor limit (`ulimit -n`, LimitNOFILE=, fs.file-max).",
+                           strerror(errno));
                 for (unsigned k = 0; k < listener->count; k++) uv_poll_stop(&listener->polls[k]);
                 uv_timer_start(&listener->pause, on_pause_over, PAUSE_MS, 0);
             }

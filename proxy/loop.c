@@ -192,7 +192,7 @@ static void run(void *arg) {
     on_loop_ended(worker);
     int err = uv_loop_close(&worker->loop);
     if (err)
-        kw_log(KW_LOG_WARNING, "worker %u ended with open handles: a defect of Keyway, please report it",
+        kw_log(KW_LOG_WARNING, "Worker %u exited with open handles. This is a bug in Keyway. Please report it.",
                worker->index);
 }
 

@@ -13,14 +13,44 @@
 
 enum { EXIT_BAD_SETTING = 2 };
 
+static const char usage[] = "Serve a Redis Cluster to clients as if it were a single Redis server.\n"
+                            "\n"
+                            "Usage:\n"
+                            "  keyway-proxy [FILE] [--directive value ...]\n"
+                            "\n"
+                            "FILE is a configuration file in redis.conf syntax, or - for standard input.\n"
+                            "Every directive is also a command-line option, which overrides the file.\n"
+                            "\n"
+                            "Examples:\n"
+                            "  # Serve an existing Redis Cluster on 127.0.0.1:7379\n"
+                            "  keyway-proxy --cluster-nodes 10.0.0.11:6379\n"
+                            "\n"
+                            "  # Start from a configuration file and override one directive\n"
+                            "  keyway-proxy /etc/keyway/proxy.conf --loglevel verbose\n"
+                            "\n"
+                            "Environment:\n"
+                            "  KEYWAY_REQUIREPASS       Password that clients must send\n"
+                            "  KEYWAY_CLUSTER_PASSWORD  Password for the Redis nodes\n"
+                            "  KEYWAY_META_SECRET       Secret of the metadata service\n"
+                            "\n"
+                            "Options:\n"
+                            "  -h, --help\n"
+                            "      Show this help.\n"
+                            "  -v, --version\n"
+                            "      Print the version.\n"
+                            "  --reference\n"
+                            "      Print the directives as Markdown, grouped by topic.\n"
+                            "  --commands\n"
+                            "      Print the Redis command reference as Markdown.\n";
+
 static int print_page(struct kw_config *cfg, const char *what) {
     if (strcmp(what, "--version") == 0 || strcmp(what, "-v") == 0) {
         printf("keyway-proxy %s\n", KW_VERSION);
     } else if (strcmp(what, "--help") == 0 || strcmp(what, "-h") == 0) {
-        printf("keyway-proxy [file] [--directive value ...]\n\n");
+        fputs(usage, stdout);
         kw_config_help(cfg, stdout);
     } else if (strcmp(what, "--reference") == 0) {
-        kw_config_reference(cfg, stdout);
+        kw_config_reference(cfg, kw_settings_topics, stdout);
     } else if (strcmp(what, "--commands") == 0) {
         kw_command_reference(stdout);
     } else {
@@ -37,7 +67,7 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
     }
     kw_config_hide_args(cfg, argc, argv);
     if (kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel)) {
-        fprintf(stderr, "keyway-proxy: cannot open logfile %s: %s\n", settings->logfile, strerror(errno));
+        fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
     kw_log_set_format((enum kw_log_format)settings->log_format);

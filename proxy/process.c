@@ -110,8 +110,8 @@ static void watch_proxies(struct kw_process *process) {
 
 static void settings_changed(struct kw_process *process) {
     if (process->settings->cluster_emulation == KW_EMULATION_AUTO) {
-        kw_log(KW_LOG_WARNING, "cluster-emulation auto is taken as no: plain clients are told of no cluster any more; "
-                               "cluster clients have a port of their own, see the directive cluster-port");
+        kw_log(KW_LOG_WARNING,
+               "'cluster-emulation auto' is treated as 'no'. Set 'cluster-port' to serve cluster clients.");
         process->settings->cluster_emulation = KW_EMULATION_NO;
     }
     process->settings->cross_slot %= 2; /* off and on are other words for no and yes */
@@ -165,7 +165,7 @@ static void open_if_known(struct kw_process *process) {
     uv_timer_stop(&process->open_late);
     kw_listener_start(process->listener);
     kw_status_set_phase(process->status, KW_STATUS_SERVING);
-    kw_notify("STATUS=serves clients");
+    kw_notify("STATUS=Serving clients");
 }
 
 static void on_families_known(void *ctx) {
@@ -243,8 +243,8 @@ static bool may_accept(void *ctx, int fd) {
     struct kw_process *process = ctx;
     if (kw_client_limit_allows(&process->server.client_limit, client_count(ctx), fd)) return true;
     kw_trouble("clients", 1,
-               "refused, because as many are connected as maxclients allows (%lld). See who they are with CLIENT LIST; "
-               "raise maxclients, or set a timeout for idle ones",
+               "Rejecting connections because 'maxclients' (%lld) is reached. Run CLIENT LIST to see the connected "
+               "clients. Raise 'maxclients', or set 'timeout' to close idle connections.",
                atomic_load(&process->server.client_limit.clients));
     atomic_fetch_add(&process->server.rejected_connections, 1);
     return false;
@@ -303,14 +303,16 @@ static void on_all_joined(uv_async_t *handle) {
 static void on_signal(uv_signal_t *handle, int signum) {
     struct kw_process *process = handle->data;
     if (process->stopping) {
-        kw_log(KW_LOG_WARNING, "second signal %d: leaving at once; what was on its way is not answered", signum);
+        kw_log(KW_LOG_WARNING,
+               "Received a second signal (%s). Exiting immediately without completing in-flight requests.",
+               signum == SIGINT ? "SIGINT" : "SIGTERM");
         _exit(1);
     }
     process->stopping = true;
     kw_status_set_phase(process->status, KW_STATUS_STOPPING);
-    kw_notify("STOPPING=1\nSTATUS=finishes what is on its way");
-    kw_log(KW_LOG_NOTICE, "signal %d: finishing what is on its way, %lld s at most", signum,
-           process->settings->shutdown_timeout_s);
+    kw_notify("STOPPING=1\nSTATUS=Waiting for in-flight requests");
+    kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.",
+           signum == SIGINT ? "SIGINT" : "SIGTERM", process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
     uint64_t deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
     for (unsigned i = 0; i < process->server.worker_count; i++)
@@ -372,7 +374,7 @@ static int start_workers(struct kw_process *process) {
     for (unsigned i = 0; i < process->server.worker_count; i++) {
         int err = kw_worker_start(&process->server.workers[i], &process->server, i);
         if (err) {
-            fprintf(stderr, "keyway-proxy: cannot start worker %u: %s\n", i, kw_error_text(err));
+            fprintf(stderr, "keyway-proxy: Cannot start worker %u: %s\n", i, kw_error_text(err));
             return err;
         }
     }
@@ -396,8 +398,8 @@ static int check_seeds(const struct kw_process *process) {
         const char *directive = kw_listener_port_at(process->listener, list[i].host, list[i].port);
         if (!directive) continue;
         fprintf(stderr,
-                "keyway-proxy: cluster-nodes names %s:%u, which is this proxy itself (directive %s); name nodes of the "
-                "Redis Cluster there\n",
+                "keyway-proxy: 'cluster-nodes' lists %s:%u, which is this proxy's own '%s'. List only Redis Cluster "
+                "nodes.\n",
                 list[i].host, list[i].port, directive);
         err = KW_EINVALID;
     }
@@ -422,7 +424,8 @@ static int start_discovery(struct kw_process *process) {
     };
     int err = kw_discovery_new(&process->discovery, &process->loop, &options);
     if (err) {
-        fprintf(stderr, "keyway-proxy: cluster-nodes '%s': %s\n", settings->cluster_nodes, kw_error_text(err));
+        fprintf(stderr, "keyway-proxy: Cannot use 'cluster-nodes' value '%s': %s\n", settings->cluster_nodes,
+                kw_error_text(err));
         return err;
     }
     kw_discovery_start(process->discovery);
@@ -447,7 +450,9 @@ static int start_follow(struct kw_process *process) {
         .on_users = kw_keeper_refresh,
     };
     int err = kw_follow_start(&process->server.follow, &process->loop, &options);
-    if (err) fprintf(stderr, "keyway-proxy: meta-nodes '%s': %s\n", settings->meta_nodes, kw_error_text(err));
+    if (err)
+        fprintf(stderr, "keyway-proxy: Cannot use 'meta-nodes' value '%s': %s\n", settings->meta_nodes,
+                kw_error_text(err));
     return err;
 }
 
@@ -472,7 +477,7 @@ static int start_tls(const struct kw_settings *settings) {
     /* cluster-announce-proxies names plain ports as long as cluster clients have one. */
     uses.dials[KW_TLS_PROXIES] = !settings->cluster_port && (settings->tls_cluster_port || !settings->port);
     int err = kw_tls_start(&settings->tls, &uses, why, sizeof(why));
-    if (err) fprintf(stderr, "keyway-proxy: TLS: %s\n", why);
+    if (err) fprintf(stderr, "keyway-proxy: Cannot configure TLS: %s\n", why);
     return err;
 }
 
@@ -530,17 +535,17 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     uv_timer_init(&process->loop, &process->open_late);
     process->open_late.data = process;
     uv_timer_start(&process->open_late, on_open_late, OPEN_LATE_MS, 0);
-    kw_notify("READY=1\nSTATUS=waits for a node that says who serves what");
+    kw_notify("READY=1\nSTATUS=Waiting for the cluster topology");
     const char *nodes = seeds(process);
-    kw_log(KW_LOG_NOTICE, "keyway-proxy %s serves on %s with %u workers%s%s%s%s", KW_VERSION, process->address,
-           process->server.worker_count, nodes ? "; cluster-nodes " : "", nodes ? nodes : "",
-           settings->meta_nodes[0] ? "; meta-nodes " : "", settings->meta_nodes);
+    kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", KW_VERSION, process->address,
+           process->server.worker_count, process->server.worker_count == 1 ? "" : "s", nodes ? "; cluster-nodes " : "",
+           nodes ? nodes : "", settings->meta_nodes[0] ? "; meta-nodes " : "", settings->meta_nodes);
     if (settings->cluster_port)
-        kw_log(KW_LOG_NOTICE, "cluster clients are served on port %lld", settings->cluster_port);
-    if (settings->tls.port) kw_log(KW_LOG_NOTICE, "TLS is served on port %lld", settings->tls.port);
+        kw_log(KW_LOG_NOTICE, "Listening for cluster clients on port %lld.", settings->cluster_port);
+    if (settings->tls.port) kw_log(KW_LOG_NOTICE, "Listening for TLS clients on port %lld.", settings->tls.port);
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
-    kw_log(KW_LOG_NOTICE, "bye");
+    kw_log(KW_LOG_NOTICE, "Shutdown complete.");
     kw_pidfile_remove(settings->pidfile);
     kw_topology_unref(process->topology);
     kw_listener_free(process->listener);

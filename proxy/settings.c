@@ -32,14 +32,14 @@ static int valid_nodes(const char *value, char *why, size_t why_size) {
 
 static int valid_prefix(const char *value, char *why, size_t why_size) {
     if (strlen(value) <= 256 && !value[strcspn(value, "\t\r\n")]) return 0;
-    snprintf(why, why_size, "words with blanks between them, up to 256 bytes");
+    snprintf(why, why_size, "argument must be a space-separated list of prefixes, at most 256 bytes in total");
     return KW_EINVALID;
 }
 
 /* The user name goes to the node as one word of ACL SETUSER. */
 static int valid_username(const char *value, char *why, size_t why_size) {
     if (!value[strcspn(value, " \t\r\n")]) return 0;
-    snprintf(why, why_size, "a user name has no blanks");
+    snprintf(why, why_size, "a username must not contain whitespace");
     return KW_EINVALID;
 }
 
@@ -75,7 +75,7 @@ static long long share_bytes(const char *value) {
 }
 static int valid_share(const char *value, char *why, size_t why_size) {
     if (share_bytes(value) >= 0) return 0;
-    snprintf(why, why_size, "argument must be a size, or a share of the memory from 0%% to 100%%");
+    snprintf(why, why_size, "argument must be a size, or a percentage of memory from 0%% to 100%%");
     return KW_EINVALID;
 }
 
@@ -97,62 +97,62 @@ static int valid_share(const char *value, char *why, size_t why_size) {
 
 /* clang-format off */
 const struct kw_config_row kw_settings_rows[] = {
-    TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on; * is all IPv4 ones, ::* all IPv6 ones; a - in front: no error where the machine lacks it", NULL, NULL),
-    INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port of the endpoint; 0 is none, where there is a tls-port", NULL),
-    INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster clients, on the same addresses: there the proxies are the nodes of a cluster; 0 is none", NULL),
-    INT("workers", workers, 0, "0", 0, 256, "threads", "Worker threads; 0 is one a processor", NULL),
-    INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Clients connected at once; one more is told so and closed; lowered at the start where the limit of file descriptors allows no more", kw_apply_maxclients),
-    INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client that has been idle for so long; 0 is never", kw_apply_limits),
-    INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Probe silent clients after so long; 0 is never", kw_apply_limits),
-    INT("tcp-backlog", tcp_backlog, 0, "511", 1, 65535, "connections", "Connections that the kernel holds until they are accepted", NULL),
-    TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Nodes of the metadata service to follow, host:port; one that answers is enough; empty is none", valid_nodes, NULL),
-    TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret of the metadata service; empty is none", NULL, NULL),
-    TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Names on which lock libraries are served by the metadata service in place of a shard: words with blanks between them, such as lock:; the same at every proxy, see docs/develop/locks.md; empty is none", valid_prefix, NULL),
-    TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Nodes to learn the cluster from, host:port; one that answers is enough; with meta-nodes the default is not used, and what is said here serves beside it", valid_nodes, NULL),
-    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "User towards the nodes; empty is the default user", NULL, kw_apply_limits),
-    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password towards the nodes; empty is none", NULL, kw_apply_limits),
-    TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, KW_CONFIG_MUTABLE, "keyway-client", "User without administrative rights that client traffic becomes at the nodes; Keyway makes it there; empty: it stays cluster-username", valid_username, kw_apply_limits),
-    ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Whether the ordinary port speaks cluster too, to every client; plain clients then refuse commands over several slots by themselves, so give cluster clients the cluster-port instead; auto is an older word for no", kw_apply_limits),
-    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "The cluster ports of the proxies, host:port, as cluster clients reach them; they share the slots evenly; the same list in the same order at each; empty is this one alone, under the address by which the client came", valid_nodes, kw_apply_limits),
-    INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "How long a request may take from when it was read, redirects and waiting for a failover included; a node that works through a pipeline has so long for each answer, and what waits behind requests to a silent one ends with them; of what blocks (BLPOP, WAIT) only the time without a node counts", kw_apply_limits),
-    INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "How long connecting to a node may take", kw_apply_limits),
-    INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "How often the nodes are asked who serves what, when nothing happens", NULL),
-    INT("node-links", node_links, KW_CONFIG_MUTABLE, "1", 1, 8, "connections", "Shared links to each node, of each worker", kw_apply_limits),
-    ENUM("read-from", read_from, "primary", read_from_names, "Where reads go: primary, prefer-replica, replica, or nearest by measured latency", kw_apply_limits),
-    INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "How many replicas must have a write before its client gets the reply, so that no failover loses it; where fewer have it within request-timeout the reply is -INDOUBT, and where fewer are there the write is refused with -NOREPLICAS; a write then takes one more way to the replicas and back; 0 is none, as with one Redis", kw_apply_limits),
-    ENUM("cross-slot", cross_slot, "no", no_yes_off_on, "Whether scripts, transactions and set operations whose keys lie in several slots are done in one atomic step, at the price of two round trips and more; what writes needs meta-nodes and Redis nodes, see docs/develop/cross-slot.md; the first proxy with yes makes it a setting of the whole", kw_apply_cross_slot),
-    BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Largest value that travels to another shard for such work, which goes to the shard of its largest value; with two larger ones on different shards it is refused"),
-    ENUM("mset-atomic", mset_atomic, "no", no_yes, "With cross-slot: whether MSET over several slots is one atomic step, too; else it is split, which costs far less", kw_apply_limits),
-    INT("databases", databases, 0, "16", 1, 16, "databases", "Databases that clients may SELECT; 0 is spread over all shards, each other one lies whole on one shard, where every command may combine its keys", NULL),
-    TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 that are spread over all shards like database 0: those that are only a cache; the same at all proxies, and set before the first key there", valid_spread, NULL),
-    TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Keys of database 0 that belong together, NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]: with limiter:{*}:* the key limiter:42:hour is stored as limiter:{42}:hour, so that all keys of limiter 42 are on one shard; required refuses names without the tag instead; the same at all proxies, and set before the first such key; with the metadata service KEYWAY FAMILY SET changes them, and a proxy needs no lines", valid_family, NULL),
-    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must give, as the user default; empty is none", NULL, kw_apply_requirepass),
-    TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "A second password that is accepted, while clients change from one to the other; empty is none", NULL, kw_apply_limits),
+    TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on. Use '*' for all IPv4 addresses and '::*' for all IPv6 addresses. Prefix an address with '-' to skip it if the host does not have it", NULL, NULL),
+    INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port for standalone clients. 0 disables it and requires 'tls-port'", NULL),
+    INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients, on the 'bind' addresses. On this port, the proxies present themselves as the nodes of a Redis Cluster. 0 disables it", NULL),
+    INT("workers", workers, 0, "0", 0, 256, "threads", "Number of worker threads. 0 starts one per CPU core", NULL),
+    INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Maximum number of connected clients. Further connections receive an error and are closed. The value is reduced at startup if the file descriptor limit is too low", kw_apply_maxclients),
+    INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", kw_apply_limits),
+    INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", kw_apply_limits),
+    INT("tcp-backlog", tcp_backlog, 0, "511", 1, 65535, "connections", "Maximum number of connections that the kernel queues until the proxy accepts them", NULL),
+    TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", valid_nodes, NULL),
+    TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must match 'secret' on the metadata nodes", NULL, NULL),
+    TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
+    TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", valid_nodes, NULL),
+    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_limits),
+    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
+    TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, KW_CONFIG_MUTABLE, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates this user, without administrative permissions. Set it to \"\" to run client commands as 'cluster-username'", valid_username, kw_apply_limits),
+    ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'. 'auto' is a deprecated alias for 'no'", kw_apply_limits),
+    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", valid_nodes, kw_apply_limits),
+    INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
+    INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),
+    INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for polling the Redis nodes for topology changes while the cluster is stable, in milliseconds", NULL),
+    INT("node-links", node_links, KW_CONFIG_MUTABLE, "1", 1, 8, "connections", "Number of shared backend connections from each worker to each Redis node", kw_apply_limits),
+    ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", kw_apply_limits),
+    INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", kw_apply_limits),
+    ENUM("cross-slot", cross_slot, "no", no_yes_off_on, "Run scripts, transactions and set operations atomically when their keys are in different slots. Each takes at least two round trips. Cross-slot writes require 'meta-nodes' and Redis shards (not Valkey). The first proxy that enables this makes it a cluster-wide setting. See docs/develop/cross-slot.md", kw_apply_cross_slot),
+    BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Maximum size of a value that a cross-slot operation copies to another shard. An operation runs on the shard that has its largest value, and is rejected if values on two different shards exceed this size"),
+    ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET atomic. Requires 'cross-slot'. With 'no', MSET is split by slot, which is much faster", kw_apply_limits),
+    INT("databases", databases, 0, "16", 1, 16, "databases", "Number of databases that clients can SELECT. Database 0 is distributed across all shards. Each other database is stored on a single shard, so a command can combine any of its keys", NULL),
+    TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 to distribute across all shards like database 0, typically caches. Must be the same on every proxy. Set it before writing keys to those databases", valid_spread, NULL),
+    TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Define a key family, which keeps related keys of database 0 in one slot. The syntax is `NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]`. For example, the pattern `limiter:{*}:*` stores the key `limiter:42:hour` as `limiter:{42}:hour`. With 'tag required', keys without the hash tag are rejected instead. Must be the same on every proxy, and set before writing matching keys. With the metadata service, you can use KEYWAY FAMILY SET instead. See docs/develop/families.md", valid_family, NULL),
+    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must send to authenticate as the default user", NULL, kw_apply_requirepass),
+    TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "Second password to accept for the default user while you rotate 'requirepass'", NULL, kw_apply_limits),
 #include "base/tls/settings_table.inc"
-    ENUM("tls-auth-clients-user", tls_auth_clients_user, "off", certificate_fields, "With CN a client is logged in, without a password, as the user that the common name of its certificate names; where there is none it is the default user, as ever", kw_apply_limits),
-    INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "As cluster-port, for cluster clients that speak TLS; 0 is none", NULL),
-    TEXT("user", KW_CONFIG_TABLE, users, KW_CONFIG_MASKED | KW_CONFIG_UNIQUE, "", "A user, NAME and the rules of ACL SETUSER, see docs/security/users.md; with meta-nodes these count only while the service has no users", NULL, NULL),
-    TEXT("aclfile", KW_CONFIG_STRING, aclfile, 0, "", "File with such lines, in place of them; for ACL LOAD and ACL SAVE; empty is none", NULL, NULL),
-    ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Whether a new user has no channels, or all", NULL),
-    INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Length of ACL LOG", kw_apply_limits),
-    {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Class, hard limit, soft limit, soft seconds: a client with more unread is closed; 0 is no limit, as in Redis", NULL, kw_apply_limits},
-    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "What all clients together may make the proxy hold, a size or a share of the memory that the process may use; beyond it the client that holds most is closed; 0 is no limit", valid_share, kw_apply_limits),
-    BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Bytes of requests that may be held for a client while they are received, or wait behind a command that blocks; beyond it is closed"),
-    BYTES("proto-max-bulk-len", max_bulk_len, "512mb", 1024 * 1024, LLONG_MAX, "Largest argument of a command"),
-    INT("client-max-inflight", max_inflight, KW_CONFIG_MUTABLE, "1024", 1, 1000000, "requests", "Requests of one client on their way at once; further ones wait for their turn", kw_apply_limits),
-    INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Requests that took longer go to the slow log; -1 is off", kw_apply_limits),
-    INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Length of the slow log, of each worker", kw_apply_limits),
-    INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Scripts and functions that take longer are counted as slow (KEYWAY SCRIPTS) and named in the log now and then; 0 is off", kw_apply_limits),
-    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "A script or function that runs for longer is ended, as by SCRIPT KILL, unless it has written; its node obeys once busy-reply-threshold has passed there; 0 is never", kw_apply_limits),
-    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "How long requests on their way, and elements that go back to their lists, may take after SIGTERM; what is not settled by then is said in the log", kw_apply_limits),
-    INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port of the status page, /metrics, /healthz and /readyz; 0 is none; the default is left out where it is taken, and without a password it serves only this machine", NULL),
-    TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on; empty is those of bind", NULL, NULL),
-    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Whether metrics-port speaks HTTPS, with tls-cert-file and tls-auth-clients", NULL, NULL},
-    ENUM("loglevel", loglevel, "notice", loglevel_names, "Least important kind of line that is logged", kw_apply_log),
-    ENUM("log-format", log_format, "auto", kw_log_format_names, "Form of the log: text, json (one object a line), or journald (fields, sent to the journal); auto is journald where systemd takes the log, else text", kw_apply_log),
-    INT("log-rate-limit", log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Most notices, and most warnings, that are logged in a second; the log says how many were left out; 0 is no limit", kw_apply_log),
-    TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "File to log to; empty is standard output; opened anew at SIGHUP", NULL, NULL),
-    TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "File to write the process id to; empty is none", NULL, NULL),
+    ENUM("tls-auth-clients-user", tls_auth_clients_user, "off", certificate_fields, "With 'CN', authenticate a TLS client as the user whose name is the common name of its certificate, without a password. If no such user is enabled, the client is treated as the default user", kw_apply_limits),
+    INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients that use TLS. See 'cluster-port'. 0 disables it", NULL),
+    TEXT("user", KW_CONFIG_TABLE, users, KW_CONFIG_MASKED | KW_CONFIG_UNIQUE, "", "Define an ACL user, as a name followed by ACL SETUSER rules. With 'meta-nodes', these lines apply only until the metadata service has users. See docs/security/users.md", NULL, NULL),
+    TEXT("aclfile", KW_CONFIG_STRING, aclfile, 0, "", "File of ACL users, used at startup and by ACL LOAD and ACL SAVE. Cannot be combined with 'user' lines", NULL, NULL),
+    ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Initial pub/sub permissions of a new user: no channels ('resetchannels') or all channels ('allchannels')", NULL),
+    INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Maximum number of entries in ACL LOG", kw_apply_limits),
+    {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Close a client whose unread replies exceed a limit. As in Redis, the arguments are the client class, the hard limit, the soft limit, and the number of seconds for which the soft limit may be exceeded. 0 disables a limit", NULL, kw_apply_limits},
+    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_share, kw_apply_limits),
+    BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Maximum size of one client's buffered requests, including partly received requests and those queued after a blocking command. A client that exceeds it is closed"),
+    BYTES("proto-max-bulk-len", max_bulk_len, "512mb", 1024 * 1024, LLONG_MAX, "Maximum size of a single command argument"),
+    INT("client-max-inflight", max_inflight, KW_CONFIG_MUTABLE, "1024", 1, 1000000, "requests", "Maximum number of in-flight requests per client. Further requests wait", kw_apply_limits),
+    INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Record requests that take longer than this many microseconds in the slow log. -1 disables the slow log", kw_apply_limits),
+    INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", kw_apply_limits),
+    INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Count scripts and functions that take longer than this many milliseconds as slow in KEYWAY SCRIPTS, and log a rate-limited warning. 0 disables both", kw_apply_limits),
+    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
+    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds to wait after SIGTERM for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", kw_apply_limits),
+    INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
+    TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses for 'metrics-port' to listen on. If unset, the 'bind' addresses are used", NULL, NULL),
+    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve 'metrics-port' over HTTPS, using 'tls-cert-file' and 'tls-auth-clients'", NULL, NULL},
+    ENUM("loglevel", loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
+    ENUM("log-format", log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
+    INT("log-rate-limit", log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Maximum number of notices, and separately of warnings, to log per second. The log reports how many were suppressed. 0 disables the limit", kw_apply_log),
+    TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the log goes to standard output", NULL, NULL),
+    TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
 /* clang-format on */
 const size_t kw_settings_row_count = KW_ARRAY_LEN(kw_settings_rows);

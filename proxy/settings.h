@@ -127,6 +127,7 @@ struct kw_limits {
 
 extern const struct kw_config_row kw_settings_rows[];
 extern const size_t kw_settings_row_count;
+extern const struct kw_config_topic kw_settings_topics[];
 
 /* What a changed setting brings about, in process.c; `process` is its struct kw_process. 0, or a code and why not. */
 int kw_apply_limits(void *process, char *why, size_t why_size);

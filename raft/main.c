@@ -47,7 +47,7 @@ static int print_page(struct kw_config *cfg, const char *what) {
         printf("%s", usage);
         kw_config_help(cfg, stdout);
     } else if (strcmp(what, "--reference") == 0) {
-        kw_config_reference(cfg, stdout);
+        kw_config_reference(cfg, kw_meta_settings_topics, stdout);
     } else {
         return -1;
     }

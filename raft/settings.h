@@ -50,6 +50,7 @@ struct kw_meta_settings {
 
 extern const struct kw_config_row kw_meta_settings_rows[];
 extern const size_t kw_meta_settings_row_count;
+extern const struct kw_config_topic kw_meta_settings_topics[];
 
 /* What follows from a change: server.c does it, `server` is its struct kw_meta_server. 0, or a code and why not. */
 int kw_meta_apply_log(void *server, char *why, size_t why_size);

@@ -132,8 +132,8 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     if (!accepted) return;
     char name[INET6_ADDRSTRLEN + 16];
     kw_address_print((struct sockaddr *)&tls->peer, name, sizeof(name));
-    kw_log_limited(&limit, KW_LOG_WARNING, "connection from %s closed in its handshake: %s. See docs/security/tls.md",
-                   name, tls->why.data);
+    kw_log_limited(&limit, KW_LOG_WARNING, "TLS handshake with %s failed: %s. See docs/security/tls.md.", name,
+                   tls->why.data);
 }
 
 const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
@@ -243,7 +243,7 @@ static void pump(struct kw_stream_tls *tls) {
 static void on_timer(uv_timer_t *timer) {
     struct kw_stream_tls *tls = KW_CONTAINER_OF(timer, struct kw_stream_tls, timer);
     if (!tls->secured && !tls->end) {
-        fail(tls, "no handshake in time");
+        fail(tls, "handshake timed out");
         handshake_failed(tls);
     }
     pump(tls);

@@ -36,8 +36,8 @@ const char *kw_tls_reason(void) {
     ERR_clear_error();
     int reason = ERR_GET_REASON(first);
     if (ERR_SYSTEM_ERROR(first)) return strerror(reason);
-    if (ERR_GET_LIB(first) == ERR_LIB_SSL && reason == SSL_R_WRONG_VERSION_NUMBER) return "the peer does not speak TLS";
-    if (ERR_GET_LIB(first) == ERR_LIB_PEM && reason == PEM_R_NO_START_LINE) return "it is not in PEM format";
+    if (ERR_GET_LIB(first) == ERR_LIB_SSL && reason == SSL_R_WRONG_VERSION_NUMBER) return "the peer is not using TLS";
+    if (ERR_GET_LIB(first) == ERR_LIB_PEM && reason == PEM_R_NO_START_LINE) return "not in PEM format";
     const char *text = ERR_reason_error_string(first);
     return text ? text : "unknown error";
 }
@@ -63,7 +63,7 @@ static bool set_protocols(struct build *build) {
         off &= ~versions[i].off;
     }
     if (word.data || off == SSL_OP_NO_SSL_MASK) {
-        return refuse(build, "tls-protocols", list, "the versions are TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3");
+        return refuse(build, "tls-protocols", list, "valid versions are TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3");
     }
     SSL_CTX_set_options(build->ctx, off);
     return true;
@@ -87,7 +87,7 @@ static bool set_authorities(struct build *build) {
     }
     /* OpenSSL looks into the folder only during handshakes. */
     if (is_set(dir) && (access(dir, X_OK) != 0 || !SSL_CTX_load_verify_dir(build->ctx, dir))) {
-        return refuse(build, "CA folder", dir, "it cannot be opened");
+        return refuse(build, "CA directory", dir, "cannot be opened");
     }
     return true;
 }
@@ -110,19 +110,17 @@ static bool set_identity(struct build *build, const struct kw_tls_identity *iden
     const char *cert = identity->cert_file, *key = identity->key_file;
     struct passphrase passphrase = {.text = identity->key_pass};
     if (!is_set(cert)) return true;
-    if (!is_set(key)) return refuse(build, "certificate", cert, "no private key is given for it");
+    if (!is_set(key)) return refuse(build, "certificate", cert, "no private key is configured");
     SSL_CTX_set_default_passwd_cb(build->ctx, give_passphrase);
     SSL_CTX_set_default_passwd_cb_userdata(build->ctx, &passphrase);
     bool loaded = SSL_CTX_use_PrivateKey_file(build->ctx, key, SSL_FILETYPE_PEM) == 1;
     SSL_CTX_set_default_passwd_cb_userdata(build->ctx, NULL);
     if (!loaded) {
-        return refuse(build, "private key", key,
-                      passphrase.asked ? "its passphrase is wrong or missing" : kw_tls_reason());
+        return refuse(build, "private key", key, passphrase.asked ? "wrong or missing passphrase" : kw_tls_reason());
     }
     if (SSL_CTX_use_certificate_chain_file(build->ctx, cert) != 1)
         return refuse(build, "certificate", cert, kw_tls_reason());
-    return SSL_CTX_check_private_key(build->ctx) ||
-           refuse(build, "private key", key, "it does not match the certificate");
+    return SSL_CTX_check_private_key(build->ctx) || refuse(build, "private key", key, "does not match the certificate");
 }
 
 static bool set_dh_params(struct build *build) {

@@ -44,15 +44,15 @@ static bool dials_any(void) {
 static const char *lack(const struct kw_tls_settings *settings) {
     const struct kw_tls_uses *uses = &tls.uses;
     if (uses->accepts && !(settings->server.cert_file[0] && settings->server.key_file[0])) {
-        return "a TLS port needs tls-cert-file and tls-key-file";
+        return "a TLS port requires 'tls-cert-file' and 'tls-key-file'";
     }
     if (uses->system_authorities || settings->ca_cert_file[0] || settings->ca_cert_dir[0]) return NULL;
     if (uses->dials[KW_TLS_NODES] || uses->dials[KW_TLS_META] || uses->dials[KW_TLS_RAFT]) {
-        return "the certificates of other nodes cannot be checked: set tls-ca-cert-file or tls-ca-cert-dir";
+        return "cannot verify the certificates of other nodes: set 'tls-ca-cert-file' or 'tls-ca-cert-dir'";
     }
     if (settings->auth_clients == KW_TLS_AUTH_NO) return NULL;
-    return "the certificates of clients cannot be checked: set tls-ca-cert-file or tls-ca-cert-dir, or "
-           "tls-auth-clients no";
+    return "cannot verify client certificates: set 'tls-ca-cert-file' or 'tls-ca-cert-dir', or set 'tls-auth-clients "
+           "no'";
 }
 
 static int64_t expiry_of(const SSL_CTX *ctx) {
@@ -124,9 +124,10 @@ int kw_tls_apply(void *unused KW_UNUSED, char *why, size_t why_size) {
 void kw_tls_reload(void) {
     char why[512];
     if (kw_tls_apply(NULL, why, sizeof(why))) {
-        kw_log(KW_LOG_WARNING, "TLS: the old certificates stay in use. %s", why);
+        kw_log(KW_LOG_WARNING,
+               "The previous TLS certificates remain in use. %s. Fix the problem, then send SIGHUP again.", why);
     } else if (tls.settings) {
-        kw_log(KW_LOG_NOTICE, "TLS: certificates were read again");
+        kw_log(KW_LOG_NOTICE, "Reloaded the TLS certificates.");
     }
 }
 

@@ -170,7 +170,7 @@ static void check_deadline(struct kw_control_link *link) {
     struct pending *oldest = link->head;
     if (oldest && kw_clock_ms() >= oldest->deadline_ms) {
         if (oldest->overdue) {
-            link_fail(link, KW_ETIMEOUT, "no reply within %u ms", link->opts.command_timeout_ms);
+            link_fail(link, KW_ETIMEOUT, "no reply within %ums", link->opts.command_timeout_ms);
             return;
         }
         oldest->overdue = true;
@@ -229,14 +229,14 @@ static void read_replies(struct conn *conn) {
             freeReplyObject(reply);
         } else {
             const redisReply *stray = reply;
-            link_fail(conn->link, KW_EPROTOCOL, "unasked reply: %.80s", stray->str ? stray->str : "not a text");
+            link_fail(conn->link, KW_EPROTOCOL, "unexpected reply: %.80s", stray->str ? stray->str : "not a string");
             freeReplyObject(reply);
             return;
         }
     }
     if (conn->link) {
         if (conn->unparsed > conn->link->opts.reply_max) {
-            link_fail(conn->link, KW_ELIMIT, "reply above %zu bytes", conn->link->opts.reply_max);
+            link_fail(conn->link, KW_ELIMIT, "reply larger than %zu bytes", conn->link->opts.reply_max);
         } else {
             arm_deadline(conn->link);
         }
@@ -300,8 +300,8 @@ static void on_ping(void *ctx, const redisReply *reply) {
     }
     if (link->refusal[0] && !link->opts.any_reply) {
         kw_log_limited(&limit, KW_LOG_WARNING,
-                       "node %s:%u: refuses the password of Keyway, but serves without one: %s. Give the node the "
-                       "password, or empty cluster-password",
+                       "Node %s:%u rejected Keyway's credentials but allows access without a password (%s). Set the "
+                       "password on the node, or unset 'cluster-password'.",
                        link->host, link->opts.port, link->refusal);
     }
     link->memory.served = kw_stream_peer(&link->conn->stream);
@@ -384,9 +384,9 @@ static void on_timer(uv_timer_t *timer) {
     struct kw_control_link *link = timer->data;
     switch (link->state) {
     case WAITING: begin_attempt(link); break;
-    case DIALLING: link_fail(link, KW_ETIMEOUT, "no connection within %u ms", link->opts.connect_timeout_ms); break;
+    case DIALLING: link_fail(link, KW_ETIMEOUT, "no connection within %ums", link->opts.connect_timeout_ms); break;
     case GREETING:
-        link_fail(link, KW_ETIMEOUT, "connected, but no answer to %s",
+        link_fail(link, KW_ETIMEOUT, "connected, but no response to %s",
                   kw_stream_in_handshake(&link->conn->stream) ? "the TLS handshake" : "PING");
         break;
     case UP: check_deadline(link); break;

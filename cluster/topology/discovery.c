@@ -64,7 +64,7 @@ static void add_peer(struct kw_discovery *d, const char *host, unsigned port, bo
 
 static void remove_peer(struct kw_discovery *d, unsigned index) {
     struct kw_disc_peer *peer = d->peers[index];
-    kw_log(KW_LOG_VERBOSE, "control link to %s:%u is given up", peer->host, peer->port);
+    kw_log(KW_LOG_VERBOSE, "Closed the control connection to %s:%u.", peer->host, peer->port);
     d->peers[index] = d->peers[--d->peer_count];
     kw_disc_peer_close(peer);
 }
@@ -259,10 +259,9 @@ static void mark_fenced(struct kw_discovery *d, struct kw_topology *topo) {
     }
     if (!cut_off) return;
     static struct kw_log_limit limit;
-    kw_log_limited(
-        &limit, KW_LOG_WARNING,
-        "neither the metadata service nor a majority of the primaries answers: this proxy may be cut off, and "
-        "holds requests until one of them does");
+    kw_log_limited(&limit, KW_LOG_WARNING,
+                   "Cannot reach the metadata service or a majority of the primaries. Requests wait until one of them "
+                   "responds. Check this proxy's network connectivity.");
 }
 
 /* Makes a new topology from what is known now; NULL when nothing is. The caller gets the reference. */
@@ -409,7 +408,7 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     struct kw_seed *seeds = NULL;
     int count = opts->seeds ? kw_seeds_parse(&seeds, opts->seeds, why, sizeof(why)) : 0;
     if (count < 0) {
-        kw_log(KW_LOG_WARNING, "seed nodes: %s", why);
+        kw_log(KW_LOG_WARNING, "Invalid seed nodes: %s", why);
         return count;
     }
     struct kw_discovery *d = kw_calloc(1, sizeof(*d));

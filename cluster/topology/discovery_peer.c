@@ -21,21 +21,22 @@
 static const struct {
     const char *word, *help;
 } helps[] = {
-    {KW_TROUBLE("WRONGPASS"), "Correct cluster-username and cluster-password"},
-    {KW_TROUBLE("invalid password"), "Correct cluster-username and cluster-password"},
-    {KW_TROUBLE("NOAUTH"), "It wants a password: set cluster-password"},
-    {KW_TROUBLE("NOPERM"), "Its user for Keyway has too few rights: see ACL LOG there, and cluster-username"},
-    {KW_TROUBLE("DENIED"), "It is in protected mode: give it a password or a `bind` of its own"},
-    {KW_TROUBLE("max number of clients"), "Raise its maxclients, or see who has the connections: CLIENT LIST there"},
-    {KW_TROUBLE("name not resolved"), "Mend the DNS or /etc/hosts of this machine, or name the node by its address"},
-    {KW_TROUBLE("connection refused"), "Nothing listens there: start the node, or take it out of cluster-nodes"},
-    {KW_TROUBLE("no connection within"), "Its machine is off or cut off: see that, and the firewalls between"},
-    {KW_TROUBLE("unreachable"), "Its machine is off or cut off: see that, and the firewalls between"},
-    {KW_TROUBLE("no reply within"), "It hangs: see its machine (processor, memory, disk) and SLOWLOG there"},
-    {KW_TROUBLE("no answer to PING"), "It hangs: see its machine (processor, memory, disk) and SLOWLOG there"},
+    {KW_TROUBLE("WRONGPASS"), "Correct 'cluster-username' and 'cluster-password'."},
+    {KW_TROUBLE("invalid password"), "Correct 'cluster-username' and 'cluster-password'."},
+    {KW_TROUBLE("NOAUTH"), "The node requires a password. Set 'cluster-password'."},
+    {KW_TROUBLE("NOPERM"), "Grant 'cluster-username' the missing permissions. ACL LOG on the node lists them."},
+    {KW_TROUBLE("DENIED"), "The node is in protected mode. Set a password on the node and in 'cluster-password'."},
+    {KW_TROUBLE("max number of clients"),
+     "Raise 'maxclients' on the node, or run CLIENT LIST there to see what uses its connections."},
+    {KW_TROUBLE("name not resolved"), "Check DNS and /etc/hosts on this host, or use the node's IP address."},
+    {KW_TROUBLE("connection refused"), "Start the node, or remove it from 'cluster-nodes' if it no longer exists."},
+    {KW_TROUBLE("no connection within"), "Check that its host is running and that no firewall blocks the connection."},
+    {KW_TROUBLE("unreachable"), "Check that its host is running and that no firewall blocks the connection."},
+    {KW_TROUBLE("no reply within"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
+    {KW_TROUBLE("no response to PING"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
     {KW_TROUBLE("too many open files"),
-     "Keyway has no file descriptor left: raise its limit (ulimit -n, LimitNOFILE=)"},
-    {"", "See the log of the node"},
+     "This process is out of file descriptors. Raise its limit (`ulimit -n`, or LimitNOFILE= with systemd)."},
+    {"", "Check the node's log."},
 };
 
 /* Logs a problem when it begins, again when the reason changes, and now and then while it lasts. */
@@ -44,7 +45,9 @@ static void complain(struct kw_disc_peer *peer, const char *what, const char *wh
     size_t row = 0;
     while (!strcasestr(why, helps[row].word)) row++;
     snprintf(subject, sizeof(subject), "node %s:%u", peer->host, peer->port);
-    kw_trouble_lasts(subject, 0, "%s: %s. %s", what, why, helps[row].help);
+    size_t len = strlen(why);
+    if (len > 0 && why[len - 1] == '.') len--; /* Redis ends some errors with a period. */
+    kw_trouble_lasts(subject, 0, "%s: %.*s. %s", what, (int)len, why, helps[row].help);
     peer->complained = true;
 }
 
@@ -54,7 +57,7 @@ static void recovered(struct kw_disc_peer *peer) {
     peer->complained = false;
     snprintf(subject, sizeof(subject), "node %s:%u", peer->host, peer->port);
     uint64_t lasted_ms = kw_trouble_end(subject);
-    kw_log(KW_LOG_NOTICE, "%s: answers again, after %.1f s", subject, (double)lasted_ms / 1000);
+    kw_log(KW_LOG_NOTICE, "%s: Responding again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
 /*
@@ -72,9 +75,10 @@ static bool set_standalone(struct kw_disc_peer *peer, bool standalone) {
     bool changed = peer->standalone != standalone;
     peer->standalone = standalone;
     if (changed && standalone) {
-        kw_log(KW_LOG_WARNING, "node %s:%u has no cluster mode (cluster-enabled no): it is %s", peer->host, peer->port,
+        kw_log(KW_LOG_WARNING, "Node %s:%u is not in cluster mode (cluster-enabled no). It is %s.", peer->host,
+               peer->port,
                peer->d->seed_count == 1 ? "used as a single shard"
-                                        : "left out, for cluster-nodes names others as well");
+                                        : "ignored, because 'cluster-nodes' also lists other nodes");
     }
     return changed;
 }
@@ -89,7 +93,7 @@ static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
         }
         /* A long script runs there: the node is alive, and says more when that is over. */
         if (strncmp(reply->str, "BUSY ", 5) == 0) return false;
-        complain(peer, "refuses CLUSTER NODES", reply->str);
+        complain(peer, "CLUSTER NODES failed", reply->str);
         return set_view(peer, NULL);
     }
     struct kw_topo_view *view = NULL;
@@ -98,7 +102,7 @@ static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
         rc = kw_topo_view_parse(&view, reply->str, (size_t)reply->len, kw_control_link_address(peer->link));
     }
     if (rc != 0) {
-        complain(peer, "says of the cluster what cannot be read", kw_error_text(rc));
+        complain(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
         return set_view(peer, NULL);
     }
     recovered(peer);
@@ -142,9 +146,8 @@ static bool info_field(const redisReply *info, const char *name, char *value, si
 
 /* Ignores a peer that is not a Redis node, and logs what it is. */
 static void leave_out(struct kw_disc_peer *peer, const char *what) {
-    kw_log(KW_LOG_WARNING, "%s%s:%u is %s, not a Redis node: it is left out%s",
-           peer->seed ? "cluster-nodes: " : "node ", peer->host, peer->port, what,
-           peer->seed ? "; name nodes of the Redis Cluster there" : "");
+    kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis node.%s", peer->seed ? "seed node " : "node ",
+           peer->host, peer->port, what, peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
     peer->stranger = peer->decided = true;
     kw_disc_peer_done(peer, true);
     kw_disc_peer_refused(peer);
@@ -158,7 +161,7 @@ static void on_info(void *ctx, const redisReply *reply) {
         return;
     }
     if (strstr(reply->str, "\nkeyway_role:meta")) {
-        leave_out(peer, "a metadata node (directive meta-nodes)");
+        leave_out(peer, "a metadata node (use 'meta-nodes' for those)");
         return;
     }
     if (info_field(reply, "\nvalkey_version:", peer->server_version, sizeof(peer->server_version))) {
@@ -187,15 +190,16 @@ static void on_commands(void *ctx, const redisReply *reply) {
     if (!reply || peer->stranger) return;
     if (reply->type == REDIS_REPLY_ERROR) {
         kw_log(KW_LOG_WARNING,
-               "node %s:%u: refuses COMMAND: %s. Commands of its modules are not known then; let the user of "
-               "cluster-username run it",
+               "COMMAND failed on node %s:%u (%s). The proxy cannot discover that node's module commands. Allow "
+               "'cluster-username' to run COMMAND.",
                peer->host, peer->port, reply->str);
         return;
     }
     int rc = peer->d->opts.learn(peer->d->opts.ctx, reply);
     if (rc < 0) {
         kw_log(KW_LOG_WARNING,
-               "node %s:%u: its answer to COMMAND cannot be read: %s. Commands of its modules are not known then",
+               "Cannot parse the reply to COMMAND from node %s:%u (%s). The proxy cannot discover that node's module "
+               "commands.",
                peer->host, peer->port, kw_error_text(rc));
     }
 }
@@ -235,7 +239,7 @@ static void on_up(void *ctx) {
     static const char *metadata[] = {"INFO", "metadata"};
     struct kw_disc_peer *peer = ctx;
 
-    kw_log(KW_LOG_VERBOSE, "control link to %s:%u is up", peer->host, peer->port);
+    kw_log(KW_LOG_VERBOSE, "Opened a control connection to %s:%u.", peer->host, peer->port);
     peer->identified = peer->stranger = false;
     /* This fails only when the link is about to be lost. */
     (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
@@ -244,7 +248,7 @@ static void on_up(void *ctx) {
 static void on_down(void *ctx, int err, const char *why, bool was_up) {
     struct kw_disc_peer *peer = ctx;
     (void)err;
-    complain(peer, was_up ? "has ended the connection of Keyway" : "cannot be asked", why);
+    complain(peer, was_up ? "Connection lost" : "Cannot connect", why);
     peer->decided = true;
     bool changed = set_view(peer, NULL);
     kw_disc_peer_done(peer, changed || was_up);

@@ -100,10 +100,12 @@ static void close_peers(struct kw_proxy_watch *watch) {
 static void say(const struct kw_proxy_watch *watch, const struct peer *peer) {
     if (watch->blind) return;
     if (peer->absent) {
-        kw_log(KW_LOG_WARNING, "announced proxy %s:%u does not answer (%s): cluster clients are not sent there",
+        kw_log(KW_LOG_WARNING,
+               "Announced proxy %s:%u is unreachable (%s). Cluster clients are not directed to it. Start it, or remove "
+               "it from 'cluster-announce-proxies'.",
                peer->host, peer->port, peer->why);
     } else {
-        kw_log(KW_LOG_NOTICE, "announced proxy %s:%u answers again", peer->host, peer->port);
+        kw_log(KW_LOG_NOTICE, "Announced proxy %s:%u is reachable again.", peer->host, peer->port);
     }
 }
 

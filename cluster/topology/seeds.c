@@ -63,7 +63,8 @@ int kw_seeds_parse(struct kw_seed **out, const char *text, char *why, size_t why
         size_t len = strcspn(at, separators);
         struct kw_seed seed;
         if (!parse_one(at, len, &seed)) {
-            snprintf(why, why_len, "'%.*s' is not host:port (IPv6 as [address]:port)", len > 80 ? 80 : (int)len, at);
+            snprintf(why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)", len > 80 ? 80 : (int)len,
+                     at);
             goto err_after_list;
         }
         at += len;

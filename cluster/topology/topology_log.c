@@ -41,22 +41,25 @@ static unsigned collect_moves(const struct kw_topology *old, const struct kw_top
     return count;
 }
 
+static const char *plural(unsigned count) {
+    return count == 1 ? "" : "s";
+}
+
 static void log_move(const struct kw_topology *old, const struct kw_topology *fresh, const struct move *move) {
     if (move->from < 0) {
-        kw_log(KW_LOG_NOTICE, "%u slots without an owner are now served by %s", move->slots,
-               fresh->nodes[move->to].addr);
+        kw_log(KW_LOG_NOTICE, "Node %s now serves %u previously unassigned slot%s.", fresh->nodes[move->to].addr,
+               move->slots, plural(move->slots));
     } else if (move->to < 0) {
         kw_log(KW_LOG_WARNING,
-               "%u slots of %s have no owner now. Commands for them wait, then fail: start the node, or let a replica "
-               "take "
-               "over",
-               move->slots, old->nodes[move->from].addr);
+               "No node serves %u slot%s previously served by %s. Affected commands wait, then fail. Start that node, "
+               "or promote one of its replicas.",
+               move->slots, plural(move->slots), old->nodes[move->from].addr);
     } else if (move->slots == old->nodes[move->from].slot_count && old->nodes[move->from].slot_count > 0) {
-        kw_log(KW_LOG_NOTICE, "slots of %s are now served by %s (%u slots)", old->nodes[move->from].addr,
-               fresh->nodes[move->to].addr, move->slots);
+        kw_log(KW_LOG_NOTICE, "All slots of %s are now served by %s (%u slot%s).", old->nodes[move->from].addr,
+               fresh->nodes[move->to].addr, move->slots, plural(move->slots));
     } else {
-        kw_log(KW_LOG_NOTICE, "%u slots moved from %s to %s", move->slots, old->nodes[move->from].addr,
-               fresh->nodes[move->to].addr);
+        kw_log(KW_LOG_NOTICE, "%u slot%s migrated from %s to %s.", move->slots, plural(move->slots),
+               old->nodes[move->from].addr, fresh->nodes[move->to].addr);
     }
 }
 
@@ -64,7 +67,7 @@ static void log_moves(const struct kw_topology *old, const struct kw_topology *f
     struct move moves[MAX_LINES];
     unsigned count = collect_moves(old, fresh, moves, MAX_LINES);
     for (unsigned i = 0; i < count && i < MAX_LINES; i++) log_move(old, fresh, &moves[i]);
-    if (count > MAX_LINES) kw_log(KW_LOG_NOTICE, "... and further slot moves");
+    if (count > MAX_LINES) kw_log(KW_LOG_NOTICE, "More slots changed owner than are listed above.");
 }
 
 static void log_nodes(const struct kw_topology *old, const struct kw_topology *fresh) {
@@ -75,22 +78,23 @@ static void log_nodes(const struct kw_topology *old, const struct kw_topology *f
         const struct kw_topo_node *was = was_index >= 0 ? &old->nodes[was_index] : NULL;
         lines++;
         if (!was) {
-            kw_log(KW_LOG_NOTICE, "node %s (%.8s) joined", now->addr, now->id);
+            kw_log(KW_LOG_NOTICE, "Node %s (%.8s) joined the cluster.", now->addr, now->id);
         } else if (strcmp(was->addr, now->addr) != 0) {
-            kw_log(KW_LOG_NOTICE, "node %.8s moved from %s to %s", now->id, was->addr, now->addr);
+            kw_log(KW_LOG_NOTICE, "Node %.8s changed its address from %s to %s.", now->id, was->addr, now->addr);
         } else if (was->failed != now->failed) {
-            kw_log(now->failed ? KW_LOG_WARNING : KW_LOG_NOTICE, "node %s is %s", now->addr,
-                   now->failed ? "down, by the word of the cluster. See its machine and its log" : "no longer down");
+            kw_log(now->failed ? KW_LOG_WARNING : KW_LOG_NOTICE, "Node %s is %s.", now->addr,
+                   now->failed ? "marked as failed by the cluster. Check its host and its log"
+                               : "no longer marked as failed");
         } else if (was->reachable != now->reachable) {
-            kw_log(now->reachable ? KW_LOG_NOTICE : KW_LOG_WARNING, "node %s is %s", now->addr,
-                   now->reachable ? "reachable" : "not reachable. A line about it before this one tells why");
+            kw_log(now->reachable ? KW_LOG_NOTICE : KW_LOG_WARNING, "Node %s is %s.", now->addr,
+                   now->reachable ? "reachable" : "unreachable. Check its host and the network");
         } else {
             lines--;
         }
     }
     for (unsigned i = 0; i < old->node_count && lines < MAX_LINES; i++) {
         if (kw_topology_find_id(fresh, old->nodes[i].id) >= 0) continue;
-        kw_log(KW_LOG_NOTICE, "node %s (%.8s) left", old->nodes[i].addr, old->nodes[i].id);
+        kw_log(KW_LOG_NOTICE, "Node %s (%.8s) left the cluster.", old->nodes[i].addr, old->nodes[i].id);
         lines++;
     }
 }
@@ -102,9 +106,10 @@ static bool sums_equal(const struct kw_topology *a, const struct kw_topology *b)
 
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh) {
     bool told = old && sums_equal(old, fresh);
-    kw_log(told ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "topology %llu: %u shards, %u nodes, %u slots%s",
-           (unsigned long long)fresh->version, fresh->primary_count, fresh->node_count, fresh->owned_slots,
-           fresh->standalone ? " (a single Redis without cluster mode)" : "");
+    kw_log(told ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s%s.",
+           (unsigned long long)fresh->version, fresh->primary_count, plural(fresh->primary_count), fresh->node_count,
+           plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots),
+           fresh->standalone ? " (standalone Redis, cluster mode disabled)" : "");
     if (!old) return;
     log_moves(old, fresh);
     log_nodes(old, fresh);

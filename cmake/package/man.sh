@@ -19,14 +19,17 @@ header() {
     printf '.ad l\n.nh\n.SH NAME\n%s \\- %s\n' "$name" "$2"
 }
 
-# The help of a service has usage lines, an empty line, and then the options, each followed by an indented description.
+# The help of a service has free-form text with headings such as "Usage:", and then the options, each followed by an
+# indented description.
 service_help() {
     help=$("$program" --help)
     printf '%s\n' "$help" | escape | awk '
-        BEGIN { print ".SH SYNOPSIS" }
-        /^$/ { print (options++ ? ".PP" : ".SH OPTIONS"); next }
+        BEGIN { print ".SH DESCRIPTION" }
+        /^Options:$/ { next }
+        /^[A-Z][a-z]*:$/ { sub(/:/, ""); print ".SH " toupper($0); next }
+        /^$/ { print ".PP"; next }
+        /^  \\-/ { if (!options++) print ".SH OPTIONS"; print ".TP"; print "\\fB" substr($0, 3) "\\fR"; next }
         !options { print; print ".br"; next }
-        /^  \\-/ { print ".TP"; print "\\fB" substr($0, 3) "\\fR"; next }
         { sub(/^ +/, "\\\\\\&"); print }'
 }
 

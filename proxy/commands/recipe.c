@@ -96,8 +96,8 @@ void kw_recipe_note(struct kw_session *session, const char *reply, size_t len) {
     static const char mark[] = " on the lock prefix ";
     static struct kw_log_limit limit;
     if (reply[0] != '-' || !memmem(reply, len, mark, sizeof(mark) - 1)) return;
-    kw_log_limited(&limit, KW_LOG_WARNING, "locks: %s was refused: %.*s", kw_session_who(session), (int)(len - 3),
-                   reply + 1);
+    kw_log_limited(&limit, KW_LOG_WARNING, "Rejected a command on a 'lock-prefix' key from %s: %.*s",
+                   kw_session_who(session), (int)(len - 3), reply + 1);
 }
 
 static void refuse(struct kw_command_call *call, const char *why) {

@@ -142,11 +142,10 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
     if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) {
         if (is_http(&argv[0])) {
             static struct kw_log_limit limit;
-            kw_log_limited(
-                &limit, KW_LOG_WARNING,
-                "%s closed: it speaks HTTP. A browser or a health check has the wrong port, or somebody uses a "
-                "browser to reach it (cross protocol attack)",
-                kw_session_who(session));
+            kw_log_limited(&limit, KW_LOG_WARNING,
+                           "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
+                           "checks and browsers use. This could also be a cross-protocol attack.",
+                           kw_session_who(session));
             kw_session_close(session);
             return NULL;
         }

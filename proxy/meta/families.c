@@ -128,12 +128,11 @@ static void open_once(struct kw_families_follow *follow) {
 
 void kw_families_unreachable(struct kw_families_follow *follow) {
     if (follow->entered && follow->told.phase != KW_FAMILIES_WATCHED)
-        kw_log(KW_LOG_WARNING,
-               "families: commands about keys of database 0 wait, because the metadata service was lost "
-               "in the middle of a change. They go on when one of its nodes answers: start them");
+        kw_log(KW_LOG_WARNING, "Lost the metadata service during a key family change. Commands on keys in database 0 "
+                               "wait until it responds. Start the metadata nodes.");
     if (follow->open) return;
-    kw_log(KW_LOG_WARNING, "families: no metadata node says which the whole has; those of the configuration are used "
-                           "until one does");
+    kw_log(KW_LOG_WARNING, "Cannot get the key families from the metadata service. Using the 'family' lines of the "
+                           "configuration until a metadata node responds.");
     open_once(follow);
 }
 
@@ -150,8 +149,8 @@ static void on_leave(uv_timer_t *timer KW_UNUSED) {
 static void leave(struct kw_families_follow *follow, const char *why) {
     const char *argv[] = {"KEYWAY", "PROXY", "REMOVE", follow->id};
     kw_log(KW_LOG_WARNING,
-           "families: this proxy ends, because its configuration has others than the whole (%s). Take its `family` "
-           "lines out: it then has those of the whole, which KEYWAY FAMILY SET and DEL change",
+           "Exiting: the configured key families differ from the cluster's (%s). Remove the 'family' lines to use the "
+           "cluster's families, and change those with KEYWAY FAMILY SET and KEYWAY FAMILY DEL.",
            why);
     follow->leaving = true;
     uv_timer_start(&follow->repeat, on_leave, LEAVE_MS, 0);
@@ -186,7 +185,7 @@ static bool judge(struct kw_families_follow *follow) {
         struct kw_str difference = {0};
         struct kw_families *whole = kw_families_new(follow->told.lines, why, sizeof(why));
         if (whole) kw_families_put_difference(kw_space_families(), whole, &difference);
-        leave(follow, difference.data ? difference.data : "those of the whole cannot be read here");
+        leave(follow, difference.data ? difference.data : "this proxy cannot read the cluster's families");
         kw_str_deinit(&difference);
         kw_families_free(whole);
         return false;

@@ -21,7 +21,7 @@ enum {
     HOLD_MS = 3 * 1000,  /* all clients wait meanwhile */
 };
 
-const char kw_family_change_met_another[] = "another change of families is made at this moment: try again";
+const char kw_family_change_met_another[] = "Another key family change is in progress. Try again.";
 
 static void ask(struct kw_families_follow *follow);
 
@@ -90,7 +90,7 @@ static void on_outcome(void *ctx, int err, const char *reply, size_t len) {
     struct kw_families_follow *follow = ctx;
     struct kw_families_state state = {0};
     if (err || !kw_families_read_state(&state, reply, len)) {
-        fail_text(follow, "the metadata service did not answer in time: the change may have been made or not");
+        fail_text(follow, "The metadata service timed out. The change may or may not have been applied.");
     } else if (strcmp(state.lines, follow->change.next) != 0) {
         fail_text(follow, kw_family_change_met_another);
     } else if (strcmp(follow->in_force, state.lines) == 0 && !follow->busy) {
@@ -107,7 +107,7 @@ static void on_committed(void *ctx, int err, const char *reply, size_t len) {
     const char *argv[] = {"KEYWAY", "FAMILY", "STATE", follow->id};
     (void)err, (void)reply, (void)len;
     if (follow->closing || !kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_outcome))
-        fail_text(follow, "the metadata service cannot be reached any more: the change may have been made or not");
+        fail_text(follow, "Lost the connection to the metadata service. The change may or may not have been applied.");
 }
 
 static void commit(struct kw_families_follow *follow) {
@@ -132,7 +132,7 @@ static void commit(struct kw_families_follow *follow) {
     snprintf(phase, sizeof(phase), "%" PRIu64, change->version);
     change->step = KW_CHANGE_COMMITS;
     if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_committed))
-        fail_text(follow, "the metadata service cannot be reached");
+        fail_text(follow, "The metadata service is unreachable.");
 }
 
 /* ---- The phases. */
@@ -160,10 +160,9 @@ static void wait_for(struct kw_families_follow *follow, const char *reply, size_
     const char *end = reply + len, *at = memchr(reply, '\n', len);
     at = at ? memchr(at + 1, '\n', (size_t)(end - at - 1)) : NULL;
     const char *stop = at ? memchr(at + 1, '\r', (size_t)(end - at - 1)) : NULL;
-    char why[400];
+    char why[sizeof(change->why)];
     snprintf(why, sizeof(why),
-             "nothing was changed: a proxy does not go along, because it does not answer, or has long requests under "
-             "way: %.*s",
+             "No changes were made, because a proxy is unresponsive or has long-running requests: %.*s",
              stop ? (int)(stop - at - 1) : 0, stop ? at + 1 : "");
     fail_text(follow, why);
 }
@@ -176,7 +175,7 @@ static void lose(struct kw_families_follow *follow, const char *text, size_t len
     if (follow->change.refused)
         fail(follow, text + prefix, len - prefix);
     else
-        fail_text(follow, "nothing was changed: the metadata service has taken the change back");
+        fail_text(follow, "The metadata service canceled the change. No changes were made.");
 }
 
 static void on_asked(void *ctx, int err, const char *reply, size_t len) {
@@ -238,7 +237,7 @@ static void write_phase(struct kw_families_follow *follow, enum kw_family_phase 
     change->step = KW_CHANGE_WRITES;
     change->began_ms = kw_clock_ms();
     if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_written))
-        fail_text(follow, "no metadata node answers: nothing was changed");
+        fail_text(follow, "The metadata service is unreachable. No changes were made.");
     kw_str_deinit(&text);
 }
 
@@ -250,7 +249,7 @@ void kw_family_change_watch(struct kw_families_follow *follow, const char *from,
         return;
     }
     if (!follow->judged) {
-        done(ctx, "no metadata node answers: nothing was changed");
+        done(ctx, "The metadata service is unreachable. No changes were made.");
         return;
     }
     if (strcmp(from, follow->told.lines) != 0) {

@@ -74,8 +74,9 @@ static void believe(struct kw_follow *follow) {
 static void on_map(void *ctx, struct kw_map *map) {
     struct kw_follow *follow = ctx;
     bool news = !follow->map || follow->map->version != map->version;
-    kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "metadata: map %llu: %u nodes%s", (unsigned long long)map->version,
-           map->node_count, map->node_count == 0 ? " (no cluster is attached)" : "");
+    kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE,
+           "Received slot map version %llu from the metadata service: %u node%s%s.", (unsigned long long)map->version,
+           map->node_count, map->node_count == 1 ? "" : "s", map->node_count == 0 ? " (no cluster is attached)" : "");
     kw_map_unref(follow->map);
     follow->map = kw_map_ref(map);
     believe(follow);
@@ -90,7 +91,7 @@ static void on_fence_told(void *ctx, int err, const char *reply, size_t len) {
     (void)reply;
     (void)len;
     /* Without the answer the leader waits a few seconds and goes on. */
-    if (err) kw_log(KW_LOG_VERBOSE, "metadata: the leader could not be told of a fence: %s", kw_error_text(err));
+    if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
 }
 
 /* No worker sends to the node what may not go there any more. */
@@ -181,7 +182,7 @@ static const struct said {
 static void on_said(void *ctx, int err, const char *reply, size_t len) {
     const struct said *one = ctx;
     if (!err && (reply[0] != '-' || kw_meta_is_error(reply, len, "CONFLICT"))) return;
-    kw_log(KW_LOG_WARNING, "metadata: the service has not taken the %s of this proxy yet: %.*s", one->name,
+    kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s", one->name,
            err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
 }
 
@@ -203,7 +204,10 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     if (!err) err = kw_live_take(follow->live, reply, len, &report);
     if (err) {
         /* They are requested again after the next connect or the next change. */
-        kw_log(KW_LOG_WARNING, "metadata: the settings of the whole were not read: %s", kw_error_text(err));
+        kw_log(KW_LOG_WARNING,
+               "Cannot read the cluster-wide settings from the metadata service: %s. This proxy keeps its current "
+               "settings.",
+               kw_error_text(err));
     } else {
         kw_meta_client_report(follow->client, report.data);
         for (size_t i = 0; i < KW_ARRAY_LEN(said); i++) say(follow, &said[i]);
@@ -238,15 +242,15 @@ void kw_follow_settings(struct kw_follow *follow) {
 static void watch_leader(const struct kw_meta_client_facts *facts) {
     if (!facts->up) return; /* on_link() has logged it */
     if (facts->leader_id == 0) {
-        kw_trouble_lasts(
-            service, LEADERLESS_MS,
-            "has no leader, so it takes no changes and does no failover; clients are served as before. Start "
-            "its nodes until more than half of them run and reach each other: `keyway-cli status`");
+        kw_trouble_lasts(service, LEADERLESS_MS,
+                         "No leader is elected. Failover, locks and cluster-wide changes are unavailable, but other "
+                         "commands still work. Make sure that a majority of the metadata nodes are running and can "
+                         "reach each other. Run `keyway-cli status` for details.");
         return;
     }
     uint64_t lasted_ms = kw_trouble_end(service);
     if (lasted_ms) {
-        kw_log(KW_LOG_NOTICE, "%s: has a leader again, %s, after %.1f s", service, facts->leader,
+        kw_log(KW_LOG_NOTICE, "%s: Leader %s is available after %.1fs without a leader.", service, facts->leader,
                (double)lasted_ms / 1000);
     }
 }
@@ -268,8 +272,8 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         /*
          * The client goes to another node while there is no leader, and then to the leader. This is not worth a notice.
          */
-        kw_log(follow->down || !follow->followed ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "metadata: follows %s%s",
-               facts->node, follow->down ? "; the service is back" : "");
+        kw_log(follow->down || !follow->followed ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "%s to metadata node %s.",
+               follow->down ? "Reconnected" : "Connected", facts->node);
         follow->followed = true;
         on_users(follow);
         kw_families_told(follow->families);
@@ -279,9 +283,9 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
     }
     follow->down = true;
     kw_log(KW_LOG_WARNING,
-           "metadata: no node of the service can be followed (%s: %s); goes on with what the Redis nodes say. %s",
+           "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
            facts->node, facts->why,
-           facts->refused ? "Correct meta-secret" : "Start the metadata nodes, or correct meta-nodes");
+           facts->refused ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
     kw_families_unreachable(follow->families);
     /* A fence stays: the leader may rely on it, and go on. */
     if (follow->believed) kw_discovery_hint(follow->discovery, NULL);

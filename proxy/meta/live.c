@@ -79,11 +79,10 @@ static void judge_prefix(struct kw_live *live, const char *value) {
     char *own = value_now(live, KW_RECIPE_PREFIX_SETTING);
     live->prefix_seen = true;
     if (own && strcmp(own, value) != 0) {
-        kw_log(
-            KW_LOG_WARNING,
-            "locks: this proxy ends, because its lock-prefix is '%s' and that of the whole is '%s'. Write the latter "
-            "into its configuration, or see docs/develop/locks.md for how to change it",
-            own, value);
+        kw_log(KW_LOG_WARNING,
+               "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
+               "or see docs/develop/locks.md to change it on all proxies.",
+               own, value);
         _exit(1);
     }
     kw_free(own);
@@ -103,8 +102,8 @@ static void judge(struct kw_live *live, const redisReply *items, const char *nam
     char *own = value_now(live, name);
     if (own && !is_same(own, value)) {
         kw_log(KW_LOG_WARNING,
-               "databases: this proxy ends, because its configuration says `%s %s`, and that of the whole is %s. "
-               "Correct it, or see docs/develop/databases.md for how to change it everywhere",
+               "Exiting: database setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
+               "value, or see docs/develop/databases.md to change it on all proxies.",
                name, own[0] ? own : "\"\"", value[0] ? value : "\"\"");
         _exit(1);
     }
@@ -154,11 +153,11 @@ static int take(struct kw_live *live, const char *name, const char *value, unsig
     char *before = one ? NULL : value_now(live, name);
     int rc = kw_config_set(live->cfg, name, value, err);
     if (rc) {
-        kw_log(KW_LOG_WARNING, "metadata: the setting '%s' of the whole is not applied here: %s", name, err->text);
+        kw_log(KW_LOG_WARNING, "Cannot apply cluster-wide setting '%s' on this proxy: %s", name, err->text);
         kw_free(before);
         return rc;
     }
-    kw_log(KW_LOG_NOTICE, "metadata: %s is '%s' now, a setting of the whole", name, value);
+    kw_log(KW_LOG_NOTICE, "Applied cluster-wide setting '%s' with value '%s'.", name, value);
     if (!one) {
         one = kw_calloc(1, sizeof(*one));
         one->name = kw_strdup(name);
@@ -180,8 +179,8 @@ static void give_back_removed(struct kw_live *live) {
             continue;
         }
         int rc = kw_config_set(live->cfg, one->name, one->before, &err);
-        kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "metadata: %s is no setting of the whole any more%s%s", one->name,
-               rc ? ", and could not be given its own value: " : "; it has its own value again", rc ? err.text : "");
+        kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", one->name,
+               rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
         drop(at);
     }
 }

@@ -13,8 +13,8 @@
 #include "raft/client/meta_frame.h"
 
 static const char key[] = "of-all-proxies";
-static const char no_leader[] = "NOQUORUM The metadata service, which keeps the users, has no leader within reach: "
-                                "nothing was changed, try again";
+static const char no_leader[] =
+    "NOQUORUM Cannot change users because no metadata leader is reachable. No changes were made. Try again.";
 
 static void ask(struct kw_users_record *record, struct kw_follow *follow, const char *const *argv, size_t argc,
                 kw_meta_client_reply_fn *fn) {
@@ -56,10 +56,11 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     if (err == KW_EUNREACHABLE) {
         record->written(record, err, no_leader);
     } else if (err == KW_ELIMIT) {
-        record->written(record, err, "ERR the rules of all users together may have 1 MB: nothing was changed");
+        record->written(record, err,
+                        "ERR The ACL rules of all users would exceed the 1 MB limit. No changes were made.");
     } else if (err) {
         record->written(record, err,
-                        "INDOUBT The metadata service did not answer in time: the change may have been made or not");
+                        "INDOUBT The metadata service timed out. The change may or may not have been applied.");
     } else if (reply[0] == ':') {
         record->version = kw_digits(reply + 1, reply + len);
         record->written(record, 0, NULL);

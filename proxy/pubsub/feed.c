@@ -241,7 +241,7 @@ static void on_refused(struct kw_link *link, const char *text, size_t len) {
     struct op *op = pop(feed);
     static struct kw_log_limit limit;
     if (!kw_node_busy_means(text, len)) {
-        kw_log_limited(&limit, KW_LOG_NOTICE, "node %s refused a subscription: %.*s", feed->node->addr,
+        kw_log_limited(&limit, KW_LOG_NOTICE, "Node %s rejected a subscription: %.*s", feed->node->addr,
                        len > 200 ? 200 : (int)len, text);
     }
     if (op->subscribe) {
@@ -312,7 +312,7 @@ void kw_feed_tick(struct kw_pubsub *pubsub) {
         if (feed->broken) {
             kw_link_close(feed->link, "out of memory");
         } else if (feed->users == 0 && !feed->head) {
-            kw_link_close(feed->link, "nobody subscribes any more");
+            kw_link_close(feed->link, "no subscribers left");
         }
     }
 }

@@ -167,7 +167,8 @@ void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const
     static struct kw_log_limit limit;
     link->worker->abandoned--;
     kw_log_limited(&limit, KW_LOG_NOTICE,
-                   "node %s was lost (%s) before it said whether %s of a client that had left took an element",
+                   "Lost the connection to node %s (%s) while canceling %s for a disconnected client. An element may "
+                   "have been lost.",
                    link->node->addr, why, req->cmd->name);
 }
 

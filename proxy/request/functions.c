@@ -69,7 +69,7 @@ static void end(struct kw_node *node) {
     node->functions.judged_us = kw_worker_now_us(worker);
     node->functions.complete = node->functions.own > 0;
     if (mended) {
-        kw_log(KW_LOG_NOTICE, "node %s lacked functions, and has got those of another shard", node->addr);
+        kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
     for (uint32_t at = 0; at < worker->irregular_count; at++) {
         struct kw_pipeline *pipeline = worker->irregular[at];

@@ -42,7 +42,7 @@ static void forget(struct kw_worker *worker, struct kw_put_back *gone) {
 }
 
 static void lose(struct kw_worker *worker, struct kw_put_back *lost, const char *why, size_t len) {
-    kw_log(KW_LOG_WARNING, "elements taken from '%s' for a client that had left could not be put back: %.*s",
+    kw_log(KW_LOG_WARNING, "Cannot return elements popped from '%s' for a disconnected client, so they are lost: %.*s",
            lost->name, (int)len, why);
     forget(worker, lost);
 }

@@ -54,8 +54,10 @@ static void tell_refused(const struct kw_node *node, const char *text, size_t le
     size_t n = 0;
     while (n < len && n < ERROR_SHOWN_MAX && text[n] != '\r') n++;
     snprintf(subject, sizeof(subject), "node %s", node->addr);
-    kw_trouble(subject, 1, "refuses a command that Keyway needs: %.*s. See ACL LOG there, and cluster-username", (int)n,
-               text);
+    kw_trouble(subject, 1,
+               "A command that Keyway requires was rejected (%.*s). Check ACL LOG on the node and the permissions of "
+               "'cluster-username'.",
+               (int)n, text);
 }
 
 static void internal_done(struct kw_link *link, const char *text, size_t len) {

@@ -20,12 +20,11 @@
 
 static void tell_slow(const struct kw_script_use *use, const struct kw_node *node, uint64_t us) {
     static struct kw_log_limit limit;
-    kw_log_limited(
-        &limit, KW_LOG_WARNING,
-        "scripts: %s %s took %llu ms at node %s, and everything else there waited. See KEYWAY SCRIPTS; make it do less "
-        "at a time, or raise script-slow-ms",
-        use->function ? "function" : "script", use->name, (unsigned long long)us / 1000,
-        node ? node->addr : "(unknown)");
+    kw_log_limited(&limit, KW_LOG_WARNING,
+                   "Slow %s %s took %llums on node %s and blocked other commands there. Run KEYWAY SCRIPTS for "
+                   "statistics. Do less work per call, or raise 'script-slow-ms'.",
+                   use->function ? "function" : "script", use->name, (unsigned long long)us / 1000,
+                   node ? node->addr : "(unknown)");
 }
 
 /* The first key that a script was given, as the application calls it. Its data is NULL: there is none, or no frame. */

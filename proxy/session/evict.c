@@ -42,8 +42,8 @@ void kw_evict_end(struct kw_worker *worker) {
     static struct kw_log_limit lines;
     kw_log_limited(
         &lines, KW_LOG_WARNING,
-        "%s closed for maxmemory-clients: all clients together hold %zu bytes of the %zu allowed, and it the "
-        "most of them, %zu. Let it read faster or ask for less at once, or raise maxmemory-clients",
+        "Closed %s: 'maxmemory-clients' exceeded. All clients use %zu bytes, the limit is %zu, and this client used "
+        "the most (%zu). Make it read replies faster or request less data, or raise 'maxmemory-clients'.",
         kw_session_who(evict->largest), total, max, evict->largest_bytes);
     worker->stats.output_limit_closed++;
     kw_session_close(evict->largest);

@@ -124,11 +124,11 @@ bool kw_flow_over_limit(struct kw_session *session) {
     bool over_hard = limit->hard && bytes > limit->hard;
     if (!over_hard && !(over_soft && now - session->over_soft_s > limit->soft_s)) return false;
     static struct kw_log_limit lines;
-    kw_log_limited(
-        &lines, KW_LOG_WARNING,
-        "%s closed for overcoming of output buffer limits: it left %zu bytes unread, more than the %s limit of "
-        "class %s. Let it read faster or ask for less at once, or raise client-output-buffer-limit",
-        kw_session_who(session), bytes, over_hard ? "hard" : "soft", class == KW_OUTPUT_PUBSUB ? "pubsub" : "normal");
+    kw_log_limited(&lines, KW_LOG_WARNING,
+                   "Closed %s: output buffer limit exceeded. Its %zu unread bytes are over the %s limit of class '%s'. "
+                   "Make it read replies faster or request less data, or raise 'client-output-buffer-limit'.",
+                   kw_session_who(session), bytes, over_hard ? "hard" : "soft",
+                   class == KW_OUTPUT_PUBSUB ? "pubsub" : "normal");
     session->worker->stats.output_limit_closed++;
     return true;
 }

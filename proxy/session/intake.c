@@ -104,7 +104,7 @@ static void protocol_error(struct kw_session *session, const char *text) {
     kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_error(worker, req, "ERR Protocol error: %s", text);
     kw_stats_error(&worker->stats, "-ERR", 4);
-    kw_log(KW_LOG_VERBOSE, "protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);
+    kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);
     session->pipeline.hold = true; /* later commands are not looked at */
     kw_request_complete(worker, req);
 }
@@ -137,8 +137,8 @@ static bool carry_append(struct kw_session *session, struct input *in, size_t le
 static void out_of_memory(struct kw_session *session) {
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
-                   "%s closed: out of memory for its request. See proxy_used_memory in INFO; lower "
-                   "client-query-buffer-limit or maxclients, or give the machine more",
+                   "Closed %s: out of memory while reading its request. Check proxy_used_memory in INFO. Lower "
+                   "'client-query-buffer-limit' or 'maxclients', or add memory.",
                    kw_session_who(session));
     kw_session_close(session);
 }
@@ -315,8 +315,7 @@ static void check_query_limit(struct kw_session *session) {
     static struct kw_log_limit limit;
     kw_log_limited(
         &limit, KW_LOG_WARNING,
-        "%s closed: client-query-buffer-limit reached (%zu bytes). Its requests are too large, or the limit is "
-        "too low",
+        "Closed %s: 'client-query-buffer-limit' reached (%zu bytes). Send smaller requests, or raise the limit.",
         kw_session_who(session), held);
     kw_session_close(session);
 }

@@ -354,7 +354,7 @@ void kw_session_tick(struct kw_session *session) {
     bool listens = session->subscribed || session->monitor || session->wait_unpause;
     if (limits->idle_timeout_s && !listens && session->pipeline.inflight == 0 &&
         now_s - session->last_s > limits->idle_timeout_s) {
-        kw_log(KW_LOG_VERBOSE, "closing idle client id=%llu", (unsigned long long)session->pipeline.id);
+        kw_log(KW_LOG_VERBOSE, "Closing idle client id=%llu.", (unsigned long long)session->pipeline.id);
         kw_session_close(session);
     }
 }

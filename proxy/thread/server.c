@@ -41,9 +41,10 @@ void kw_server_topology_doubt(struct kw_server *server) {
 
 bool kw_server_has_room(struct kw_server *server, int any) {
     if (kw_client_limit_allows_link(&server->client_limit, any)) return true;
-    kw_trouble("clients", 1,
-               "wait to block, WATCH, track or send a large value, because no file descriptor is left for a link of "
-               "their own. Raise the limit (ulimit -n, LimitNOFILE= of a systemd service) to twice maxclients");
+    kw_trouble(
+        "clients", 1,
+        "Out of file descriptors for dedicated backend connections. Blocking commands, WATCH, client tracking and "
+        "large values must wait. Raise the limit (`ulimit -n`, or LimitNOFILE= with systemd) to twice 'maxclients'.");
     return false;
 }
 

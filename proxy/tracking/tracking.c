@@ -174,7 +174,7 @@ static void on_lost(struct kw_link *link) {
     if (tracked->data == link) tracked->data = NULL;
     if (tracked->invalidations == link) tracked->invalidations = NULL;
     disown(link);
-    tracked_close(tracked, "its other half was lost");
+    tracked_close(tracked, "the paired tracking connection was lost");
     tracker->reopened = tracker->options.bcast;
     if (!tracker->session->pipeline.closing) flush(tracker);
 }
@@ -363,7 +363,7 @@ struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *nod
 /* ---- start and end */
 
 static void tracked_close_all(struct kw_tracker *tracker) {
-    while (tracker->nodes) tracked_close(tracker->nodes, "its client tracks no more");
+    while (tracker->nodes) tracked_close(tracker->nodes, "the client disabled tracking");
 }
 
 static struct kw_tracker *tracker_new(struct kw_session *session) {
@@ -438,7 +438,7 @@ void kw_tracking_stop(struct kw_session *session) {
     if (!tracker) return;
     tracked_close_all(tracker);
     finish_confirm(tracker,
-                   "-CLUSTERDOWN Not every primary could be reached within request-timeout: nothing is tracked\r\n");
+                   "-CLUSTERDOWN Cannot reach every primary within request-timeout. Tracking is not enabled.\r\n");
     if (tracker->prev) {
         tracker->prev->next = tracker->next;
     } else {
@@ -505,7 +505,7 @@ void kw_tracking_tick(struct kw_worker *worker) {
         for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = next) {
             next = tracked->next;
             bool idle = !tracked->data || !tracked->data->head;
-            if (!tracked->node->serves_slots && idle) tracked_close(tracked, "the node serves no slots any more");
+            if (!tracked->node->serves_slots && idle) tracked_close(tracked, "the node no longer serves any slots");
         }
         if (tracker->options.bcast && !tracker->session->pipeline.closing) open_all(tracker);
         if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) kw_tracking_stop(tracker->session);

@@ -82,7 +82,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     if (!link->connected && !link->unwanted) {
         note_failure(node, why);
         static struct kw_log_limit limit;
-        kw_log_limited(&limit, KW_LOG_NOTICE, "node %s: %s", node->addr, why);
+        kw_log_limited(&limit, KW_LOG_NOTICE, "Backend connection to node %s failed: %s.", node->addr, why);
     }
     pass_turn_on(link);
     kw_upstream_forget(link);
@@ -119,7 +119,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
         return;
     }
     if (!kw_link_user.received(link, link->worker->rbuf, len)) {
-        kw_link_close(link, "the node does not speak RESP");
+        kw_link_close(link, "the node sent invalid RESP");
         return;
     }
     if (link->head && !link->closing) kw_link_check_pause(link);
@@ -337,7 +337,7 @@ void kw_link_close_later(struct kw_link *link) {
         if (!req->pipeline) req->flags |= KW_REQF_INTERNAL;
     }
     link->unwanted = true;
-    kw_link_close(link, "its client has gone");
+    kw_link_close(link, "the client disconnected");
 }
 
 int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags,

@@ -136,10 +136,10 @@ static void say_denied(const struct kw_link *link) {
     const struct kw_limits *limits = limits_of(link);
     if (atomic_exchange(&said, limits->credentials + 1) == limits->credentials + 1) return;
     kw_log(KW_LOG_WARNING,
-           "node %s does not let Keyway make the user '%s' (%s): scripts of clients run with all rights of "
-           "cluster-username there. Make the user at every node (docs/security/model.md has the rules), or set "
-           "cluster-client-username \"\" if that is meant",
-           link->node->addr, limits->client_username, link->login->cause);
+           "Cannot create ACL user '%s' on node %s (%s). Client scripts run there with all the permissions of "
+           "'cluster-username'. Create the user on every node (see docs/security/model.md), or set "
+           "'cluster-client-username' to \"\" to accept this.",
+           limits->client_username, link->node->addr, link->login->cause);
 }
 
 static bool is_awaited(const struct kw_link *link) {
@@ -186,7 +186,7 @@ static void refused(struct kw_link *link) {
     } else if (++login->tries < TRIES_MAX) {
         start_again(link); /* somebody removed the user in between, or gave it another password */
     } else {
-        kw_link_close(link, "the node refuses the user that it was told to make");
+        kw_link_close(link, "the node rejected the login of 'cluster-client-username'");
     }
 }
 
@@ -199,7 +199,9 @@ static void answered(struct kw_link *link, char *line) {
         if (!kw_node_errors_note(link->node, line, strlen(line))) {
             char subject[320];
             snprintf(subject, sizeof(subject), "node %s", link->node->addr);
-            kw_trouble(subject, 1, "refuses a command that Keyway needs: %s. See ACL LOG there, and cluster-username",
+            kw_trouble(subject, 1,
+                       "A command that Keyway requires was rejected (%s). Check ACL LOG on the node and the "
+                       "permissions of 'cluster-username'.",
                        line);
         }
     } else if (step == MAKE && !ok) {
@@ -233,7 +235,7 @@ void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
         line[kw_secret_error_len(line, login->len)] = '\0';
         login->len = 0;
         if (!login->awaited || (line[0] != '+' && line[0] != '-')) {
-            kw_link_close(link, "the node does not speak RESP");
+            kw_link_close(link, "the node sent invalid RESP");
             return;
         }
         answered(link, line);

@@ -12,31 +12,29 @@ static const struct {
     const char *begins;
     const char *text;
 } refusals[] = {
-    {"-OOM ", KW_TROUBLE("refused, because its memory is full (OOM). Raise its maxmemory, let it evict keys "
-                         "(maxmemory-policy), or add shards")},
-    {"-MISCONF ", KW_TROUBLE("refused, because it cannot save to its disk (MISCONF). See its log and its disk: full, "
-                             "read-only, or without the right to write")},
-    {"-NOREPLICAS ",
-     KW_TROUBLE("refused, because too few replicas follow it (NOREPLICAS). Start its replicas, or lower "
-                "its min-replicas-to-write")},
-    {"-LOADING ", KW_TROUBLE("wait, because it is loading its data (LOADING). It serves when it is through: INFO "
-                             "persistence at the node tells how far it is")},
+    {"-OOM ", KW_TROUBLE("Rejected because the node is out of memory (OOM). Raise its 'maxmemory', enable eviction "
+                         "with 'maxmemory-policy', or add shards.")},
+    {"-MISCONF ", KW_TROUBLE("Rejected because the node cannot write to disk (MISCONF). Check its log, and check for a "
+                             "full or read-only disk or missing permissions.")},
+    {"-NOREPLICAS ", KW_TROUBLE("Rejected because the node has too few replicas (NOREPLICAS). Start its replicas, or "
+                                "lower its 'min-replicas-to-write'.")},
+    {"-LOADING ", KW_TROUBLE("Delayed because the node is loading its data (LOADING). Run INFO persistence on the node "
+                             "to see the progress.")},
     {"-MASTERDOWN ",
-     KW_TROUBLE("wait, because this replica has lost its primary (MASTERDOWN). Start the primary, or let "
-                "a replica take over")},
-    {"-CLUSTERDOWN ",
-     KW_TROUBLE("wait, because it sees slots that nobody serves (CLUSTERDOWN). Start the nodes that are "
-                "down, or let their replicas take over: CLUSTER NODES shows them")},
-    {"-BUSY ",
-     KW_TROUBLE("refused, because a script or function runs there for too long (BUSY). End it with SCRIPT KILL "
-                "or FUNCTION KILL at the node")},
-    {"-NOAUTH ", KW_TROUBLE("refused, because it wants a password (NOAUTH). Set cluster-password")},
-    {"-WRONGPASS ", KW_TROUBLE("refused, because it does not take the password of Keyway (WRONGPASS). Correct "
-                               "cluster-username and cluster-password")},
-    {"-NOPERM ", KW_TROUBLE("refused, because the user of Keyway may not do this there (NOPERM). ACL LOG at the node "
-                            "shows what; see cluster-username")},
-    {"-ERR max number of clients", KW_TROUBLE("refused, because it has as many connections as its maxclients "
-                                              "allows. Raise that, or see who has them: CLIENT LIST there")},
+     KW_TROUBLE(
+         "Delayed because the replica has lost its primary (MASTERDOWN). Start the primary, or promote a replica.")},
+    {"-CLUSTERDOWN ", KW_TROUBLE("Delayed because the node reports unavailable slots (CLUSTERDOWN). Run CLUSTER NODES "
+                                 "to find the failed nodes, then start them or promote their replicas.")},
+    {"-BUSY ", KW_TROUBLE("Rejected because a long-running script or function blocks the node (BUSY). Run SCRIPT KILL "
+                          "or FUNCTION KILL on the node.")},
+    {"-NOAUTH ", KW_TROUBLE("Rejected because the node requires a password (NOAUTH). Set 'cluster-password'.")},
+    {"-WRONGPASS ", KW_TROUBLE("Rejected because Keyway's credentials are wrong (WRONGPASS). Correct "
+                               "'cluster-username' and 'cluster-password'.")},
+    {"-NOPERM ", KW_TROUBLE("Denied by the node's ACL (NOPERM). Check ACL LOG on the node and the permissions of "
+                            "'cluster-username' and 'cluster-client-username'.")},
+    {"-ERR max number of clients",
+     KW_TROUBLE("Rejected because the node has reached its connection limit. Raise its 'maxclients', or run CLIENT "
+                "LIST there to see what uses its connections.")},
 };
 _Static_assert(KW_ARRAY_LEN(refusals) <= KW_NODE_ERRORS_MAX, "struct kw_node_errors has too little room");
 

@@ -44,7 +44,6 @@ void kw_script_kill_answered(const struct kw_link *link, const char *text, size_
     bool killed = text[0] == '+', written = len > 11 && memcmp(text, "-UNKILLABLE", 11) == 0;
     if (!killed && !written) return; /* it had just ended */
     kw_log_limited(&limits[killed], KW_LOG_WARNING,
-                   "node %s: a script ran for longer than script-kill-after, and %s. See KEYWAY "
-                   "SCRIPTS",
-                   link->node->addr, killed ? "was ended" : "goes on, because it has written");
+                   "A script on node %s exceeded 'script-kill-after' and %s. Run KEYWAY SCRIPTS for statistics.",
+                   link->node->addr, killed ? "was killed" : "cannot be killed because it has already written");
 }

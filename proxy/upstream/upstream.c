@@ -162,7 +162,7 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }
     struct kw_link *last = node->links[kind][count - 1];
-    if (!last->head && !last->paused && !last->held && last->connected) kw_link_close(last, "not needed any more");
+    if (!last->head && !last->paused && !last->held && last->connected) kw_link_close(last, "no longer needed");
 }
 
 /* Private links must not take the descriptors that shared links need. */
@@ -172,14 +172,14 @@ static bool has_room(struct kw_node *node) {
     if (now_us < worker->no_room_until_us) return false;
     if (kw_server_has_room(worker->server, uv_backend_fd(&worker->loop))) return true;
     worker->no_room_until_us = now_us + NO_ROOM_US;
-    snprintf(node->last_error, sizeof(node->last_error), "no file descriptor is left for a link of its own");
+    snprintf(node->last_error, sizeof(node->last_error), "no file descriptor available for a dedicated connection");
     return false;
 }
 
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     struct kw_link *link = node->idle_private;
     while (link && is_outdated(link)) {
-        kw_link_close(link, "not needed any more");
+        kw_link_close(link, "no longer needed");
         link = node->idle_private;
     }
     if (link) {
@@ -218,7 +218,7 @@ void kw_link_put_private(struct kw_link *link) {
     link->owner = NULL;
     link->owner_ref = NULL;
     if (is_used(link) || node->idle_private_count >= (link->stream.tls ? PRIVATE_IDLE_MAX_TLS : PRIVATE_IDLE_MAX)) {
-        kw_link_close(link, "not needed any more");
+        kw_link_close(link, "no longer needed");
         return;
     }
     link->idle_since_us = kw_worker_now_us(link->worker);
@@ -229,7 +229,7 @@ void kw_link_put_private(struct kw_link *link) {
 
 void kw_link_retire(struct kw_link *link) {
     link->retiring = true;
-    if (!link->head) kw_link_close(link, "not needed any more");
+    if (!link->head) kw_link_close(link, "no longer needed");
 }
 
 /* Takes the link from the shared ones: new requests use others. */
@@ -288,7 +288,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         return;
     }
     if (link->retiring && !link->head) {
-        kw_link_close(link, "not needed any more");
+        kw_link_close(link, "no longer needed");
         return;
     }
     if (link->kind == KW_LINK_PRIVATE && link->streaming) {
@@ -296,7 +296,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         bool silent = link->head && (link->head->flags & KW_REQF_INTERNAL) && now_us - link->head->sent_us > timeout_us;
         bool stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
         if (silent || stuck) {
-            kw_link_close(link, "the node takes nothing");
+            kw_link_close(link, "the node stopped reading");
             return;
         }
     }

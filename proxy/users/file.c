@@ -47,7 +47,7 @@ bool kw_users_save(const char *aclfile, const struct kw_users *users) {
     struct kw_str text = {0};
     kw_users_describe(users, KW_FORM_FILE, &text);
     int rc = kw_config_save_secret(aclfile, text.data, text.len, &err);
-    if (rc) kw_log(KW_LOG_WARNING, "users: ACL SAVE has failed: %s", err.text);
+    if (rc) kw_log(KW_LOG_WARNING, "ACL SAVE failed: %s", err.text);
     kw_str_deinit(&text);
     return rc == 0;
 }
@@ -78,7 +78,7 @@ static int take_line(void *ctx, const struct kw_arg *words, size_t count) {
 struct kw_users *kw_users_configured(const struct kw_settings *settings, const struct kw_acl_context *context,
                                      struct kw_str *errors) {
     if (settings->aclfile[0] && settings->users[0]) {
-        kw_str_append_text(errors, "users stand either in `user` lines or in the aclfile, but not both");
+        kw_str_append_text(errors, "define users either with 'user' lines or in 'aclfile', not both");
         return NULL;
     }
     if (settings->aclfile[0]) return kw_users_load(settings->aclfile, context, errors);

@@ -173,13 +173,15 @@ static bool take_text(struct kw_keeper *keeper, const struct kw_arg *text) {
     struct kw_str errors = {0};
     struct kw_users *users = kw_users_parse(text, "users", &context, &errors);
     if (users && says_anything(keeper->configured)) {
-        kw_log(KW_LOG_NOTICE, "users: those of the metadata service are in force, not those of the configuration");
+        kw_log(KW_LOG_NOTICE, "Using the ACL users from the metadata service instead of those in the configuration.");
     }
     if (users) {
         adopt(keeper, users);
     } else {
-        kw_trouble("users", 1, "of the metadata service cannot be read, so that nothing changes here: %.200s",
-                   errors.data);
+        kw_trouble(
+            "users", 1,
+            "Cannot parse the ACL users from the metadata service. This proxy keeps its current users. Details: %.200s",
+            errors.data);
         keeper->record.version = 0;
     }
     kw_str_deinit(&errors);
@@ -191,7 +193,8 @@ static void on_read(struct kw_users_record *record, const struct kw_arg *news, c
     struct kw_keeper *keeper = KW_CONTAINER_OF(record, struct kw_keeper, record);
     struct kw_users *users = NULL;
     if (error || (news && !take_text(keeper, news))) {
-        fail(keeper, error ? error : "ERR this proxy cannot read the users of the metadata service: see its log");
+        fail(keeper,
+             error ? error : "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
         return;
     }
     if (says_anything(keeper->configured)) {
@@ -221,8 +224,8 @@ static void on_mark(void *ctx, bool marked) {
     users->state = KW_USERS_PROVISIONAL;
     if (marked) {
         kw_users_change_default(users, "off", &context);
-        kw_log(KW_LOG_WARNING, "users: nobody is served until the metadata service has said who may do what. Start "
-                               "its nodes, or correct meta-nodes");
+        kw_log(KW_LOG_WARNING, "Waiting for the ACL users from the metadata service. No clients are served until they "
+                               "are loaded. Start the metadata nodes, or correct 'meta-nodes'.");
     }
     kw_users_publish(keeper->server, users);
     settle(keeper);
@@ -259,7 +262,9 @@ static void set_password(struct kw_users_change *change, struct kw_users **users
 
 static void on_password_shared(struct kw_users_change *change) {
     if (change->reply.len) {
-        kw_log(KW_LOG_WARNING, "users: the default user keeps its passwords in the metadata service: %.*s",
+        kw_log(KW_LOG_WARNING,
+               "Cannot replace the default user's passwords in the metadata service, so the new 'requirepass' applies "
+               "only to this proxy (%.*s).",
                (int)change->reply.len - 3, change->reply.data + 1);
     }
     kw_str_deinit(&change->reply);

@@ -172,7 +172,7 @@ static void what_is_optional_may_be_missing(void **state) {
     assert_string_equal(o.why, "cannot listen on " NOWHERE ":0: Cannot assign requested address");
     o = open_port("-" NOWHERE, 0);
     assert_int_equal(o.count, KW_EINVALID);
-    assert_string_equal(o.why, "this machine has none of the addresses that bind names");
+    assert_string_equal(o.why, "none of the 'bind' addresses exist on this host");
 }
 
 /* Also an optional address is wanted where the machine has it. */
@@ -202,12 +202,12 @@ static void lists_that_are_wrong(void **state) {
     const struct {
         const char *bind, *why;
     } cases[] = {
-        {"", "bind names no address"},
-        {" , ", "bind names no address"},
-        {many, "bind names more than 16 addresses"},
-        {"127.0.0.1 999.1.1.1", "bind 999.1.1.1: "},
-        {"no.such.name.invalid", "bind no.such.name.invalid: "},
-        {lengthy, "longer than a host name can be"},
+        {"", "'bind' has no addresses"},
+        {" , ", "'bind' has no addresses"},
+        {many, "'bind' has more than 16 addresses"},
+        {"127.0.0.1 999.1.1.1", "'bind' address '999.1.1.1': "},
+        {"no.such.name.invalid", "'bind' address 'no.such.name.invalid': "},
+        {lengthy, "too long for a host name"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct opened o = open_port(cases[i].bind, 0);

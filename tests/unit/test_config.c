@@ -220,9 +220,9 @@ static void test_bool_and_enum(void **state) {
     assert_int_equal(f->set.policy, 2);
     assert_string_equal(get(f, "cross-slot"), "gather");
     assert_load_fails(f, "daemonize 1", KW_EINVALID,
-                      "k.conf:1: bad value '1' for 'daemonize': argument must be 'yes' or 'no'");
+                      "k.conf:1: invalid value '1' for 'daemonize': argument must be 'yes' or 'no'");
     assert_load_fails(f, "cross-slot splt", KW_EINVALID,
-                      "k.conf:1: bad value 'splt' for 'cross-slot': argument(s) must be one of the following: "
+                      "k.conf:1: invalid value 'splt' for 'cross-slot': argument(s) must be one of the following: "
                       "reject, split, gather");
 }
 
@@ -234,7 +234,7 @@ static void test_int(void **state) {
     assert_string_equal(get(f, "unixsocketperm"), "640");
     assert_load_fails(
         f, "\ntimeout 1001", KW_ERANGE,
-        "k.conf:2: bad value '1001' for 'timeout': argument must be between 0 and 1000 inclusive, seconds");
+        "k.conf:2: invalid value '1001' for 'timeout': argument must be between 0 and 1000 inclusive, seconds");
     static const char *const bad[] = {"12x", "''", "+1", "007", "1.5", "0x10", "99999999999999999999", "-", "' 1'"};
     for (size_t i = 0; i < KW_ARRAY_LEN(bad); i++) {
         char line[64];
@@ -274,13 +274,13 @@ static void test_string_and_hook(void **state) {
     assert_int_equal(load(f, "logfile '/var/log/a b'"), 0);
     assert_string_equal(f->set.logfile, "/var/log/a b");
     assert_load_fails(f, "logfile /tmp/x", KW_EINVALID,
-                      "k.conf:1: bad value '/tmp/x' for 'logfile': logs do not go to /tmp");
+                      "k.conf:1: invalid value '/tmp/x' for 'logfile': logs do not go to /tmp");
     assert_load_fails(f, "logfile a b", KW_EINVALID,
-                      "k.conf:1: bad value 'a b' for 'logfile': wrong number of arguments: one expected, 2 given "
-                      "(text with spaces goes in quotes)");
+                      "k.conf:1: invalid value 'a b' for 'logfile': wrong number of arguments: expected 1, got 2 "
+                      "(quote values that contain spaces)");
     assert_load_fails(f, "port 1 # mine", KW_EINVALID,
-                      "k.conf:1: bad value '1 # mine' for 'port': wrong number of arguments: one expected, 3 given "
-                      "(a comment needs a line of its own)");
+                      "k.conf:1: invalid value '1 # mine' for 'port': wrong number of arguments: expected 1, got 3 "
+                      "(put comments on their own line)");
     assert_int_equal(load(f, "logfile"), KW_EINVALID);
     assert_int_equal(load(f, "logfile \"a\\x00b\""), KW_EINVALID);
     char *long_value = malloc(KW_CONFIG_VALUE_MAX + 2);
@@ -300,7 +300,7 @@ static void test_list(void **state) {
     while (kw_config_list_next(&cursor, &len)) count += len;
     assert_int_equal(count, 8 + 8 + 3 + 9);
     assert_load_fails(f, "bind a,nowhere", KW_EINVALID,
-                      "k.conf:1: bad value 'a,nowhere' for 'bind': 'nowhere' is no address");
+                      "k.conf:1: invalid value 'a,nowhere' for 'bind': 'nowhere' is no address");
     assert_int_equal(load(f, "bind \"\""), 0);
     assert_string_equal(f->set.bind, "");
 }
@@ -318,8 +318,8 @@ static void test_table(void **state) {
     assert_int_equal(kw_config_set(f->cfg, "client-output-buffer-limit", "normal 1k 1k 1", &f->err), 0);
     assert_string_equal(get(f, "client-output-buffer-limit"), "normal 1000 1000 1 pubsub 1048576 524288 10");
     assert_load_fails(f, "client-output-buffer-limit normal 1 2", KW_EINVALID,
-                      "k.conf:1: bad value 'normal 1 2' for 'client-output-buffer-limit': wrong number of arguments: "
-                      "4 words an entry expected, 3 given");
+                      "k.conf:1: invalid value 'normal 1 2' for 'client-output-buffer-limit': wrong number of arguments: "
+                      "expected 4 per entry, got 3");
     assert_int_equal(load(f, "client-output-buffer-limit slave 1 2 3"), KW_EINVALID);
     assert_non_null(strstr(f->err.text, "'slave' must be one of the following: normal, pubsub"));
     assert_int_equal(load(f, "client-output-buffer-limit normal x 2 3"), KW_EINVALID);
@@ -363,9 +363,9 @@ static void test_syntax(void **state) {
     assert_string_equal(f->set.password, "it's");
     assert_int_equal(f->set.timeout, 5);
     assert_load_fails(f, "port 1\nlogfile \"open", KW_EINVALID,
-                      "k.conf:2: unbalanced quotes, or text glued to a closing quote");
+                      "k.conf:2: unbalanced quotes, or no space after a closing quote");
     assert_load_fails(f, "logfile \"a\"b", KW_EINVALID,
-                      "k.conf:1: unbalanced quotes, or text glued to a closing quote");
+                      "k.conf:1: unbalanced quotes, or no space after a closing quote");
     assert_int_equal(load(f, "logfile 'a"), KW_EINVALID);
 }
 
@@ -412,12 +412,12 @@ static void test_include(void **state) {
 
     put_file(f, "b.conf", "\ntimeout x\n");
     assert_int_equal(kw_config_load_file(f->cfg, main_file, &f->err), KW_EINVALID);
-    assert_non_null(strstr(f->err.text, "/b.conf:2: bad value 'x' for 'timeout'"));
+    assert_non_null(strstr(f->err.text, "/b.conf:2: invalid value 'x' for 'timeout'"));
 
     const char *absent = put_file(f, "absent", "include not-there\n");
     assert_int_equal(kw_config_load_file(f->cfg, absent, &f->err), KW_EIO);
-    assert_non_null(strstr(f->err.text, "/absent:1: include of "));
-    assert_load_fails(f, "include x", KW_EINVALID, "k.conf:1: include is not possible here");
+    assert_non_null(strstr(f->err.text, "/absent:1: cannot include "));
+    assert_load_fails(f, "include x", KW_EINVALID, "k.conf:1: 'include' is not allowed here");
 }
 
 static void test_include_loop_and_depth(void **state) {
@@ -425,7 +425,7 @@ static void test_include_loop_and_depth(void **state) {
     put_file(f, "l2", "include l1\n");
     const char *loop = put_file(f, "l1", "port 1\ninclude l2\n");
     assert_int_equal(kw_config_load_file(f->cfg, loop, &f->err), KW_EINVALID);
-    assert_non_null(strstr(f->err.text, "/l2:1: include of "));
+    assert_non_null(strstr(f->err.text, "/l2:1: cannot include "));
     assert_non_null(strstr(f->err.text, "the file includes itself"));
 
     char name[16], text[32];
@@ -485,13 +485,13 @@ static void test_bad_args(void **state) {
     assert_args_fail(f, KW_EUNKNOWN, "command line: unknown directive '--prot'; did you mean '--port'?", "--prot", "1");
     assert_args_fail(
         f, KW_EINVALID,
-        "command line: bad value 'x' for '--port': argument couldn't be parsed into an integer (1 to 65535)", "--port",
+        "command line: invalid value 'x' for '--port': argument couldn't be parsed into an integer (1 to 65535)", "--port",
         "x");
     assert_args_fail(f, KW_EINVALID,
-                     "command line: bad value '' for '--daemonize': wrong number of arguments: it needs a value",
+                     "command line: invalid value '' for '--daemonize': wrong number of arguments: it needs a value",
                      "--daemonize", "--port", "1");
     assert_args_fail(f, KW_EINVALID,
-                     "command line: unexpected argument 'x' (first the file, then --directive value ...)", "-", "x");
+                     "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)", "-", "x");
     assert_args_fail(f, KW_EINVALID, "command line: '--' without the name of a directive", "--", "x");
     assert_int_equal(load_args(f, "-h", "x"), KW_EINVALID);
     assert_int_equal(load_args(f, "--=", "x"), KW_EUNKNOWN);
@@ -542,7 +542,7 @@ static void test_set(void **state) {
 
     assert_int_equal(SET(f, "port", "1"), KW_EINVALID);
     assert_string_equal(f->err.text, "CONFIG SET failed (possibly related to argument 'port') - can't set immutable "
-                                     "config: it can't be set at run time, only at start");
+                                     "config: changing it requires a restart");
     assert_int_equal(f->set.port, 7379);
     assert_int_equal(SET(f, "timeout"), KW_EINVALID);
     assert_int_equal(kw_config_set_many(f->cfg, NULL, 0, &f->err), KW_EINVALID);
@@ -605,13 +605,13 @@ static void test_secret(void **state) {
     assert_string_equal(seen, "timeout=3 requirepass=(redacted) ");
     assert_load_fails(
         f, "requirepass hunter2 hunter3", KW_EINVALID,
-        "k.conf:1: bad value '(redacted)' for 'requirepass': wrong number of arguments: one expected, 2 given");
+        "k.conf:1: invalid value '(redacted)' for 'requirepass': wrong number of arguments: expected 1, got 2");
     assert_load_fails(f, "requirepas hunter2", KW_EUNKNOWN,
                       "k.conf:1: unknown directive 'requirepas'; did you mean 'requirepass'?");
     assert_load_fails(
         f, "requirepass (redacted)", KW_EINVALID,
-        "k.conf:1: bad value '(redacted)' for 'requirepass': (redacted) is what CONFIG GET shows in place "
-        "of a secret: give the secret itself");
+        "k.conf:1: invalid value '(redacted)' for 'requirepass': (redacted) is the placeholder that CONFIG GET shows "
+        "for a secret: use the actual secret");
     assert_int_equal(SET(f, "requirepass", ""), 0);
     assert_string_equal(get(f, "requirepass"), "");
 }
@@ -779,7 +779,7 @@ static void test_rewrite_refusals(void **state) {
     const char *fifo = path_in(f, "fifo");
     assert_int_equal(mkfifo(fifo, 0600), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, fifo, &f->err), KW_EINVALID);
-    assert_non_null(strstr(f->err.text, "is not a regular file"));
+    assert_non_null(strstr(f->err.text, "not a regular file"));
     assert_int_equal(unlink(fifo), 0);
 
     const char *broken = "timeout 1\nnonsense 1\n"; /* somebody edited it meanwhile */
@@ -891,21 +891,25 @@ static void test_pages(void **state) {
     FILE *to = open_memstream(&text, &len);
     kw_config_help(f->cfg, to);
     fclose(to);
-    assert_non_null(strstr(text, "  --port <integer, 1 to 65535>\n      TCP port (default: 7379; at start only)\n"));
-    assert_non_null(strstr(text, "  --timeout <integer, 0 to 1000> seconds\n      Idle clients (default: 0)\n"));
+    assert_non_null(strstr(
+        text, "  --port <integer, 1 to 65535>\n      TCP port.\n      (default: 7379; changes require a restart)\n"));
+    assert_non_null(
+        strstr(text, "  --timeout <integer, 0 to 1000> seconds\n      Idle clients.\n      (default: 0)\n"));
     assert_non_null(
         strstr(text, "  --client-output-buffer-limit <<normal|pubsub> <size> <size> <integer>; may be rep"));
     free(text);
     to = open_memstream(&text, &len);
-    kw_config_reference(f->cfg, to);
+    static const struct kw_config_topic topics[] = {{"Storage", "save maxmemory"}, {"Other", "logfile"}, {NULL, NULL}};
+    kw_config_reference(f->cfg, topics, to);
     fclose(to);
-    assert_non_null(strstr(text, "| `maxmemory` | size, 1kb to 1024gb | `1gb` | yes | Limit |\n"));
-    assert_non_null(strstr(text, "| `logfile` | text |  | yes | Log \\| file |\n"));
+    assert_non_null(strstr(text, "\n## Storage\n\n### `save`\n"));
     assert_non_null(
-        strstr(text, "| `save` | \\<integer> \\<integer>; may be repeated | `3600 1`<br>`300 100` | yes |"));
-    size_t lines = 0;
-    for (const char *c = text; *c; c++) lines += *c == '\n';
-    assert_int_equal(lines, KW_ARRAY_LEN(rows) + 2);
+        strstr(text, "- Value: \\<integer> \\<integer>; may be repeated\n- Default: `3600 1`, `300 100`\n"));
+    assert_string_equal(strstr(text, "### `maxmemory`"),
+                        "### `maxmemory`\n\nLimit.\n\n"
+                        "- Value: size, 1kb to 1024gb\n- Default: `1gb`\n- Can change at run time: yes\n\n"
+                        "## Other\n\n### `logfile`\n\nLog | file.\n\n"
+                        "- Value: text\n- Default: unset\n- Can change at run time: yes\n");
     free(text);
 }
 

@@ -265,7 +265,7 @@ static void test_limited_lines_are_counted(void **state KW_UNUSED) {
     kw_log_limited(&limit, KW_LOG_WARNING, "again and again");
     read_log(&text);
     assert_int_equal(count_lines(&text), 2);
-    assert_non_null(strstr(text.data, "similar lines left out)"));
+    assert_non_null(strstr(text.data, "similar log lines."));
     assert_int_equal(atomic_load(&limit.suppressed), 0);
     kw_str_deinit(&text);
 }

@@ -51,7 +51,7 @@ static void repeated_ever_more_rarely(void **state) {
     assert_string_equal(logged(), "");
     now_ms += 1000;
     assert_int_equal(kw_trouble("node a:1", 1, "is full (%s). Make room", "OOM"), 13);
-    assert_string_equal(logged(), "# node a:1: is full (OOM). Make room (13 times in 10 s)\n");
+    assert_string_equal(logged(), "# node a:1: is full (OOM). Make room (13 times in 10s)\n");
     for (int i = 0; i < 59; i++) {
         now_ms += 1000;
         kw_trouble("node a:1", 1, "is full (%s). Make room", "OOM");
@@ -63,7 +63,7 @@ static void repeated_ever_more_rarely(void **state) {
     assert_string_equal(logged(), "");
     now_ms += 1000;
     kw_trouble_tick();
-    assert_string_equal(logged(), "* node a:1: over: is full (OOM) (72 times in 69 s)\n");
+    assert_string_equal(logged(), "* node a:1: Resolved: is full (OOM) (72 times in 69s).\n");
     kw_trouble_tick();
     assert_string_equal(logged(), "");
 }
@@ -98,7 +98,7 @@ static void short_ones_are_no_news(void **state) {
     assert_string_equal(logged(), "# service: has no leader. Start one\n");
     now_ms += 10000;
     kw_trouble_lasts("service", 2000, "has no leader. Start one");
-    assert_string_equal(logged(), "# service: has no leader. Start one (for 12 s)\n");
+    assert_string_equal(logged(), "# service: has no leader. Start one (for 12s)\n");
     assert_int_equal(kw_trouble_end("service"), 12000);
 }
 

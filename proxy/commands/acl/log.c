@@ -118,8 +118,8 @@ void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, 
     if (port) *port = '\0';
     snprintf(subject, sizeof(subject), "client %s", peer);
     kw_trouble(subject, 1,
-               "gives a wrong user or password; its tries are slowed down. If it is one of yours, give it requirepass "
-               "or its user's password (ACL LOG has the name); if not, keep it out by bind or a firewall");
+               "Login failed with a wrong username or password. Further attempts are delayed. Run ACL LOG to see the "
+               "username. Correct the client's credentials, or block it if you do not recognize it.");
 
     struct kw_session_rare *rare = kw_session_rare(session);
     unsigned doublings = rare->denied < SLOWED_DOUBLINGS ? rare->denied : SLOWED_DOUBLINGS;

@@ -158,7 +158,7 @@ class Settings(harness.ProxyTest):
         for _ in range(4):
             with proxy.client() as c:
                 self.assertEqual(c("SET", "key", "1"), b"OK")
-        self.assertEqual(proxy.log().count("does not let Keyway make the user 'mine'"), 1, proxy.log())
+        self.assertEqual(proxy.log().count("Cannot create ACL user 'mine'"), 1, proxy.log())
         # Made by who may, it is used.
         self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
         with proxy.client() as c:

@@ -149,14 +149,14 @@ class Tls(harness.ProxyTest):
 
     def test_mistakes_are_named_at_the_start_and_later(self):
         for name, value, said in (
-            ("tls-cert-file", "", "needs tls-cert-file"),
+            ("tls-cert-file", "", "requires 'tls-cert-file'"),
             ("tls-cert-file", "/nowhere", "'/nowhere': No such file"),
             ("tls-cert-file", __file__, "not in PEM format"),
             ("tls-key-file", ANN.key, "does not match"),
             ("tls-ca-cert-file", "", "tls-auth-clients no"),
             ("tls-ca-cert-dir", "/nowhere", "cannot be opened"),
             ("tls-dh-params-file", ANN.cert, "tls-dh-params-file '"),
-            ("tls-protocols", "SSLv3", "the versions are"),
+            ("tls-protocols", "SSLv3", "valid versions are"),
             ("tls-ciphers", "ROT13", "no cipher match"),
         ):
             settings = {"port": 0, "tls-port": free_port(), **SERVER.directives(), name: value}
@@ -172,11 +172,11 @@ class Tls(harness.ProxyTest):
         before = self.tls()
         shutil.copy(SERVER.cert, self.own.cert)
         self.proxy.proc.send_signal(signal.SIGHUP)
-        self.logged("the old certificates stay in use")
+        self.logged("previous TLS certificates remain in use")
         self.assertEqual(name_shown(self.tls()), "first")
         shutil.copy(SERVER.key, self.own.key)
         self.proxy.proc.send_signal(signal.SIGHUP)
-        self.logged("certificates were read again")
+        self.logged("Reloaded the TLS certificates")
         self.assertEqual(name_shown(self.tls()), "server")
         shutil.copy(ANN.cert, self.own.cert)
         shutil.copy(ANN.key, self.own.key)
@@ -241,7 +241,7 @@ class Tls(harness.ProxyTest):
         with Client(self.port) as c:
             c.cmd("PING")
             self.assertNotIn(b"PONG", c.read_until_close())
-        self.logged("the peer does not speak TLS")
+        self.logged("the peer is not using TLS")
         self.alone(self.plain)
         self.assertEqual(self.proxy.info("keyway")["tls_handshakes_accepted"], "full=0,resumed=0,failed=1")
 
@@ -258,5 +258,5 @@ class Tls(harness.ProxyTest):
         with Client(self.port) as c:
             c.send(b"\x16\x03\x01")
             self.assertEqual(c.read_until_close(), b"")
-        self.logged("no handshake in time")
+        self.logged("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")

@@ -124,7 +124,7 @@ class TlsEverywhere(harness.ProxyTest):
     def test_raft_elects_and_catches_up_after_a_reload(self):
         for node in self.meta.nodes:
             node.proc.send_signal(signal.SIGHUP)
-            wait_until(lambda: "certificates were read again" in node.log())
+            wait_until(lambda: "Reloaded the TLS certificates" in node.log())
         old = self.meta.leader()
         old.kill()
         for i in range(40):

@@ -340,7 +340,7 @@ class Shared(UsersTest):
         self.connect(name="ann").ok("GET", "k")
         port = harness.free_port()
         late = self.new_proxy({"metrics-port": port}, wait=False)
-        wait_until(lambda: "nobody is served" in late.log() and isinstance(self.connect(late)("PING"), ReplyError))
+        wait_until(lambda: "No clients are served" in late.log() and isinstance(self.connect(late)("PING"), ReplyError))
         self.assertEqual([web.get(port, path).status for path in ("/readyz", "/status.json")], [503, 401])
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")

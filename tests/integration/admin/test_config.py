@@ -4,6 +4,7 @@ line and CONFIG SET override each other in this order; CONFIG REWRITE keeps what
 """
 
 import os
+import re
 
 import pytest
 
@@ -243,6 +244,15 @@ class Settings(harness.ProxyTest):
             made = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
             with open(os.path.join(harness.REPO, "docs", name)) as page:
                 self.assertTrue(page.read().endswith(made.stdout), "docs/%s is not what %s --reference prints" % (name, program))
+
+    @pytest.mark.core
+    def test_every_directive_has_one_topic(self):
+        for program in ("keyway-proxy", "keyway-meta"):
+            usage, page = (harness.subprocess.check_output([harness.bin_path(program), option], text=True)
+                           for option in ("--help", "--reference"))
+            directives = re.findall(r"^  --(\S+) <", usage, re.M)
+            self.assertIn("bind", directives)
+            self.assertCountEqual(re.findall(r"^### `(.+)`$", page, re.M), directives, "update the settings_topics.c of " + program)
 
 
 class NodeSettings(harness.JudgedTest):

@@ -274,13 +274,13 @@ class Log(Base):
             journal.settimeout(30)
             env = dict(os.environ, KEYWAY_JOURNAL_SOCKET=path, JOURNAL_STREAM="{0.st_dev}:{0.st_ino}".format(os.stat(stream.name)))
             proxy = harness.Proxy(self.cluster, {"logfile": stream.name}, env=env)
-            while "serves on" not in (entry := journal.recv(4096).decode()):
+            while "is listening on" not in (entry := journal.recv(4096).decode()):
                 pass
         self.assertRegex(entry, "^MESSAGE=keyway-proxy .*\nPRIORITY=5\nSYSLOG_IDENTIFIER=keyway-proxy\n")
         proxy.stop()
-        self.assertIn(" * bye\n", stream.read())
+        self.assertIn(" * Shutdown complete.\n", stream.read())
 
     def test_lines_over_the_rate_are_counted(self):
         proxy, port = self.own_proxy({"log-rate-limit": 1})
-        wait_until(lambda: "lines were left out of the log" in proxy.log())
+        wait_until(lambda: "because of 'log-rate-limit'" in proxy.log())
         self.assertGreater(Scrape(port)("keyway_log_dropped_lines_total"), 0)

@@ -75,10 +75,10 @@ class Descriptors(harness.ProxyTest):
         self.addCleanup(proxy.stop)
         line = Log(proxy)
         line.begin = 0
-        told = line.wait("maxclients is lowered from 10000 to ", "limit of file descriptors is %d" % FEW_FILES, "ulimit -n")
+        told = line.wait("Reduced 'maxclients' from 10000 to ", "file descriptor limit is %d" % FEW_FILES, "ulimit -n")
         clients = self.fill(proxy.port, FEW_FILES)
         self.assertGreater(len(clients), FEW_FILES // 4)
-        line.wait("clients: refused", "maxclients allows")
+        line.wait("clients: Rejecting connections", "'maxclients'")
         keys = [self.cluster.key(i, "few") for i in range(3)]
         for i, c in enumerate(clients):  # each on either worker, each with links that were not there before
             c.ok("MSET", *sum(([k, "%d" % i] for k in keys), []))
@@ -109,7 +109,7 @@ class Descriptors(harness.ProxyTest):
         log = Log(proxy)
         for c in blocking:
             c.cmd("BLPOP", queue, 0)
-        log.wait("clients: wait to block", "ulimit -n")
+        log.wait("clients: Out of file descriptors", "ulimit -n")
         for c in others:  # by links that nobody has needed until now
             self.assertNoErrors([c("MGET", *keys)])
         # Only now may the clients that wait for a descriptor time out, so MGET cannot have waited for them.
@@ -121,7 +121,7 @@ class Descriptors(harness.ProxyTest):
         replies = [c.read() for c in blocking]
         refused = [r for r in replies if isinstance(r, ReplyError)]
         for r in refused:
-            self.assertIn("no file descriptor is left for a link of its own", r.text)
+            self.assertIn("no file descriptor available for a dedicated connection", r.text)
         self.assertEqual(others[0].ok("LLEN", queue), len(refused))
         others[0].ok("DEL", queue)
 
@@ -136,11 +136,11 @@ class Descriptors(harness.ProxyTest):
             waiting = Client(proxy.port)
             self.addCleanup(waiting.close)
             waiting.cmd("PING")
-            log.wait("clients: wait, because none can be accepted: Too many open files", "ulimit -n")
+            log.wait("clients: Cannot accept connections (Too many open files)", "ulimit -n")
             spent, began = proxy.cpu_seconds(), time.monotonic()
             wait_until(lambda: time.monotonic() - began > 1, 10, "a second to pass")
             self.assertLess(proxy.cpu_seconds() - spent, 0.3 * harness.TIME_SCALE)
-            self.assertLess(log.text().count("Cannot accept connections") + log.text().count("none can be accepted"), 3)
+            self.assertLess(log.text().count("Cannot accept connections"), 3)
             self.assertEqual(c("PING"), b"PONG")
             resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, before)
             self.assertEqual(waiting.read(), b"PONG")
@@ -160,8 +160,8 @@ class Nodes(harness.ProxyTest):
         with self.client() as c:
             for _ in range(50):
                 self.assertError(c("SET", key, "x"), "OOM")
-        log.wait("commands to node %s: refused, because its memory is full (OOM)" % node.addr, "maxmemory")
-        self.assertEqual(log.text().count("memory is full"), 1)
+        log.wait("commands to node %s: Rejected because the node is out of memory (OOM)" % node.addr, "maxmemory")
+        self.assertEqual(log.text().count("is out of memory"), 1)
 
     def test_disk_full(self):
         node, key = self.cluster.nodes[1], self.cluster.key(1, "misconf")
@@ -176,7 +176,7 @@ class Nodes(harness.ProxyTest):
         log = Log(self.proxy)
         with self.client() as c:
             self.assertError(c("SET", key, "x"), "MISCONF")
-        log.wait("commands to node %s: refused, because it cannot save to its disk (MISCONF)" % node.addr)
+        log.wait("commands to node %s: Rejected because the node cannot write to disk (MISCONF)" % node.addr)
 
     def test_password_changed(self):
         """The reason must be read, not what the node's restart did to the old connection."""
@@ -188,29 +188,29 @@ class Nodes(harness.ProxyTest):
         try:
             with node.client() as c:
                 c.ok("CLIENT", "KILL", "SKIPME", "yes")
-            line = log.wait("node %s: cannot be asked: WRONGPASS" % node.addr, "cluster-password")
+            line = log.wait("node %s: Cannot connect: WRONGPASS" % node.addr, "cluster-password")
             self.assertNotIn("reset", line)
         finally:
             node("CONFIG", "SET", "requirepass", "")
             node.password = None
-        log.wait("node %s: answers again, after " % node.addr)
+        log.wait("node %s: Responding again after " % node.addr)
 
     def test_node_is_down(self):
         node = self.cluster.nodes[0]
         log = Log(self.proxy)
         node.kill()
         try:
-            log.wait("node %s: cannot be asked: connection refused" % node.addr, "start the node")
-            log.wait("node %s is " % node.addr)
+            log.wait("node %s: Cannot connect: connection refused" % node.addr, "Start the node")
+            log.wait("Node %s is " % node.addr)
         finally:
             self.cluster.heal()
-        log.wait("node %s: answers again, after " % node.addr)
+        log.wait("node %s: Responding again after " % node.addr)
 
     def test_name_is_unknown(self):
         proxy = self.start_proxy({"workers": 1}, nodes=["no-such-host.invalid:7000", self.cluster.nodes[0].addr])
         log = Log(proxy)
         log.begin = 0
-        log.wait("node no-such-host.invalid:7000: cannot be asked: name not resolved", "DNS")
+        log.wait("node no-such-host.invalid:7000: Cannot connect: name not resolved", "DNS")
 
     def test_node_has_no_room(self):
         node = self.cluster.nodes[1]
@@ -221,10 +221,10 @@ class Nodes(harness.ProxyTest):
                 proxy = self.start_proxy({"workers": 1})
                 log = Log(proxy)
                 log.begin = 0
-                log.wait("node %s: cannot be asked: ERR max number of clients" % node.addr, "Raise its maxclients")
+                log.wait("node %s: Cannot connect: ERR max number of clients" % node.addr, "Raise 'maxclients'")
             finally:
                 c.ok("CONFIG", "SET", "maxclients", had)
-        log.wait("node %s: answers again, after " % node.addr)
+        log.wait("node %s: Responding again after " % node.addr)
 
 
 class Logins(harness.ProxyTest):
@@ -248,8 +248,8 @@ class Logins(harness.ProxyTest):
                 self.assertGreater(time.monotonic() - began, 0.25)  # 100 ms, 200 ms
                 for _ in range(100):  # on the same worker
                     c.ok("SET", "a", "b")
-                log.wait("client %s: gives a wrong user or password" % HOST, "requirepass")
-                self.assertEqual(log.text().count("gives a wrong"), 1, log.text())
+                log.wait("client %s: Login failed with a wrong username or password" % HOST, "ACL LOG")
+                self.assertEqual(log.text().count("Login failed"), 1, log.text())
                 # The guesses continue, so the ACL LOG entry is compared with the counter before and after it.
                 least = denied() - before
                 entry = c.ok("ACL", "LOG")[0]
@@ -286,11 +286,11 @@ class Files(unittest.TestCase):
         path = os.path.join(proxy.dir, "proxy.log")
         os.rename(path, path + ".1")
         proxy.proc.send_signal(signal.SIGHUP)
-        wait_until(lambda: os.path.exists(path) and "logfile opened anew" in open(path).read(), 10, "the new file")
+        wait_until(lambda: os.path.exists(path) and "Reopened the log file" in open(path).read(), 10, "the new file")
         os.rename(path, path + ".2")
         os.mkdir(path)  # now it cannot be opened
         proxy.proc.send_signal(signal.SIGHUP)
-        wait_until(lambda: "cannot open logfile %s anew: Is a directory" % path in open(path + ".2").read(), 10, "the reason")
+        wait_until(lambda: "Cannot reopen log file %s: Is a directory" % path in open(path + ".2").read(), 10, "the reason")
         os.rmdir(path)
 
     def test_log_of_the_metadata_node(self):
@@ -301,7 +301,7 @@ class Files(unittest.TestCase):
         path = next(p for p in (os.path.join(node.dir, n) for n in os.listdir(node.dir)) if os.path.isfile(p) and "log" in p)
         os.rename(path, path + ".1")
         node.proc.send_signal(signal.SIGHUP)
-        wait_until(lambda: os.path.exists(path) and "logfile opened anew" in open(path).read(), 10, "the new file")
+        wait_until(lambda: os.path.exists(path) and "Reopened the log file" in open(path).read(), 10, "the new file")
 
     def test_log_on_a_full_disk(self):
         path = os.path.join(harness.temp_dir("log"), "log")
@@ -309,8 +309,8 @@ class Files(unittest.TestCase):
         proxy = self.proxy({"logfile": path})
         os.unlink(path)
         proxy.proc.send_signal(signal.SIGHUP)
-        wait_until(lambda: os.path.exists(path) and "opened anew" in open(path).read(), 10, "the new file")
-        self.assertRegex(open(path).read(), r"# \d+ lines of the log were lost here: No space left on device")
+        wait_until(lambda: os.path.exists(path) and "Reopened the log file" in open(path).read(), 10, "the new file")
+        self.assertRegex(open(path).read(), r"# Lost \d+ log lines?: No space left on device")
 
     def test_nobody_reads_standard_output(self):
         """A pipe that is full, then closed: neither stops nor ends the proxy."""
@@ -350,7 +350,7 @@ class Files(unittest.TestCase):
 
     def test_pidfile(self):
         proxy = self.proxy({"pidfile": "/nonexistent/folder/pid"})
-        self.assertIn("cannot write pidfile /nonexistent/folder/pid: No such file or directory", proxy.log())
+        self.assertIn("Cannot write PID file /nonexistent/folder/pid: No such file or directory", proxy.log())
         path = os.path.join(harness.temp_dir("pid"), "pid")
         first = self.proxy({"pidfile": path})
         second = self.proxy({"pidfile": path})  # as a new one is started while the old one drains
@@ -366,7 +366,7 @@ class Files(unittest.TestCase):
     def test_start_says_why_not(self):
         for program in ("keyway-proxy", "keyway-meta"):
             text = self.refused("--logfile", "/nonexistent/folder/log", program=program)
-            self.assertIn("cannot open logfile /nonexistent/folder/log: No such file or directory", text)
+            self.assertIn("Cannot open log file /nonexistent/folder/log: No such file or directory", text)
             self.assertIn("'/nonexistent.conf': No such file or directory", self.refused("/nonexistent.conf", program=program))
         with socket.create_server((HOST, 0)) as taken:
             port = str(taken.getsockname()[1])
@@ -383,18 +383,18 @@ class Metadata(harness.ProxyTest):
         proxy = self.start_proxy({"workers": 1, "meta-nodes": addresses, "meta-secret": meta_harness.SECRET})
         log = Log(proxy)
         log.begin = 0
-        log.wait("metadata: follows")
+        log.wait("Connected to metadata node")
         leader = service.leader()
         other = next(n for n in service.nodes if n is not leader)
         last = next(n for n in service.nodes if n not in (leader, other))
         leader.kill()
         other.kill()
-        log.wait("metadata service: has no leader", "more than half", timeout=20)
+        log.wait("metadata service: No leader is elected", "a majority", timeout=20)
         wait_until(lambda: "metadata service: No leader has been elected" in last.log(), 20, "the node to say so")
         wait_until(lambda: "metadata node %d: Cannot connect to" % other.id in last.log(), 20, "who is missing")
         other.restart()
-        log.wait("metadata service: has a leader again, ", timeout=20)
-        self.assertLess(log.text().count("metadata: follows"), 3, log.text())
+        log.wait("metadata service: Leader ", "is available after", timeout=20)
+        self.assertLess(log.text().lower().count("connected to metadata node"), 3, log.text())
         with Client(last.port) as guesser:
             self.assertError(guesser("AUTH", "wrong secret"), "WRONGPASS")
         wait_until(lambda: "client %s: Authentication failed because the secret is wrong" % HOST in last.log(), 10, "the guess")

@@ -342,7 +342,7 @@ class CutOff(Base):
             others = [self.cluster.primary_of(shard) for shard in (1, 2)]
             for node in others:
                 node.freeze()
-            wait_until(lambda: "may be cut off" in self.proxy.log(), 20, "the proxy to notice")
+            wait_until(lambda: "a majority of the primaries" in self.proxy.log(), 20, "the proxy to notice")
             self.wait_until_held(c, key)
             c.cmd("INCR", key)
             with self.assertRaises(socket.timeout):
@@ -363,7 +363,7 @@ class CutOff(Base):
             others = [self.cluster.primary_of(shard) for shard in (1, 2)]
             for node in others:
                 node.freeze()
-            wait_until(lambda: "may be cut off" in proxy.log(), 20, "the proxy to notice")
+            wait_until(lambda: "a majority of the primaries" in proxy.log(), 20, "the proxy to notice")
             wait_until(lambda: proxy.info()["meta_node"] == self.meta.nodes[0].addr, 20, "it to follow the node that is left")
             self.wait_until_held(c, key)
             c.cmd("INCR", key)
@@ -386,10 +386,10 @@ class CutOff(Base):
             self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
             old.freeze()
             wait_until(lambda: any("fence" in str(op) for op in self.meta.leader().keyway("OPS")), 20, "the fence")
-            lost = self.proxy.log().count("no node of the service can be followed")
+            lost = self.proxy.log().count("Cannot connect to any metadata node")
             for node in self.meta.nodes:
                 node.kill()
-            wait_until(lambda: self.proxy.log().count("no node of the service can be followed") > lost, 20, "the end of the service")
+            wait_until(lambda: self.proxy.log().count("Cannot connect to any metadata node") > lost, 20, "the end of the service")
             c.cmd("INCR", key)
             old.thaw()
             with self.assertRaises(socket.timeout):

@@ -81,7 +81,7 @@ class Databases(harness.ProxyTest):
         for others in ({}, {**first, "databases-spread": "1"}, {**first, "databases": 8}, {**first, "family": ["jobs", "{bull}:*"]}):
             proxy = harness.Proxy(self.cluster, others, wait=False)
             self.assertEqual(proxy.wait(), 1, others)
-            self.assertIn("there: databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
+            self.assertIn("the shards have [databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
         self.start_proxy({"databases-spread": "2,1", "family": ["jobs", "bull:{*}:*"]})
         harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "that shard to have them again")
         self.c.ok("FUNCTION", "DELETE", "keyway_names")

@@ -397,7 +397,7 @@ class Live(harness.ProxyTest):
                 for i in range(4):
                     name = "%s%d" % (letter, i)
                     while isinstance(reply := c("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*"), harness.ReplyError):
-                        if "try again" not in reply.text:
+                        if "Try again" not in reply.text:
                             made.append(reply.text)
                     made.append(name)
 
@@ -513,7 +513,7 @@ class Live(harness.ProxyTest):
             self.assertEqual(self.names(c), [])
         third.proc.send_signal(signal.SIGSTOP)
         try:
-            self.assertError(self.c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR nothing was changed: a proxy does not go along")
+            self.assertError(self.c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR No changes were made, because a proxy is unresponsive")
         finally:
             third.proc.send_signal(signal.SIGCONT)
         self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")

@@ -100,7 +100,7 @@ class LiveSettings(harness.ProxyTest):
                 proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
                 self.assertEqual(proc.wait(20), 1)
             with open(log, encoding="utf-8") as text:
-                self.assertIn("`%s %s`, and that of the whole is %s" % (*list(own.items())[0], whole), text.read())
+                self.assertIn("'%s' is %s on this proxy but %s in the cluster" % (*list(own.items())[0], whole), text.read())
 
         ends(16, databases=1)
         ends('""', **{"databases-spread": "1"})

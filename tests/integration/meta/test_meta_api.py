@@ -672,7 +672,7 @@ class Process(MetaTest):
         for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "secret", "heartbeat", "election-timeout",
                      "disk-timeout", "snapshot-entries", "maxclients", "cluster-username", "cluster-password", "loglevel", "pidfile"):
             self.assertIn(name, text)
-        self.assertIn("| `election-timeout` |", self.run_once("--reference")[1])
+        self.assertIn("### `election-timeout`", self.run_once("--reference")[1])
 
     def test_refused_settings(self):
         self.refused(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")

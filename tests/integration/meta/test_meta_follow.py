@@ -122,7 +122,7 @@ class OneNode(FollowTest):
         meta.start()
         wait_until(lambda: self.fact("meta_link") == "up", 15, "it to be followed again")
         self.serves(c, "again")
-        wait_until(lambda: "the service is back" in self.proxy.log(), 15, "it to be said")  # behind the fact, by its thread
+        wait_until(lambda: "Reconnected to metadata node" in self.proxy.log(), 15, "it to be said")  # behind the fact, by its thread
 
     def test_the_map_routes_while_no_node_says_who_serves_what(self):
         for node in self.cluster.nodes:
@@ -133,7 +133,7 @@ class OneNode(FollowTest):
             self.serves(c, "by-the-map")
         shards = self.with_shards(proxy)
         self.assertEqual([line.split("state=")[1] for line in shards], ["unreachable"] * self.PRIMARIES)
-        wait_until(lambda: proxy.log().count("refuses CLUSTER NODES") == len(self.cluster.nodes), 10, "the refusals")
+        wait_until(lambda: proxy.log().count("CLUSTER NODES failed") == len(self.cluster.nodes), 10, "the refusals")
         with proxy.client() as c:
             self.serves(c, "still")
 
@@ -186,7 +186,7 @@ class ThreeNodes(FollowTest):
         wait_until(lambda: self.map_version() > before, MAP_S, "the service to see it")
         version = self.map_version()
         wait_until(lambda: int(self.fact("meta_map_version")) >= version, 15, "the map at the proxy")
-        logged = lambda: [int(v) for v in re.findall(r"metadata: map (\d+)", self.proxy.log())]
+        logged = lambda: [int(v) for v in re.findall(r"slot map version (\d+)", self.proxy.log())]
         wait_until(lambda: max(logged(), default=0) >= version, 15, "the log")
         SlotMove(self.cluster, slot, self.cluster.primary_of(0)).begin().move_all().finish()
         wait_until(lambda: self.map_version() > version, MAP_S, "the service to see it")
@@ -248,21 +248,21 @@ class ThreeNodes(FollowTest):
         try:
             for node in self.meta.nodes:
                 node.kill()
-            wait_until(lambda: "goes on with what the Redis nodes say" in self.proxy.log()[log_before:], 10, "the log")
+            wait_until(lambda: "Using the topology that the Redis nodes report" in self.proxy.log()[log_before:], 10, "the log")
             self.assertEqual(self.fact("meta_link"), "down")
             # What the nodes do is followed without the service, too.
             old, new = self.cluster.failover(0)
             wait_until(lambda: any(new.addr in line for line in OneNode.with_shards(self.proxy)), 10, "the failover")
             self.meta.start()
             wait_until(lambda: self.fact("meta_link") == "up", 15, "the service to be followed again")
-            wait_until(lambda: "the service is back" in self.proxy.log()[log_before:], 15, "it to be said")
+            wait_until(lambda: "Reconnected to metadata node" in self.proxy.log()[log_before:], 15, "it to be said")
         finally:
             stop.set()
         worker.finish()
         self.assertEqual(failed, [])
         log = self.proxy.log()[log_before:]
-        self.assertEqual(log.count("goes on with what the Redis nodes say"), 1)
-        self.assertEqual(log.count("the service is back"), 1)
+        self.assertEqual(log.count("Using the topology that the Redis nodes report"), 1)
+        self.assertEqual(log.count("Reconnected to metadata node"), 1)
         version = wait_until(self.map_version, 10, "a map")
         wait_until(lambda: int(self.fact("meta_map_version")) >= version, 15, "the map at the proxy")
         self.serves(self.client(), "back")

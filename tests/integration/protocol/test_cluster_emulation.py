@@ -348,7 +348,7 @@ class WhoIsTold(Emulation):
 
     def test_the_old_word_auto_is_no(self):
         proxy = self.start_proxy({"cluster-emulation": "auto"})
-        self.assertIn("cluster-emulation auto is taken as no", proxy.log())
+        self.assertIn("'cluster-emulation auto' is treated as 'no'", proxy.log())
         with proxy.client() as c:
             self.assertEqual(c.ok("CONFIG", "GET", "cluster-emulation"), [b"cluster-emulation", b"no"])
             self.assertEqual(self.told(c), ("0", "standalone", b"standalone"))
@@ -357,7 +357,7 @@ class WhoIsTold(Emulation):
         port = free_port()
         proxy = Proxy(self.cluster, {"cluster-port": port}, port=port, wait=False)
         self.assertEqual(proxy.wait(), 1)
-        self.assertIn("cluster-port %d is the port of ordinary clients too" % port, proxy.log())
+        self.assertIn("'cluster-port' %d is also used by 'port'" % port, proxy.log())
 
     def test_maxclients_counts_both(self):
         proxy = self.start_proxy({"cluster-port": free_port(), "maxclients": 2, "workers": 1})
@@ -442,7 +442,7 @@ class AbsentProxies(Emulation):
         self.wait_shown([one, three], [one, three])
         nodes = one.cluster_client().ok("CLUSTER", "NODES").decode()
         self.assertEqual((nodes.count("\n"), nodes.count("myself")), (2, 1))
-        self.assertIn("announced proxy 127.0.0.1:%d does not answer" % two.cluster_port, one.log())
+        self.assertIn("Announced proxy 127.0.0.1:%d is unreachable" % two.cluster_port, one.log())
         self.assertEqual([client.set("k%d" % i, i) for i in range(100)], [True] * 100)
         two.start()
         self.wait_shown(self.proxies, self.proxies)

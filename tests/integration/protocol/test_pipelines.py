@@ -147,7 +147,7 @@ class Memory(Base):
                 hog.send(encode("SET", "x", VALUE * 1000))
         for c in others:
             self.assertEqual(c("PING"), b"PONG")
-        self.assertRegex(proxy.log(), "client id=.* name=hog closed for maxmemory-clients: ")
+        self.assertRegex(proxy.log(), "Closed client id=.* name=hog: 'maxmemory-clients' exceeded")
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory means nothing under a sanitizer")
     def test_a_burst_is_given_back(self):

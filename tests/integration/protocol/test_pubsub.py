@@ -217,7 +217,7 @@ class Fanout(Base):
             got += 1
         self.assertEqual(got, 2000)
         wait_until(lambda: p("PUBSUB", "NUMSUB", "flood")[1] == 1, what="the slow one to be closed")
-        self.assertRegex(self.proxy.log(), "more than the hard limit of class pubsub.* raise client-output-buffer-limit")
+        self.assertRegex(self.proxy.log(), "over the hard limit of class 'pubsub'.* raise 'client-output-buffer-limit'")
         if not harness.SANITIZER:
             self.assertLess(self.proxy.rss_kb() - before, 40000)
 

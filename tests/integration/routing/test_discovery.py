@@ -144,7 +144,7 @@ class WithReplicas(DiscoveryTest):
 
     def test_a_name_as_seed_ends_up_with_one_link_a_node(self):
         probe = self.started("localhost:%d" % self.cluster.nodes[0].port)
-        wait_until(lambda: "localhost:%d is given up" % self.cluster.nodes[0].port in probe.log(), 5,
+        wait_until(lambda: "Closed the control connection to localhost:%d" % self.cluster.nodes[0].port in probe.log(), 5,
                    "the double link to be given up")
         probe.wait(lambda t: whole(t, 6), "the whole map without the name")
 
@@ -279,7 +279,7 @@ class Primaries(DiscoveryTest):
         move.move_all().finish()
         done = probe.wait(lambda t: owner_of(t, 100)["id"] == self.cluster.nodes[2].id and not t["open"], "the move")
         self.assertEqual(done["owned"], 16384)
-        self.assertIn("1 slots moved from %s to %s" % (self.cluster.nodes[0].addr, self.cluster.nodes[2].addr),
+        self.assertIn("1 slot migrated from %s to %s" % (self.cluster.nodes[0].addr, self.cluster.nodes[2].addr),
                       probe.log())
 
     def test_starts_with_every_seed_down(self):
@@ -355,7 +355,7 @@ class Alone(DiscoveryTest):
             self.assertTrue(topo["standalone"])
             self.assertEqual((topo["shards"], topo["owned"]), (1, 16384))
             self.assertEqual(topo["nodes"][0]["addr"], server.addr)
-            self.assertIn("has no cluster mode", probe.log())
+            self.assertIn("is not in cluster mode", probe.log())
             server.kill()
             lost = probe.wait(lambda t: not t["nodes"][0]["reachable"], "the loss")
             self.assertEqual(lost["owned"], 16384)

@@ -91,7 +91,7 @@ class Strangers(unittest.TestCase):
         ):
             with self.subTest(bind=bind, seed=seed):
                 proxy = self.proxy(["127.0.0.1:1", seed], bind=bind, port=port, cluster_port=cluster_port)
-                self.refused_at_start(proxy, "names %s, which is this proxy itself (directive %s)" % (seed, directive))
+                self.refused_at_start(proxy, "lists %s, which is this proxy's own '%s'" % (seed, directive))
 
     def test_another_proxy(self):
         """By its ordinary port, where it looks like a single server, and by the other, where it looks like a cluster."""
@@ -100,7 +100,7 @@ class Strangers(unittest.TestCase):
             self.addCleanup(other.stop)
             for port in (other.port, other.cluster_port):
                 with self.subTest(port=port):
-                    self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is another keyway-proxy, not a Redis node" % port)
+                    self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is another keyway-proxy, not a Redis node" % port)
 
     def test_itself_by_a_way_that_only_the_other_end_knows(self):
         """A relay before it, as a load balancer is."""
@@ -130,7 +130,7 @@ class Strangers(unittest.TestCase):
 
             wait_until(proxy._answers, 10, "the proxy")
             harness.threading.Thread(target=carry, daemon=True).start()
-            self.left_out(proxy, "127.0.0.1:%d is this keyway-proxy itself, not a Redis node" % port)
+            self.left_out(proxy, "127.0.0.1:%d, which is this keyway-proxy itself, not a Redis node" % port)
 
     def test_a_sentinel(self):
         folder = harness.temp_dir("sentinel")
@@ -140,7 +140,7 @@ class Strangers(unittest.TestCase):
         with open(os.path.join(folder, "log"), "wb") as log:
             sentinel = spawn([harness.redis_server(), os.path.join(folder, "conf"), "--sentinel"], log, log, cwd=folder)
         self.addCleanup(harness.end_process, sentinel)
-        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is a Sentinel, not a Redis node" % port)
+        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a Sentinel, not a Redis node" % port)
 
     def test_a_metadata_node(self):
         folder = harness.temp_dir("meta")
@@ -152,7 +152,7 @@ class Strangers(unittest.TestCase):
         with open(os.path.join(folder, "log"), "wb") as log:
             meta = spawn(argv, log, log, cwd=folder)
         self.addCleanup(harness.end_process, meta)
-        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d is a metadata node" % port)
+        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a metadata node" % port)
 
     def test_beside_real_nodes(self):
         """The others serve; a plain server among them is left out as well, and alone it is the only shard."""
@@ -167,4 +167,4 @@ class Strangers(unittest.TestCase):
                 self.assertEqual(c("GET", "k"), b"v")
             self.assertIsNone(plain("GET", "k"))
             wait_until(lambda: "is another keyway-proxy" in proxy.log(), 10, "the proxy in the log")
-            wait_until(lambda: "%s has no cluster mode" % plain.addr in proxy.log(), 10, "the plain server in the log")
+            wait_until(lambda: "%s is not in cluster mode" % plain.addr in proxy.log(), 10, "the plain server in the log")

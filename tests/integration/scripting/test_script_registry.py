@@ -195,7 +195,7 @@ class Registry(harness.ProxyTest):
         self.assertIn("SCRIPT KILL", here("EVAL", "while true do end", 1, key).text)
         written = "redis.call('SET', KEYS[1], 1) " + harness.LUA_BUSY + "busy(1) return 'written'"
         self.assertEqual(here("EVAL", written, 1, key), b"written")
-        wait_until(lambda: "because it has written" in self.proxy.log(), 5, "the log to say so")
+        wait_until(lambda: "because it has already written" in self.proxy.log(), 5, "the log to say so")
 
     @pytest.mark.core
     def test_functions_are_at_every_shard(self):

@@ -1,0 +1,27 @@
+/* Groups the directives for `keyway-proxy --reference`. A test checks that each one is listed exactly once. */
+#include "proxy/settings.h"
+
+const struct kw_config_topic kw_settings_topics[] = {
+    {"Network", "bind port tcp-backlog tcp-keepalive timeout"},
+    {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
+                    "request-timeout topology-refresh node-links"},
+    {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
+    {"Reads and durability", "read-from durable"},
+    {"Databases and key families", "databases databases-spread family"},
+    {"Cross-slot operations", "cross-slot cross-slot-max-bytes mset-atomic"},
+    {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},
+    {"Authentication and ACLs", "requirepass requirepass-also user aclfile acl-pubsub-default acllog-max-len"},
+    {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
+            "tls-client-key-file tls-client-key-file-pass tls-ca-cert-file tls-ca-cert-dir tls-auth-clients "
+            "tls-auth-clients-user tls-verify-host"},
+    {"TLS protocols and sessions",
+     "tls-protocols tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-caching "
+     "tls-session-cache-size tls-session-cache-timeout tls-handshake-timeout"},
+    {"Client limits", "maxclients maxmemory-clients client-output-buffer-limit client-query-buffer-limit "
+                      "proto-max-bulk-len client-max-inflight"},
+    {"Slow commands and scripts", "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after"},
+    {"Metrics and status page", "metrics-port metrics-bind metrics-tls"},
+    {"Logging", "loglevel log-format log-rate-limit logfile"},
+    {"Process", "workers shutdown-timeout pidfile"},
+    {NULL, NULL},
+};
