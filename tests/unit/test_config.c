@@ -317,9 +317,10 @@ static void test_table(void **state) {
     assert_string_equal(f->set.limits, "normal 0 0 0\npubsub 1048576 524288 10");
     assert_int_equal(kw_config_set(f->cfg, "client-output-buffer-limit", "normal 1k 1k 1", &f->err), 0);
     assert_string_equal(get(f, "client-output-buffer-limit"), "normal 1000 1000 1 pubsub 1048576 524288 10");
-    assert_load_fails(f, "client-output-buffer-limit normal 1 2", KW_EINVALID,
-                      "k.conf:1: invalid value 'normal 1 2' for 'client-output-buffer-limit': wrong number of arguments: "
-                      "expected 4 per entry, got 3");
+    assert_load_fails(
+        f, "client-output-buffer-limit normal 1 2", KW_EINVALID,
+        "k.conf:1: invalid value 'normal 1 2' for 'client-output-buffer-limit': wrong number of arguments: "
+        "expected 4 per entry, got 3");
     assert_int_equal(load(f, "client-output-buffer-limit slave 1 2 3"), KW_EINVALID);
     assert_non_null(strstr(f->err.text, "'slave' must be one of the following: normal, pubsub"));
     assert_int_equal(load(f, "client-output-buffer-limit normal x 2 3"), KW_EINVALID);
@@ -485,13 +486,15 @@ static void test_bad_args(void **state) {
     assert_args_fail(f, KW_EUNKNOWN, "command line: unknown directive '--prot'; did you mean '--port'?", "--prot", "1");
     assert_args_fail(
         f, KW_EINVALID,
-        "command line: invalid value 'x' for '--port': argument couldn't be parsed into an integer (1 to 65535)", "--port",
-        "x");
+        "command line: invalid value 'x' for '--port': argument couldn't be parsed into an integer (1 to 65535)",
+        "--port", "x");
     assert_args_fail(f, KW_EINVALID,
                      "command line: invalid value '' for '--daemonize': wrong number of arguments: it needs a value",
                      "--daemonize", "--port", "1");
-    assert_args_fail(f, KW_EINVALID,
-                     "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)", "-", "x");
+    assert_args_fail(
+        f, KW_EINVALID,
+        "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)", "-",
+        "x");
     assert_args_fail(f, KW_EINVALID, "command line: '--' without the name of a directive", "--", "x");
     assert_int_equal(load_args(f, "-h", "x"), KW_EINVALID);
     assert_int_equal(load_args(f, "--=", "x"), KW_EUNKNOWN);
