@@ -489,7 +489,7 @@ static void test_bad_args(void **state) {
         "command line: invalid value 'x' for '--port': argument couldn't be parsed into an integer (1 to 65535)",
         "--port", "x");
     assert_args_fail(f, KW_EINVALID,
-                     "command line: invalid value '' for '--daemonize': wrong number of arguments: it needs a value",
+                     "command line: invalid value '' for '--daemonize': wrong number of arguments: a value is required",
                      "--daemonize", "--port", "1");
     assert_args_fail(
         f, KW_EINVALID,
@@ -777,7 +777,7 @@ static void test_rewrite_refusals(void **state) {
     const char *path = put_file(f, "k.conf", "timeout 1\n");
     assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, path_in(f, "absent/k.conf"), &f->err), KW_EIO);
-    assert_non_null(strstr(f->err.text, "can't create a file beside"));
+    assert_non_null(strstr(f->err.text, "cannot create a temporary file next to"));
     /* Never a real device here: were the check gone, the rename would put a file in its place. */
     const char *fifo = path_in(f, "fifo");
     assert_int_equal(mkfifo(fifo, 0600), 0);
@@ -811,7 +811,7 @@ static void test_rewrite_on_full_disk(void **state) {
     setrlimit(RLIMIT_FSIZE, &old);
     signal(SIGXFSZ, SIG_DFL);
     assert_int_equal(rc, KW_EIO);
-    assert_non_null(strstr(f->err.text, "can't write the new"));
+    assert_non_null(strstr(f->err.text, "cannot write the new"));
     assert_string_equal(get_file(path), "timeout 1\n");
     assert_int_equal(files_in(f->dir), 1);
 }
