@@ -4,10 +4,10 @@
   ansible.builtin.shell: |
     set -e
     systemctl stop {{ item.service }}
-    {% if item.folder is defined %}
-    aside={{ item.folder }}/data.before-$(date -u +%Y-%m-%dT%H%M%SZ)
+    {% if item.directory is defined %}
+    aside={{ item.directory }}/data.before-$(date -u +%Y-%m-%dT%H%M%SZ)
     mkdir -p -m 700 "$aside"
-    find {{ item.folder }} -mindepth 1 -maxdepth 1 ! -name '*.before-*' ! -name lost+found -exec mv -t "$aside" {} +
+    find {{ item.directory }} -mindepth 1 -maxdepth 1 ! -name '*.before-*' ! -name lost+found -exec mv -t "$aside" {} +
     {% endif %}
     {{ item.more | default('') }}
   loop:
@@ -15,9 +15,9 @@
     # A new metadata node requires an empty data directory.
     - group: keyway_meta
       service: keyway-meta
-      folder: /var/lib/keyway
+      directory: /var/lib/keyway
       more: mv "$aside" "/var/lib/keyway.${aside##*.}" && rm -f /etc/keyway/meta-first.conf
-    - { group: keyway_shards, service: redis-server, folder: /var/lib/redis }
+    - { group: keyway_shards, service: redis-server, directory: /var/lib/redis }
   loop_control:
     label: "{{ item.service }}"
   changed_when: true
