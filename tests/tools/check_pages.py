@@ -27,7 +27,7 @@ BANNED = {
     r"f(?:alls?|ell|allen) silent": "stops responding",
     r"cannot be asked": "is unreachable",
     r"under way|on (?:its|their) way": "in progress, in flight",
-    r"(?<!user )nobody|somebody|everybody|whoever": "the thing that is meant: no client, another node",
+    r"(?<!user\s)nobody|somebody|everybody|whoever": "the thing that is meant: no client, another node",
     r"meanwhile": "during the migration, until then",
     r"processor time": "CPU time",
     r"rights": "permissions",
