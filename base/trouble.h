@@ -15,7 +15,7 @@
 
 #include "base/base.h"
 
-/* Marks problem texts in tables. A test checks that docs/reference/proxy-logs.md has a row for each. */
+/* Marks problem texts in tables. A test checks that the log references in docs/ have a row for each. */
 #define KW_TROUBLE(text) text
 
 /*

@@ -35,7 +35,9 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed 
     node->link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, timeout_ms, error,
                                      sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
-    kw_report_error("Cannot connect to Redis node %s: %s", node->name, error);
+    bool denied = strstr(error, "WRONGPASS") != NULL;
+    kw_report_error("Cannot connect to Redis node %s: %s%s", node->name, error,
+                    denied ? " Check " KW_CLI_PASSWORD_ENV ", and pass --username for an ACL user." : "");
     kw_cli_redis_node_close(node);
     return KW_EUNREACHABLE;
 }

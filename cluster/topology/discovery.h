@@ -34,6 +34,8 @@ struct kw_discovery_options {
     unsigned refresh_ms;         /* between rounds while all nodes work; 0: 1000 */
     unsigned connect_timeout_ms; /* 0: 500 */
     unsigned command_timeout_ms; /* a node that is silent for longer counts as unreachable; 0: 1000 */
+    /* A sentence for the log that states the impact of failing to authenticate to a node. Static, or NULL. */
+    const char *auth_impact;
     /* This process's `run_id`, to recognise a seed that leads back to it; NULL: it is not a proxy. */
     const char *own_id;
     /*

@@ -39,7 +39,7 @@ struct kw_disc_hint;
 
 struct kw_discovery {
     uv_loop_t *loop;
-    struct kw_discovery_options opts; /* its strings are not used */
+    struct kw_discovery_options opts; /* of its strings, only the static ones are used */
     struct kw_control_link_auth auth; /* own strings */
     char own_id[KW_TOPO_ID_LEN + 1];
     struct kw_seed *seeds; /* own */

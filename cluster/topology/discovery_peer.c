@@ -47,7 +47,9 @@ static void complain(struct kw_disc_peer *peer, const char *what, const char *wh
     snprintf(subject, sizeof(subject), "node %s:%u", peer->host, peer->port);
     size_t len = strlen(why);
     if (len > 0 && why[len - 1] == '.') len--; /* Redis ends some errors with a period. */
-    kw_trouble_lasts(subject, 0, "%s: %.*s. %s", what, (int)len, why, helps[row].help);
+    const char *impact = strstr(helps[row].help, "'cluster-password'") ? peer->d->opts.auth_impact : NULL;
+    kw_trouble_lasts(subject, 0, "%s: %.*s. %s%s%s", what, (int)len, why, impact ? impact : "", impact ? " " : "",
+                     helps[row].help);
     peer->complained = true;
 }
 

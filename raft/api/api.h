@@ -1,5 +1,5 @@
 /*
- * The API of a metadata node, in RESP2 and RESP3 (docs/deploy/metadata-service.md). Clients read and write the
+ * The API of a metadata node, in RESP2 and RESP3 (docs/reference/meta-commands.md). Clients read and write the
  * replicated state and watch the cluster map; ordinary Redis clients find the commands that they send to any server. On
  * the loop's thread.
  */

@@ -308,7 +308,7 @@ void kw_api_call_read(struct kw_api_call *call, bool insist);
 void kw_api_read_due(struct kw_api_pending *pending);
 /* Makes the call's reply a pending one, to be completed by kw_api_pending_done. */
 struct kw_api_pending *kw_api_later(struct kw_api_call *call);
-/* Submits the record. `answer` makes the reply when it succeeds; errors are those of docs/deploy/metadata-service.md.
+/* Submits the record. `answer` makes the reply when it succeeds; errors are those of docs/reference/errors.md.
  */
 void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_answer *answer);
 /* The same for a reply that is pending already; `record` has its own id. Counts pending->waiting. */

@@ -223,6 +223,7 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
         .seeds = seeds.data ? seeds.data : "",
         .user = observer->user,
         .password = observer->password,
+        .auth_impact = "Automatic failover is unavailable for its shard.",
         .on_topology = on_topology,
         .ctx = observer,
     };

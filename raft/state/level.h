@@ -1,8 +1,8 @@
 /*
  * Format levels: which records and snapshots a metadata node can read. Level 1 is all that was there before levels
  * were. What is new belongs to a higher one and is written only once every member has said that it reads it
- * (raft/store/replica_level.c); what is old stays readable for ever. docs/deploy/metadata-service.md tells people about
- * it. Pure.
+ * (raft/store/replica_level.c); what is old stays readable for ever. See
+ * docs/decisions/0009-format-levels.md. Pure.
  */
 #ifndef KW_RAFT_STATE_LEVEL_H
 #define KW_RAFT_STATE_LEVEL_H

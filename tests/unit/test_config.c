@@ -495,7 +495,7 @@ static void test_bad_args(void **state) {
         f, KW_EINVALID,
         "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)", "-",
         "x");
-    assert_args_fail(f, KW_EINVALID, "command line: '--' without the name of a directive", "--", "x");
+    assert_args_fail(f, KW_EINVALID, "command line: missing directive name after '--'", "--", "x");
     assert_int_equal(load_args(f, "-h", "x"), KW_EINVALID);
     assert_int_equal(load_args(f, "--=", "x"), KW_EUNKNOWN);
     assert_int_equal(load_args(f, (char *)path_in(f, "absent"), "--port", "1"), KW_EIO);

@@ -787,7 +787,7 @@ class Attach(CliTest):
 
     def test_password(self):
         self.gives(self.attach(), FAILED, "KEYWAY_CLUSTER_PASSWORD")
-        self.gives(self.attach(env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS")
+        self.gives(self.attach(env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS", "--username")
         self.good(self.attach("--username", "default", env=self.password))
 
     def test_first_that_answers(self):

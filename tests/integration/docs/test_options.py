@@ -60,7 +60,9 @@ def known_variables():
     sources = ["dev", "CMakeLists.txt", "cmake/*.cmake", "tests/run", "tests/*/*.py", "tests/*/*.sh", "ansible/**/*.yml"]
     sources += [f"{part}/**/*.[ch]" for part in ("base", "cli", "proxy", "raft")] + ["base/**/*.inc"]
     text = "".join(path.read_text(errors="replace") for pattern in sources for path in docs.REPO.glob(pattern))
-    return set(re.findall(r"KEYWAY_[A-Z0-9_]+", text))
+    # The servers derive a variable from the name of each secret directive.
+    secrets = re.findall(r"--([a-z-]+) <text, secret>", help_text("keyway-proxy") + help_text("keyway-meta"))
+    return set(re.findall(r"KEYWAY_[A-Z0-9_]+", text)) | {"KEYWAY_" + name.upper().replace("-", "_") for name in secrets}
 
 
 @pytest.mark.parametrize("page", docs.pages(), ids=lambda page: str(page.relative_to(docs.REPO)))
