@@ -58,7 +58,7 @@
       environment: "{{ keyway_cli_environment }}"
       register: keyway_left
       changed_when: keyway_left.rc == 0
-      failed_when: keyway_left.rc != 0 and 'no member' not in keyway_left.stderr
+      failed_when: keyway_left.rc != 0 and 'NOTFOUND' not in keyway_left.stderr
       when: inventory_hostname in groups['keyway_meta']
 
     - name: Stop the metadata node
