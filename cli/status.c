@@ -42,7 +42,8 @@ static int look(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *
         (void)fflush(stdout);
     }
     if (!status.reached && !watch && !json)
-        kw_report_error("Cannot reach any metadata node (%s). Last error: %s", target->origin, status.error);
+        kw_report_error("Cannot get the status from any metadata node (%s). Last error: %s", target->origin,
+                        status.error);
     int code = kw_cli_status_code(&status);
     kw_cli_status_deinit(&status);
     kw_str_deinit(&out);

@@ -238,7 +238,7 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
 
 void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     if (!status->reached) {
-        kw_str_printf(out, "Cannot reach any metadata node. Last error: %s\n", status->error);
+        kw_str_printf(out, "Cannot get the status from any metadata node. Last error: %s\n", status->error);
         return;
     }
     summary_print(status, width, out);
