@@ -217,7 +217,7 @@ static void give_up(struct kw_subscribe_wait *wait) {
         if (member && member->pending) member_free(member);
     }
     wait_free(worker->pubsub, wait);
-    kw_request_reply_error(worker, req, "CLUSTERDOWN Cannot subscribe on any node within request-timeout");
+    kw_request_reply_error(worker, req, "CLUSTERDOWN Cannot subscribe on any node within 'request-timeout'");
     kw_request_complete(worker, req);
 }
 

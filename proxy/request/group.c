@@ -52,6 +52,8 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
         parent->reply_type = '-';
         return;
     }
+    char *claim = strstr(why, " The command did not run.");
+    if (claim) *claim = '\0';
     struct kw_pipeline *pipeline = parent->pipeline;
     parent->pipeline = NULL; /* the caller counts the bytes */
     kw_request_reply_error(worker, parent, "INDOUBT The command ran on only some shards. Another shard failed with: %s",

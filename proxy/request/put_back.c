@@ -42,8 +42,9 @@ static void forget(struct kw_worker *worker, struct kw_put_back *gone) {
 }
 
 static void lose(struct kw_worker *worker, struct kw_put_back *lost, const char *why, size_t len) {
-    kw_log(KW_LOG_WARNING, "Cannot return elements popped from '%s' for a disconnected client, so they are lost: %.*s",
-           lost->name, (int)len, why);
+    kw_log(KW_LOG_WARNING,
+           "Cannot return elements popped from '%s' for a disconnected client, so they may be lost: %.*s", lost->name,
+           (int)len, why);
     forget(worker, lost);
 }
 
@@ -95,7 +96,7 @@ void kw_put_back_answered(struct kw_worker *worker, const struct kw_request *req
 }
 
 void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bool ran) {
-    static const char doubt[] = "the node was lost before it replied, so they may or may not have been restored";
+    static const char doubt[] = "the connection to the node was lost before it confirmed their return";
     struct kw_put_back *back = find(worker, req);
     if (!back) return;
     if (ran) {

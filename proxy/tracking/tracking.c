@@ -438,7 +438,7 @@ void kw_tracking_stop(struct kw_session *session) {
     if (!tracker) return;
     tracked_close_all(tracker);
     finish_confirm(tracker,
-                   "-CLUSTERDOWN Cannot reach every primary within request-timeout. Tracking is not enabled.\r\n");
+                   "-CLUSTERDOWN Cannot reach every primary within 'request-timeout'. Tracking is not enabled.\r\n");
     if (tracker->prev) {
         tracker->prev->next = tracker->next;
     } else {

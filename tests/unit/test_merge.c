@@ -309,11 +309,11 @@ static void test_a_write_that_ran_in_part_is_in_doubt(void **state KW_UNUSED) {
         stage.parent->cmd = kw_command_lookup("mset", 4);
         stage.parent->flags |= KW_REQF_LOCAL; /* not counted: there are no statistics here */
         answer(&stage, 0, all_failed ? "-CLUSTERDOWN that neither\r\n" : "+OK\r\n");
-        answer(&stage, 1, "-CLUSTERDOWN this did not run\r\n");
+        answer(&stage, 1, "-CLUSTERDOWN No node. The command did not run.\r\n");
         stage_expect_text(&stage, all_failed
                                       ? "-CLUSTERDOWN that neither\r\n"
                                       : "-INDOUBT The command ran on only some shards. Another shard failed with: "
-                                        "CLUSTERDOWN this did not run\r\n");
+                                        "CLUSTERDOWN No node.\r\n");
     }
 }
 
