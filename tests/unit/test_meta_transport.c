@@ -402,8 +402,9 @@ static void test_listening_fails_with_a_reason(void **state) {
     begin();
     node_open(&a, 1);
     static const char *const binds[] = {"127.0.0.1", "no.such.name.invalid", " ", ""};
-    static const char *const reasons[] = {"cannot listen on 127.0.0.1:", "'bind' address 'no.such.name.invalid': ",
-                                          "'bind' has no addresses", "'bind' has no addresses"};
+    static const char *const reasons[] = {
+        "cannot listen on 127.0.0.1:", "cannot resolve 'bind' address 'no.such.name.invalid': ",
+        "'bind' has no addresses", "'bind' has no addresses"};
     for (size_t i = 0; i < KW_ARRAY_LEN(binds); i++) {
         b = (struct node){.id = 2, .port = a.port};
         options = options_of(&b);
