@@ -106,7 +106,7 @@ class Commands(RecipeTest):
                       ("EVAL", "return redis.call('get', KEYS[2])", 2, "lock:x", "stock"),
                       ("SET", "lock:x", "y" * 200000)):
             self.assertIsInstance(self.c(*words), ReplyError, words[:2])
-        self.assertRefused(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not served on the lock prefix 'lock: *:lock'")
+        self.assertRefused(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not supported on the lock prefix 'lock: *:lock'")
         self.c.ok("MULTI")
         self.assertRefused(self.c("SET", "lock:x", "1"), "MULTI cannot contain")
         self.assertRefused(self.c("EXEC"), "EXECABORT")
@@ -132,7 +132,7 @@ class Commands(RecipeTest):
                 proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
                 self.assertEqual(proc.wait(20), 1)
             with open(log, encoding="utf-8") as text:
-                self.assertIn("that of the whole is 'lock: *:lock'", text.read())
+                self.assertIn("but 'lock: *:lock' in the cluster", text.read())
 
     def test_a_grant_whose_client_has_left_is_taken_back(self):
         leader = self.meta.leader()

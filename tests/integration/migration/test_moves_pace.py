@@ -79,7 +79,7 @@ class Pace(harness.ProxyTest):
         replica.freeze()
         self.addCleanup(replica.thaw)
         before = self.arrived()
-        wait_until(lambda: "waits=no replica" in self.detail() or self.arrived() > before + 1000, 30, "the move to wait")
+        wait_until(lambda: "no replica with the latest keys" in self.detail() or self.arrived() > before + 1000, 30, "the move to wait")
         self.assertLessEqual(self.arrived(), before + 1000, "more than two batches have no second copy")
 
     def test_keys_that_arrived_too_late_do_not_come_back(self):

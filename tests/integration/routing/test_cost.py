@@ -114,7 +114,7 @@ class Judging(harness.unittest.TestCase):
 
     def test_more_than_allowed_fails_and_says_what(self):
         failure, note = self.judged(1.11)
-        for part in ("get (GET 64 B): 2.22 calls a request, baseline 2, ratio 1.110, allowed 1.10", "read 1.11 (1)"):
+        for part in ("get (GET 64 B): 2.22 calls per request, baseline 2, ratio 1.110, allowed 1.10", "read 1.11 (1)"):
             self.assertIn(part, failure)
         self.assertEqual(note, "")
 
