@@ -10,7 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KW_FORMAT_LEVEL = 5 }; /* the highest that this build reads; a new one has a row in level.c */
+enum { KW_FORMAT_LEVEL = 6 }; /* the highest that this build reads; a new one has a row in level.c */
 
 /* The level that this process reads. */
 unsigned kw_format_level(void);
