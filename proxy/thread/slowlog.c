@@ -210,7 +210,7 @@ static const union kw_slow_address *address_of(struct kw_slowlog *log, const str
 /* The client's name comes first in `words`; it is empty when the client has left. */
 static void describe_client(struct kw_slowlog *log, struct kw_slow_entry *entry, const struct kw_pipeline *pipeline) {
     const char *name = pipeline ? kw_pipeline_client.name(pipeline) : "";
-    keep(&entry->words, name, strnlen(name, NAME_BYTES_MAX), NAME_BYTES_MAX);
+    keep(&entry->words, name, pipeline ? strnlen(name, NAME_BYTES_MAX) : 0, NAME_BYTES_MAX);
     if (!pipeline) return;
     entry->client_id = pipeline->id;
     entry->address = *address_of(log, pipeline);
