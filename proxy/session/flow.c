@@ -11,10 +11,11 @@
 #include "proxy/thread/worker.h"
 
 enum {
-    WINDOW_BYTES = 4 * 1024 * 1024,  /* replies that one client may be waiting for, by their average size */
-    SHARE_BYTES = 128 * 1024,        /* that each client may always be waiting for */
-    WORKER_BYTES = 32 * 1024 * 1024, /* for all clients of a worker */
-    UNREAD_BYTES = 1024 * 1024,      /* that a client may always leave unread */
+    WINDOW_BYTES = 4 * 1024 * 1024,    /* replies that one client may be waiting for, by their average size */
+    SHARE_BYTES = 128 * 1024,          /* that each client may always be waiting for */
+    WORKER_BYTES = 32 * 1024 * 1024,   /* for all clients of a worker */
+    UNREAD_BYTES = 1024 * 1024,        /* that a client may always leave unread */
+    UNAUTHENTICATED_BYTES = 64 * 1024, /* that a client may leave unread before it first authenticates */
     PATIENCE_S = 1,
     SHIFT_MAX = 40,
     STUCK_MS = 500,
@@ -32,6 +33,7 @@ static uint32_t now_s(const struct kw_session *session) {
  * the end all of them will have run, as with one Redis, unless client-output-buffer-limit closes the client.
  */
 static size_t unread_allowed(const struct kw_session *session) {
+    if (!session->ever_authenticated) return UNAUTHENTICATED_BYTES;
     size_t allowed = UNREAD_BYTES;
     size_t waiting = kw_intake_backlog(session);
     if (waiting > kw_server_limits(session->worker->server)->query_buffer_max / 2) return SIZE_MAX;
@@ -45,7 +47,7 @@ static size_t unread_allowed(const struct kw_session *session) {
 
 bool kw_flow_is_behind(const struct kw_session *session) {
     size_t unread = kw_session_output_bytes(session);
-    return KW_UNLIKELY(unread > UNREAD_BYTES) && unread > unread_allowed(session);
+    return KW_UNLIKELY(unread > UNAUTHENTICATED_BYTES) && unread > unread_allowed(session);
 }
 
 bool kw_flow_caught_up(const struct kw_session *session) {
@@ -92,6 +94,8 @@ static bool reads_ahead(const struct kw_session *session) {
 }
 
 bool kw_flow_reads_on(const struct kw_session *session) {
+    /* This cannot deadlock, because kw_flow_over_limit() disconnects an unauthenticated client that does not read. */
+    if (!session->ever_authenticated) return false;
     return kw_flow_waits_for_others(session) || kw_flow_is_behind(session) || reads_ahead(session);
 }
 
@@ -110,7 +114,19 @@ size_t kw_flow_unread(const struct kw_session *session) {
            (session->rare ? session->rare->of_pipeline.pushes.bytes : 0);
 }
 
+static bool over_unauthenticated_limit(struct kw_session *session) {
+    static struct kw_log_limit lines;
+    if (kw_flow_unread(session) <= UNAUTHENTICATED_BYTES) return false;
+    kw_log_limited(&lines, KW_LOG_WARNING,
+                   "Closed %s: it has not authenticated and is not reading its replies. Correct the client's "
+                   "credentials, or block it if you do not recognize it.",
+                   kw_session_who(session));
+    session->worker->stats.output_limit_closed++;
+    return true;
+}
+
 bool kw_flow_over_limit(struct kw_session *session) {
+    if (!session->ever_authenticated) return over_unauthenticated_limit(session);
     enum kw_output_class class = session->subscribed ? KW_OUTPUT_PUBSUB : KW_OUTPUT_NORMAL;
     const struct kw_output_limit *limit = &kw_server_limits(session->worker->server)->output[class];
     size_t bytes = kw_flow_unread(session);

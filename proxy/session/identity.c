@@ -22,7 +22,7 @@ static enum kw_login_result become(struct kw_session *session, const struct kw_u
     if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
     if (!kw_quota_enter(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
     kw_session_logout(session);
-    session->authenticated = true;
+    session->authenticated = session->ever_authenticated = true;
     kw_session_set_user(session, user);
     return KW_LOGIN_DONE;
 }

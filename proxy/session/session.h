@@ -57,14 +57,15 @@ struct kw_session {
     uint32_t over_soft_s;               /* since when the output is over the soft limit; 0: it is not */
     uint16_t last_command;              /* its id + 1; 0: none yet */
     bool authenticated : 1;
-    bool checked : 1;        /* its user has not all rights, or has limits: see commands/acl/access.h */
-    bool rights_changed : 1; /* since MULTI */
-    bool paused : 1;         /* not reading */
-    bool wait_unpause : 1;   /* the next command waits for the end of CLIENT PAUSE */
-    bool wait_script : 1;    /* the next command waits for the text of a script */
-    bool slowed : 1;         /* the next command waits a moment, after a failed login */
-    bool queued_write : 1;   /* the transaction has a command that may write */
-    bool subscribed : 1;     /* to a channel or a pattern */
+    bool ever_authenticated : 1; /* stays set after RESET; until then, flow.c allows only small buffers */
+    bool checked : 1;            /* its user has not all rights, or has limits: see commands/acl/access.h */
+    bool rights_changed : 1;     /* since MULTI */
+    bool paused : 1;             /* not reading */
+    bool wait_unpause : 1;       /* the next command waits for the end of CLIENT PAUSE */
+    bool wait_script : 1;        /* the next command waits for the text of a script */
+    bool slowed : 1;             /* the next command waits a moment, after a failed login */
+    bool queued_write : 1;       /* the transaction has a command that may write */
+    bool subscribed : 1;         /* to a channel or a pattern */
     bool monitor : 1;
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool answered : 1;        /* all replies have left */

@@ -14,6 +14,7 @@
 #include "raft/api/api_internal.h"
 
 enum { KEEPALIVE_S = 60, UNKNOWN_BULK_MAX = 16384, UNKNOWN_ARGS_MAX = 10, CARRY_FIRST = 16 * 1024 };
+enum { UNAUTHENTICATED_OUT_HIGH = 64 * 1024 }; /* KW_API_OUT_HIGH for a client that has not authenticated */
 
 static const size_t carry_max = 1024ULL * 1024 * 1024;
 
@@ -30,7 +31,7 @@ static struct kw_request_limits limits_of(const struct kw_api_session *session) 
 
 static bool too_much(const struct kw_api_session *session) {
     return session->slowed_until_ms != 0 || (!session->tagged && session->pending_count >= KW_API_INFLIGHT_MAX) ||
-           kw_api_unread_bytes(session) >= KW_API_OUT_HIGH;
+           kw_api_unread_bytes(session) >= (session->authenticated ? KW_API_OUT_HIGH : UNAUTHENTICATED_OUT_HIGH);
 }
 
 static void protocol_error(struct kw_api_session *session, const char *text) {
