@@ -65,6 +65,10 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
         fprintf(stderr, "keyway-proxy: %s\n", err.text);
         return EXIT_BAD_SETTING;
     }
+    if (kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
+        fprintf(stderr, "keyway-proxy: %s\n", err.text);
+        return EXIT_BAD_SETTING;
+    }
     kw_config_hide_args(cfg, argc, argv);
     if (kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel)) {
         fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->logfile, strerror(errno));

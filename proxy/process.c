@@ -132,6 +132,13 @@ int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSE
     return 0;
 }
 
+int kw_apply_cluster_username(void *process, char *why, size_t why_size) {
+    struct kw_process *of = process;
+    int err = kw_settings_check_usernames(of->settings, why, why_size);
+    if (!err) settings_changed(of);
+    return err;
+}
+
 int kw_apply_cross_slot(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_process *of = process;
     settings_changed(of);

@@ -109,9 +109,9 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must match 'secret' on the metadata nodes", NULL, NULL),
     TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", valid_nodes, NULL),
-    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_limits),
+    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_cluster_username),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
-    TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, KW_CONFIG_MUTABLE, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates this user, without administrative permissions. Set it to \"\" to run client commands as 'cluster-username'", valid_username, kw_apply_limits),
+    TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
     ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'. 'auto' is a deprecated alias for 'no'", kw_apply_limits),
     TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", valid_nodes, kw_apply_limits),
     INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
@@ -156,6 +156,15 @@ const struct kw_config_row kw_settings_rows[] = {
 };
 /* clang-format on */
 const size_t kw_settings_row_count = KW_ARRAY_LEN(kw_settings_rows);
+
+int kw_settings_check_usernames(const struct kw_settings *settings, char *why, size_t why_size) {
+    const char *name = settings->client_username;
+    if (!name[0] || (strcmp(name, "default") != 0 && strcmp(name, settings->cluster_username) != 0)) return 0;
+    snprintf(why, why_size,
+             "'cluster-client-username' must differ from 'cluster-username' and from 'default', because the proxy "
+             "removes that user's administrative permissions on the Redis nodes");
+    return KW_EINVALID;
+}
 
 int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config_error *err) {
     struct kw_settings settings;
@@ -230,8 +239,7 @@ unsigned kw_limits_credentials(const struct kw_limits *limits) {
     const struct kw_limits *older = limits->older;
     if (!older) return 0;
     bool same = strcmp(limits->cluster_username, older->cluster_username) == 0 &&
-                strcmp(limits->cluster_password, older->cluster_password) == 0 &&
-                strcmp(limits->client_username, older->client_username) == 0;
+                strcmp(limits->cluster_password, older->cluster_password) == 0;
     return older->credentials + !same;
 }
 

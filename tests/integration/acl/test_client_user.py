@@ -4,6 +4,7 @@ command goes. What Keyway itself has the nodes do needs these rights and has the
 """
 
 import shutil
+import subprocess
 
 import harness
 from harness import wait_until
@@ -146,10 +147,22 @@ class Settings(harness.ProxyTest):
         proxy = self.start_proxy({"cluster-client-username": ""})
         with proxy.client() as c:
             self.assertIsInstance(c("EVAL", call_of(("LASTSAVE",)), 0), int)
-            # Links that are there change with the setting.
-            c.ok("CONFIG", "SET", "cluster-client-username", "somebody")
-            wait_until(lambda: isinstance(c("EVAL", call_of(("LASTSAVE",)), 0), harness.ReplyError), 10, "the new user")
-            self.assertError(c("CONFIG", "SET", "cluster-client-username", "a b"), "ERR")
+
+    def test_the_restricted_user_cannot_change_at_run_time(self):
+        with self.start_proxy().client() as c:
+            for name in ("", "default", "other"):
+                self.assertIn("immutable", c("CONFIG", "SET", "cluster-client-username", name).text)
+            self.assertIn("must differ", c("CONFIG", "SET", "cluster-username", "keyway-client").text)
+            self.assertEqual(c("CONFIG", "GET", "cluster-username"), [b"cluster-username", b""])
+            self.assertError(c("EVAL", call_of(("LASTSAVE",)), 0), "NOPERM")
+
+    def test_the_restricted_user_cannot_be_an_administrator(self):
+        for admin, restricted in (("", "default"), ("admin", "admin"), ("admin", "default"), ("", "a b")):
+            argv = [harness.bin_path("keyway-proxy"), "--port", str(harness.free_port()), "--cluster-nodes", self.node.addr,
+                    "--cluster-username", admin, "--cluster-client-username", restricted]  # fmt: skip
+            result = subprocess.run(argv, capture_output=True, text=True, timeout=30 * harness.TIME_SCALE)
+            self.assertEqual(result.returncode, 2, result.stderr)
+            self.assertIn("cluster-client-username", result.stderr)
 
     def test_managed_users(self):
         """Who may not make users goes on as what he is, and says so once."""
@@ -161,9 +174,9 @@ class Settings(harness.ProxyTest):
         self.assertEqual(proxy.log().count("Cannot create ACL user 'mine'"), 1, proxy.log())
         # Made by who may, it is used.
         self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
+        proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "cluster-client-username": "ready"})
         with proxy.client() as c:
-            c.ok("CONFIG", "SET", "cluster-client-username", "ready")
-            wait_until(lambda: isinstance(c("EVAL", call_of(("LASTSAVE",)), 0), harness.ReplyError), 10, "the new user")
+            self.assertError(c("EVAL", call_of(("LASTSAVE",)), 0), "NOPERM")
 
     def test_the_nodes_get_a_password(self):
         """No user without a password is left behind."""
