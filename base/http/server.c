@@ -52,6 +52,7 @@ static const struct status_row {
     {KW_HTTP_FORBIDDEN, "Forbidden", ""},
     {KW_HTTP_NOT_FOUND, "Not Found", ""},
     {KW_HTTP_BAD_METHOD, "Method Not Allowed", "Allow: GET, HEAD\r\n"},
+    {KW_HTTP_TOO_MANY_REQUESTS, "Too Many Requests", "Retry-After: 1\r\n"},
     {KW_HTTP_TOO_LARGE, "Request Header Fields Too Large", ""},
     {KW_HTTP_UNAVAILABLE, "Service Unavailable", ""},
 };

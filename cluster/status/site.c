@@ -11,7 +11,9 @@
 #include "base/http/server.h"
 #include "base/log.h"
 #include "base/metrics/process.h"
+#include "base/trouble.h"
 #include "cluster/status/page.h"
+#include "cluster/status/throttle.h"
 
 #define UTF8(type)   type "; charset=utf-8"
 #define OPEN_METRICS "application/openmetrics-text"
@@ -31,6 +33,7 @@ struct kw_site {
     void *ctx;
     bool local_only;    /* while no password is needed */
     uint64_t started_s; /* since the Unix epoch */
+    struct kw_throttle logins;
 };
 
 struct visit {
@@ -133,15 +136,22 @@ static const char *protection(const struct visit *visit) {
     return NULL;
 }
 
-static void log_denied(const struct visit *visit) {
-    static struct kw_log_limit limit;
+static void record_failed_login(const struct visit *visit) {
     struct sockaddr_storage peer = kw_http_peer(visit->exchange);
-    char address[64];
+    char address[64], subject[80];
+    kw_throttle_record(&visit->site->logins, &peer, kw_clock_ms());
     kw_address_print((const struct sockaddr *)&peer, address, sizeof(address));
-    kw_log_limited(&limit, KW_LOG_WARNING,
-                   "Failed login to the metrics port from %s: wrong username or password. Correct that client's "
-                   "credentials, or block it if you do not recognize it.",
-                   address);
+    char *port = strrchr(address, ':');
+    if (port) *port = '\0';
+    snprintf(subject, sizeof(subject), "client %s", address);
+    kw_trouble(subject, 1,
+               "Login to the metrics port failed with a wrong username or password. Further attempts are rate limited. "
+               "Correct the client's credentials, or block it if you do not recognize it.");
+}
+
+static bool is_throttled(const struct visit *visit) {
+    struct sockaddr_storage peer = kw_http_peer(visit->exchange);
+    return visit->request->authorization.data && !kw_throttle_allows(&visit->site->logins, &peer, kw_clock_ms());
 }
 
 /* `proven` is set when it is a password that admits the visitor, and not the lack of any. */
@@ -157,7 +167,7 @@ static enum kw_site_verdict judge(const struct visit *visit, bool *proven) {
         verdict = source->admit(ctx, content, user, &login.password);
         *proven = verdict == KW_SITE_ADMITTED && source->admit(ctx, content, user, &none) != KW_SITE_ADMITTED;
         explicit_bzero(&login, sizeof(login));
-        if (verdict == KW_SITE_UNKNOWN) log_denied(visit);
+        if (verdict == KW_SITE_UNKNOWN) record_failed_login(visit);
     }
     return source->admit(ctx, content, &default_user, &none) == KW_SITE_ADMITTED ? KW_SITE_ADMITTED : verdict;
 }
@@ -167,6 +177,11 @@ static bool admit(const struct visit *visit) {
     const char *forbidden = NULL;
     bool proven = false;
     if (visit->route->open) return true;
+    if (is_throttled(visit)) {
+        kw_http_respond_text(visit->exchange, KW_HTTP_TOO_MANY_REQUESTS,
+                             "Too many failed logins. Try again in a second.");
+        return false;
+    }
     switch (judge(visit, &proven)) {
     case KW_SITE_ADMITTED: forbidden = proven ? NULL : protection(visit); break;
     case KW_SITE_NOT_PERMITTED:

@@ -98,6 +98,22 @@ class Access(Base):
         self.assertIn("wrong username or password", proxy.log())
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
 
+    def test_guessing_passwords_is_rate_limited(self):
+        proxy, port = self.own_proxy()
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "requirepass", "right")
+        self.assertEqual([get(port, "/metrics", "default:wrong").status for _ in range(10)], [401] * 10)
+
+        def right_password_after_a_guess():
+            get(port, "/metrics", "default:wrong")
+            return get(port, "/metrics", "default:right").status
+
+        # While the address is throttled, the response does not reveal whether the password was right.
+        wait_until(lambda: right_password_after_a_guess() == 429, what="the address to be throttled")
+        self.assertEqual(get(port, "/healthz", "default:wrong").status, 200)
+        self.assertIn("client 127.0.0.1: Login to the metrics port failed", proxy.log())
+        wait_until(lambda: get(port, "/metrics", "default:right").status == 200, what="the throttle to expire")
+
     @pytest.mark.core
     def test_users_see_what_their_rights_allow(self):
         proxy, port = self.own_proxy()
