@@ -11,6 +11,10 @@
 
 #define KW_LIBRARY_NAME "keyway"
 
+/* Libraries in which proxies keep state on the shards. See proxy/users/mark.h and proxy/fingerprint.h. */
+#define KW_USERS_LIBRARY "keyway_users"
+#define KW_NAMES_LIBRARY "keyway_names"
+
 extern const char kw_library_text[];
 
 /* Whether the library has a function of this name, in any case, as nodes find it. Any thread. */

@@ -3,6 +3,7 @@
  * start at once with different settings one at least sees the other's.
  */
 #include "proxy/fingerprint.h"
+#include "lua/library.h"
 
 #include <hiredis/hiredis.h>
 #include <string.h>
@@ -17,7 +18,7 @@
 #include "cluster/topology/topology.h"
 #include "proxy/settings.h"
 
-#define LIBRARY "keyway_names"
+#define LIBRARY KW_NAMES_LIBRARY
 
 static const char head[] = "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n--";
 

@@ -9,9 +9,10 @@
 #include "base/base.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
+#include "lua/library.h"
 #include "proxy/settings.h"
 
-#define LIBRARY "keyway_users"
+#define LIBRARY KW_USERS_LIBRARY
 
 enum task { NOTHING, READ, WRITE, REMOVE };
 

@@ -7,6 +7,7 @@
 #include "cluster/acl/category.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
+#include "lua/library.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/recipe.h"
 #include "proxy/session/identity.h"
@@ -72,6 +73,33 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     return !verdict.denial;
 }
 
+/* Whether the first line of a library's code may name one of Keyway's own libraries. Quotes can disguise a name. */
+static bool may_name_internal_library(const struct kw_arg *code) {
+    static const char *const signs[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, "\"", "'"};
+    const char *newline = memchr(code->data, '\n', code->len);
+    size_t len = newline ? (size_t)(newline - code->data) : code->len;
+    for (size_t i = 0; i < KW_ARRAY_LEN(signs); i++) {
+        if (memmem(code->data, len, signs[i], strlen(signs[i]))) return true;
+    }
+    return false;
+}
+
+/* Whether the command may remove or replace a library in which proxies keep their state on the shards. */
+static bool affects_internal_library(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    static const char container[] = "function|";
+    if (cmd->serving->how != KW_SERVE_SHARDS || strncmp(cmd->name, container, sizeof(container) - 1) != 0) return false;
+    if (kw_arg_is(&argv[1], "load")) return may_name_internal_library(&argv[argc - 1]);
+    if (!kw_arg_is(&argv[1], "delete")) return true; /* FLUSH and RESTORE */
+    return kw_arg_is(&argv[2], KW_USERS_LIBRARY) || kw_arg_is(&argv[2], KW_NAMES_LIBRARY);
+}
+
+/* A user who can change every user's rules gains nothing by tampering with those libraries. */
+static bool manages_users(const struct kw_user *user) {
+    static const struct kw_arg setuser[] = {{"acl", 3}, {"setuser", 7}, {"default", 7}};
+    const struct kw_command *cmd = kw_command_resolve(setuser, KW_ARRAY_LEN(setuser));
+    return !kw_user_check(user, cmd, setuser, KW_ARRAY_LEN(setuser)).denial;
+}
+
 /* ---- limits */
 
 /*
@@ -115,6 +143,14 @@ bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, 
     struct kw_verdict verdict = kw_user_check(session->user, cmd, argv, argc);
     if (verdict.denial) {
         refuse(session, &verdict, false, error);
+        return false;
+    }
+    if (KW_UNLIKELY(affects_internal_library(cmd, argv, argc)) && !manages_users(session->user)) {
+        kw_acl_log(session, &(struct kw_verdict){KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0}, false);
+        kw_str_resp_error(error,
+                          "NOPERM '%s' could change Keyway's own function libraries, so it also requires permission to "
+                          "run ACL SETUSER. Load and delete your libraries by name instead.",
+                          cmd->name);
         return false;
     }
     if (session->worker->users->state == KW_USERS_UNCONFIRMED && acts_without_shards(session, cmd, argv, argc)) {
