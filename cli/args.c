@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/arg.h"
 #include "base/base.h"
 #include "cli/report.h"
 
@@ -72,6 +73,23 @@ static const struct kw_cli_option *option_find(const struct kw_cli_args *args, c
     return NULL;
 }
 
+/*
+ * Returns the value of the option at argv[*at], and advances *at if the value is a separate argument. Reports a missing
+ * or empty value and returns NULL. Both usually come from an unset shell variable, so neither may select a default.
+ * `placeholder` is NULL for a yes-or-no option.
+ */
+static char *value_take(int argc, char **argv, int *at, const char *name, const char *placeholder) {
+    char *value = strchr(argv[*at], '=');
+    if (value != NULL)
+        value++;
+    else if (*at + 1 < argc && strncmp(argv[*at + 1], "--", 2) != 0)
+        value = argv[++*at];
+    if (value != NULL && value[0] != '\0') return value;
+    kw_report_error("Option --%s requires a %svalue: --%s%s%s.", name, value != NULL ? "non-empty " : "", name,
+                    placeholder != NULL ? " " : "=", placeholder != NULL ? placeholder : "yes");
+    return NULL;
+}
+
 /* Takes the option whose word begins with "--". */
 static int option_take(struct kw_cli_args *args, const char *word) {
     const char *name = word + 2;
@@ -93,12 +111,37 @@ static int option_take(struct kw_cli_args *args, const char *word) {
         kw_report_error("Option --%s takes no value.", option->name);
         return KW_CLI_ARGS_BAD;
     }
-    if (!attached && args->at + 1 >= args->argc) {
-        kw_report_error("Option --%s requires a value: --%s %s.", option->name, option->name, option->value);
-        return KW_CLI_ARGS_BAD;
+    args->value = value_take(args->argc, args->argv, &args->at, option->name, option->value);
+    return args->value != NULL ? option->id : KW_CLI_ARGS_BAD;
+}
+
+/* Returns the index of the option that `word` names, or `count`. */
+static size_t global_find(const struct kw_cli_global_option *options, size_t count, const char *word) {
+    if (strncmp(word, "--", 2) != 0) return count;
+    struct kw_arg name = {word + 2, strcspn(word + 2, "=")};
+    size_t i = 0;
+    while (i < count && !kw_arg_is(&name, options[i].name)) i++;
+    return i;
+}
+
+int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count,
+                        char **values) {
+    int kept = 1;
+    bool words_only = false;
+    for (int at = 1; at < argc; at++) {
+        words_only = words_only || strcmp(argv[at], "--") == 0;
+        size_t i = words_only ? count : global_find(options, count, argv[at]);
+        if (i == count) {
+            argv[kept++] = argv[at];
+        } else if (options[i].value == NULL && strchr(argv[at], '=') == NULL) {
+            values[i] = "yes";
+        } else {
+            values[i] = value_take(argc, argv, &at, options[i].name, options[i].value);
+            if (values[i] == NULL) return -1;
+        }
     }
-    args->value = attached ? name + len + 1 : args->argv[++args->at];
-    return option->id;
+    argv[kept] = NULL;
+    return kept;
 }
 
 int kw_cli_args_next(struct kw_cli_args *args) {

@@ -38,6 +38,20 @@ struct kw_cli_args {
 /* The next option or word. KW_CLI_ARGS_BAD was reported and ends in KW_EXIT_USAGE. */
 int kw_cli_args_next(struct kw_cli_args *args);
 
+/* An option that applies to every command and may appear anywhere on the command line. */
+struct kw_cli_global_option {
+    const char *name;     /* without its dashes */
+    const char *value;    /* name of the value in the help; NULL for a flag, which also accepts --name=VALUE */
+    const char *variable; /* environment variable that provides the default */
+    const char *help;
+};
+
+/*
+ * Removes `count` global options from main's arguments, and stores the value of options[i] in values[i] ("yes" for a
+ * flag). The values are borrowed from argv. Returns the new argument count, or -1 after reporting an error.
+ */
+int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count, char **values);
+
 /* A whole number within the bounds; reports under `name` ("--shards") and returns false otherwise. */
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value);
 

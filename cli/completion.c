@@ -26,10 +26,6 @@ static const struct {
     {"completion", "bash"},
 };
 
-static int help(void) {
-    return kw_cli_help(&(struct kw_cli_args){.command = "completion"});
-}
-
 static void names_print(const struct kw_cli_command *commands, size_t count) {
     for (size_t i = 0; i < count; i++) (void)printf("%s%s", i > 0 ? " " : "", commands[i].name);
 }
@@ -66,7 +62,12 @@ static void bash_print(const struct kw_cli_command *commands, size_t count) {
 }
 
 int kw_cli_completion_run(const struct kw_cli_command *commands, size_t count, int argc, char **argv) {
-    if (argc > 1 && (strcmp(argv[argc - 1], "--help") == 0 || strcmp(argv[argc - 1], "-h") == 0)) return help();
+    struct kw_cli_args args = {.argc = argc, .argv = argv, .command = "completion"};
+    int id;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
+        if (id == KW_CLI_ARGS_BAD) return KW_EXIT_USAGE;
+    }
     if (argc != 2 || strcmp(argv[1], "bash") != 0) {
         kw_report_error("Only bash is supported. Run `keyway-cli completion bash`.");
         return KW_EXIT_USAGE;

@@ -230,7 +230,10 @@ int kw_cli_families_check(int argc, char **argv) {
     int id;
     bool good = true;
     while (good && (id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
+        if (id == KW_CLI_ARGS_HELP) {
+            check_free(&check);
+            return kw_cli_help(&args);
+        }
         if (id == OPT_FAMILY)
             kw_str_printf(&check.lines, "%s%s", check.lines.len ? "\n" : "", args.value);
         else if (id == OPT_SHARE)

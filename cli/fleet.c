@@ -293,6 +293,6 @@ void kw_cli_fleet_close(struct kw_cli_fleet *fleet) {
     kw_free(fleet->nodes);
     kw_free(fleet->primaries);
     kw_topology_unref(fleet->topology);
-    kw_cli_meta_close(fleet->meta, &fleet->target->meta);
+    if (fleet->target != NULL) kw_cli_meta_close(fleet->meta, &fleet->target->meta); /* NULL if never opened */
     *fleet = (struct kw_cli_fleet){0};
 }

@@ -16,14 +16,13 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/net/relay.h"
+#include "cli/args.h"
 #include "cli/help.h"
 #include "cli/report.h"
 
 enum option { TLS, TLS_FOR, CACERT, CACERTDIR, CERT, KEY, SNI, VERIFY_HOST, INSECURE, CIPHERS, CIPHERSUITES, OPTIONS };
 
-static const struct {
-    const char *name, *value, *variable, *help;
-} options[OPTIONS] = {
+static const struct kw_cli_global_option options[OPTIONS] = {
     [TLS] = {"tls", NULL, "KEYWAY_TLS", "Connect with TLS"},
     [TLS_FOR] = {"tls-for", "LIST", "KEYWAY_TLS_FOR",
                  "Use TLS only for these servers: a comma-separated list of proxy, meta and redis"},
@@ -111,35 +110,8 @@ static bool is_on(enum option option) {
     return value_of(option) != NULL && strcmp(value_of(option), "yes") == 0;
 }
 
-/* OPTIONS: the word is none of ours. */
-static enum option option_find(const char *word) {
-    if (strncmp(word, "--", 2) != 0) return OPTIONS;
-    struct kw_arg name = {word + 2, strcspn(word + 2, "=")};
-    enum option option = TLS;
-    while (option < OPTIONS && !kw_arg_is(&name, options[option].name)) option++;
-    return option;
-}
-
 int kw_cli_tls_take_options(int argc, char **argv) {
-    int kept = 1;
-    bool words_only = false;
-    for (int at = 1; at < argc; at++) {
-        words_only = words_only || strcmp(argv[at], "--") == 0;
-        enum option option = words_only ? OPTIONS : option_find(argv[at]);
-        char *attached = strchr(argv[at], '=');
-        if (option == OPTIONS) {
-            argv[kept++] = argv[at];
-        } else if (attached != NULL || options[option].value == NULL) {
-            given[option] = attached != NULL ? attached + 1 : "yes";
-        } else if (at + 1 < argc) {
-            given[option] = argv[++at];
-        } else {
-            kw_report_error("Option %s requires a value: %s %s.", argv[at], argv[at], options[option].value);
-            return -1;
-        }
-    }
-    argv[kept] = NULL;
-    return kept;
+    return kw_cli_args_extract(argc, argv, options, OPTIONS, given);
 }
 
 /* No slip may end in a plain connection where TLS was meant. */

@@ -1,0 +1,89 @@
+"""Every command and action of keyway-cli rejects a malformed option with exit code 2 and a message that names it."""
+
+import functools
+import re
+import subprocess
+
+import pytest
+
+from cli_harness import USAGE
+from harness import bin_path
+
+
+def run(*words, cwd=None):
+    return subprocess.run([bin_path("keyway-cli"), *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=cwd, timeout=60)
+
+
+@functools.cache
+def help_text(*words):
+    result = run(*words, "--help")
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+def row_names(text):
+    return re.findall(r"(?m)^  ([a-z]+)  +[A-Z]", text)
+
+
+def actions(command):
+    return row_names(help_text(command).partition("\nActions:\n")[2].partition("\n\n")[0])
+
+
+@functools.cache
+def pages():
+    """Returns each command without actions, and each action, as a tuple of words."""
+    commands = [name for name in row_names(help_text().partition("\nExamples:")[0]) if name != "help"]
+    found = [page for command in commands for page in [(command, action) for action in actions(command)] or [(command,)]]
+    assert {("status",), ("families", "check"), ("local", "up"), ("completion",)} <= set(found)
+    return found
+
+
+def options(*page):
+    """Maps each option on a help page to whether it takes a value."""
+    return {name: bool(value) for name, value in re.findall(r"(?m)^  (--[a-z-]+)( \S)?", help_text(*page))}
+
+
+def valued_options(*page):
+    return [name for name, takes_value in options(*page).items() if takes_value]
+
+
+def unknown_option(page):
+    return [(["--no-such-option"], "Unknown option '--no-such-option'"), (["-Z", "1"], "Unknown option '-Z'")]
+
+
+def missing_value(page):
+    return [([name, *rest], f"Option {name} requires a value") for name in valued_options(*page) for rest in ([], ["--help"])]
+
+
+def empty_value(page):
+    return [(words, f"Option {name} requires a non-empty value") for name in valued_options(*page) for words in ([name, ""], [name + "="])]
+
+
+def unexpected_value(page):
+    return [([name + "=1"], f"Option {name} takes no value") for name, takes_value in options(*page).items() if not takes_value]
+
+
+def sibling_option(page):
+    siblings = {name: takes_value for action in actions(page[0]) for name, takes_value in options(page[0], action).items()}
+    return [([name, "1"] if takes_value else [name], name) for name, takes_value in siblings.items() if name not in options(*page)]
+
+
+def assert_rejected(cases, directory):
+    assert cases
+    failures = []
+    for words, message in cases:
+        result = run(*words, cwd=directory)
+        if result.returncode != USAGE or message not in result.stderr or len(result.stderr.splitlines()) != 1 or result.stdout:
+            failures.append((words, result.returncode, result.stderr))
+    assert failures == []
+
+
+@pytest.mark.parametrize("mistake", [unknown_option, missing_value, empty_value, unexpected_value, sibling_option])
+def test_every_command(mistake, tmp_path):
+    assert_rejected([([*page, *words], message) for page in pages() for words, message in mistake(page)], tmp_path)
+
+
+def test_global_options(tmp_path):
+    cases = [(["status", *words], message) for words, message in missing_value(()) + empty_value(())]
+    # An empty value must not turn TLS off.
+    assert_rejected(cases + [(["status", "--tls="], "Option --tls requires a non-empty value")], tmp_path)
