@@ -247,7 +247,7 @@ static bool service_look(struct kw_cli_fleet *fleet, const redisReply *nodes) {
         }
     }
     kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
-                    "require a password, set " KW_CLI_PASSWORD_ENV " and pass --username for an ACL user.");
+                    "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
     return false;
 }
 

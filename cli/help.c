@@ -98,6 +98,7 @@ static void options_print(FILE *out, const struct kw_cli_args *args) {
 static void environment_print(FILE *out, bool meta, const char *redis_role, bool proxy) {
     if (!meta && redis_role == NULL && !proxy) return;
     (void)fputs("\nEnvironment:\n", out);
+    kw_cli_help_row(out, "KEYWAY_CREDENTIALS", OPTION_COLUMN, "Credentials file, as with --credentials FILE");
     if (meta) kw_cli_help_row(out, "KEYWAY_SECRET", OPTION_COLUMN, "Secret of the metadata service");
     if (redis_role != NULL) {
         char text[TERM_BYTES];

@@ -350,7 +350,7 @@ int kw_cli_command_import(int argc, char **argv) {
         kw_report_error("Missing source address. Run `keyway-cli import HOST:PORT`.");
         return KW_EXIT_USAGE;
     }
-    if (!kw_cli_login_complete(&options.login)) return KW_EXIT_USAGE;
+    if (!kw_cli_login_complete_source(&options.login)) return KW_EXIT_USAGE;
     if (options.into == UINT64_MAX) options.into = options.database;
     return options.cluster ? import_cluster(&options) : import_from(&options, &options.source, 1);
 }

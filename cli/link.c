@@ -8,6 +8,7 @@
 #include <uv.h>
 
 #include "base/alloc.h"
+#include "cli/credentials.h"
 #include "cli/tls.h"
 #include "cluster/topology/seeds.h"
 
@@ -80,10 +81,9 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 
 redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
                                         char *error, size_t error_size) {
-    const char *user = getenv("KEYWAY_PROXY_USER");
-    if (password == NULL)
-        password = getenv(user != NULL && user[0] != '\0' ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS");
-    return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, user, password, timeout_ms, error, error_size);
+    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
+    if (password == NULL) password = login->password;
+    return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, login->user, password, timeout_ms, error, error_size);
 }
 
 redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {

@@ -27,8 +27,8 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
 /*
- * kw_cli_link_open_at for a proxy. The environment says as whom: KEYWAY_PROXY_USER with KEYWAY_PROXY_PASSWORD, else the
- * default user with KEYWAY_REQUIREPASS. A `password` that is not NULL wins over those.
+ * Like kw_cli_link_open_at, but logs in to a proxy with the login from credentials.h. A `password` that is not NULL
+ * replaces the password of that login.
  */
 redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
                                         char *error, size_t error_size);

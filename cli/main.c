@@ -10,6 +10,7 @@
 #include "cli/args.h"
 #include "cli/command.h"
 #include "cli/completion.h"
+#include "cli/credentials.h"
 #include "cli/help.h"
 #include "cli/report.h"
 #include "cli/tls.h"
@@ -79,11 +80,12 @@ static void overview_print(void) {
                 "  keyway-cli local up\n"
                 "  keyway-cli status\n\n"
                 "  # Diagnose a remote cluster\n"
-                "  keyway-cli doctor --meta 10.0.0.1:7380 --secret-file secret.txt\n\n"
+                "  keyway-cli doctor --meta 10.0.0.1:7380 --credentials credentials.conf\n\n"
                 "Options:\n",
                 stdout);
     kw_cli_help_option(stdout, "version", NULL, "Print the version");
     kw_cli_help_option(stdout, "help", NULL, "Show this help");
+    kw_cli_credentials_help();
     kw_cli_tls_help();
     kw_cli_help_environment(stdout);
 }
@@ -113,6 +115,8 @@ static int help(const char *name) {
 }
 
 int main(int argc, char **argv) {
+    argc = kw_cli_credentials_take_option(argc, argv);
+    if (argc < 0) return KW_EXIT_USAGE;
     int given = argc;
     argc = kw_cli_tls_take_options(argc, argv);
     if (argc < 0) return KW_EXIT_USAGE;
@@ -134,6 +138,7 @@ int main(int argc, char **argv) {
                         "up a cluster with TLS.");
         return KW_EXIT_USAGE;
     }
-    if (!local && !kw_cli_tls_start()) return KW_EXIT_USAGE;
+    bool connects = !local && command->run != completion;
+    if (connects && !(kw_cli_credentials_load() && kw_cli_tls_start())) return KW_EXIT_USAGE;
     return command->run(argc - 1, argv + 1);
 }

@@ -25,6 +25,8 @@
 #include "cli/process.h"
 #include "cli/report.h"
 
+#define SECRET_SOURCES "KEYWAY_SECRET, --secret-file or the credentials file"
+
 enum {
     LIMIT_MS = 5000,
     CONNECT_MS = 1000,
@@ -110,9 +112,8 @@ static bool connect_next(struct kw_cli_meta_link *link) {
     if (link->context != NULL) return true;
     bool refused = strncmp(error, "WRONGPASS", 9) == 0;
     char text[sizeof(link->node) + sizeof(error) + 96];
-    (void)snprintf(text, sizeof(text),
-                   refused ? "%s rejected the secret. Check KEYWAY_SECRET or --secret-file." : "%s: %s", link->node,
-                   error);
+    (void)snprintf(text, sizeof(text), refused ? "%s rejected the secret. Check " SECRET_SOURCES "." : "%s: %s",
+                   link->node, error);
     fail(link, refused ? KW_EINVALID : KW_EUNREACHABLE, text);
     return false;
 }
@@ -145,9 +146,10 @@ static enum verdict error_judge(struct kw_cli_meta_link *link, const char *text)
         if (strlen(row->word) != len || strncmp(text, row->word, len) != 0) continue;
         if (row->code == KW_EINVALID)
             fail(link, row->code,
-                 link->target->secret[0] == '\0'
-                     ? "the metadata service requires a secret. Set KEYWAY_SECRET or pass --secret-file."
-                     : "the metadata service rejected the secret. Check KEYWAY_SECRET or --secret-file.");
+                 link->target->secret[0] == '\0' ? "the metadata service requires a secret. Set KEYWAY_SECRET, or pass "
+                                                   "--credentials or --secret-file."
+                                                 : "the metadata service rejected the secret. Check " SECRET_SOURCES
+                                                   ".");
         else
             fail(link, row->code, text);
         if (row->verdict == GO_ON && text[len] == ' ') hint_take(link, text + len + 1);

@@ -2,7 +2,7 @@
  * Happy path: addresses from --meta, else from the state file of a local
  * cluster (--dir, or the two folders that `./dev up` and `local up` use),
  * else the default port; the secret from --secret-file, else a local cluster's
- * own, else KEYWAY_SECRET. A secret never stands on a command line.
+ * own, else credentials.h. A secret never stands on a command line.
  *
  * What can fail: an address that is none, a secret file that cannot be read,
  * a --dir without metadata nodes. The list of nodes is the target's.
@@ -18,6 +18,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/str.h"
+#include "cli/credentials.h"
 #include "cli/local_state.h"
 #include "cli/report.h"
 
@@ -88,7 +89,7 @@ static bool local_find(struct kw_cli_local_state *state, const char *dir) {
 }
 
 int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
-    const char *said = getenv("KEYWAY_SECRET");
+    const char *said = kw_cli_credentials()->meta_secret;
     if (target->meta != NULL && target->dir != NULL) {
         kw_report_error("Pass either --meta or --dir, not both.");
         return KW_EINVALID;

@@ -12,11 +12,21 @@
 #include "cli/link.h"
 #include "cli/report.h"
 
-bool kw_cli_login_complete(struct kw_cli_login *login) {
-    login->password = getenv(KW_CLI_PASSWORD_ENV);
+static bool login_fill(struct kw_cli_login *login, const struct kw_cli_login *stored, const char *directive) {
+    if (login->user == NULL) login->user = stored->user;
+    login->password = stored->password;
     if (login->user == NULL || login->password != NULL) return true;
-    kw_report_error("--username requires a password. Set the " KW_CLI_PASSWORD_ENV " environment variable.");
+    kw_report_error("--username requires a password. Set '%s' in the credentials file, or " KW_CLI_PASSWORD_ENV ".",
+                    directive);
     return false;
+}
+
+bool kw_cli_login_complete(struct kw_cli_login *login) {
+    return login_fill(login, &kw_cli_credentials()->cluster, "cluster-password");
+}
+
+bool kw_cli_login_complete_source(struct kw_cli_login *login) {
+    return login_fill(login, &kw_cli_credentials()->source, "source-password");
 }
 
 static bool peer_read(struct kw_cli_redis_node *node) {
@@ -37,7 +47,7 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed 
     if (node->link != NULL && peer_read(node)) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
     kw_report_error("Cannot connect to Redis node %s: %s%s", node->name, error,
-                    denied ? " Check " KW_CLI_PASSWORD_ENV ", and pass --username for an ACL user." : "");
+                    denied ? " Check " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user." : "");
     kw_cli_redis_node_close(node);
     return KW_EUNREACHABLE;
 }
@@ -70,7 +80,7 @@ redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const c
                                                           : "unexpected reply type";
     bool login = strncmp(said, "NOAUTH", 6) == 0;
     kw_report_error("%s failed on node %s: %s", command, node->name,
-                    login ? "the node requires a password. Set " KW_CLI_PASSWORD_ENV
+                    login ? "the node requires a password. Set " KW_CLI_PASSWORD_HINT
                             ", and pass --username for an ACL user."
                           : said);
     if (reply != NULL) freeReplyObject(reply);

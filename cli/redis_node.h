@@ -10,20 +10,17 @@
 #include <stdbool.h>
 
 #include "base/str.h"
+#include "cli/credentials.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
-/* Where the password of the Redis nodes comes from: never from a command line. */
-#define KW_CLI_PASSWORD_ENV "KEYWAY_CLUSTER_PASSWORD"
+/* Where users set the password of the Redis nodes, for messages. */
+#define KW_CLI_PASSWORD_ENV  "KEYWAY_CLUSTER_PASSWORD"
+#define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
 
 /* A row for the table of options of a command that talks to Redis nodes. */
 #define KW_CLI_LOGIN_OPTION(id)                                                                                        \
     { "username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)", id, 0 }
-
-struct kw_cli_login {
-    const char *user;     /* borrowed; NULL: the default one */
-    const char *password; /* borrowed; NULL: none */
-};
 
 struct kw_cli_redis_node {
     redisContext *link;               /* own */
@@ -32,8 +29,13 @@ struct kw_cli_redis_node {
     unsigned port;
 };
 
-/* Takes the password from the environment. False when there is a user without one. */
+/*
+ * Fills in the password for the cluster's nodes, and the user unless --username has set it. Returns false after
+ * reporting a user without a password.
+ */
 bool kw_cli_login_complete(struct kw_cli_login *login);
+/* The same for the source of an import, which never receives the 'cluster-password' of the credentials file. */
+bool kw_cli_login_complete_source(struct kw_cli_login *login);
 
 /* Connects; each command waits `timeout_ms` at most. 0, or KW_EUNREACHABLE: then there is nothing to close. */
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed *at, const struct kw_cli_login *login,

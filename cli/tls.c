@@ -17,6 +17,7 @@
 #include "base/base.h"
 #include "base/net/relay.h"
 #include "cli/args.h"
+#include "cli/credentials.h"
 #include "cli/help.h"
 #include "cli/report.h"
 
@@ -156,7 +157,7 @@ bool kw_cli_tls_start(void) {
     if (!wanted) return true;
     if (!peers_parse(&uses, value_of(TLS_FOR) != NULL ? value_of(TLS_FOR) : "proxy,meta,redis")) return false;
     settings = (struct kw_tls_settings){
-        .client = {value_of(CERT), value_of(KEY), getenv("KEYWAY_TLS_KEY_PASS")},
+        .client = {value_of(CERT), value_of(KEY), kw_cli_credentials()->tls_key_passphrase},
         .ca_cert_file = value_of(CACERT),
         .ca_cert_dir = value_of(CACERTDIR),
         .verify_host = is_on(VERIFY_HOST),
@@ -178,7 +179,7 @@ void kw_cli_tls_help(void) {
     }
     (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
                "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
-               "passphrase, set KEYWAY_TLS_KEY_PASS.");
+               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_PASS.");
 }
 
 /* ---- connections ---- */

@@ -113,7 +113,7 @@ def test_setup_guide_creates_a_working_cluster(setup_output):
     assert primaries() == {host(number).address + ":6379" for number in (4, 2, 3)}
     assert "NOAUTH" in shell(1, "redis-cli PING").decode()
     assert "NOAUTH" in shell(4, "redis-cli -p 7379 PING").decode()
-    for number, path in ((1, "/etc/redis/keyway.conf"), (1, "/etc/keyway/meta.conf"), (1, "/root/keyway.env"), (4, "/etc/keyway/proxy.conf")):
+    for number, path in ((1, "/etc/redis/keyway.conf"), (1, "/etc/keyway/meta.conf"), (1, "/root/keyway-credentials.conf"), (4, "/etc/keyway/proxy.conf")):
         assert shell(number, "stat -c %a " + path).strip() in (b"600", b"640"), path
 
 

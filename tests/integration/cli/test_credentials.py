@@ -1,0 +1,115 @@
+"""The credentials file of keyway-cli."""
+
+import os
+import subprocess
+
+import pytest
+
+import harness
+import meta_harness
+import tls_harness
+from cli_harness import FAILED, USAGE, CliTest
+from harness import bin_path
+
+pytestmark = pytest.mark.core
+
+SECRET = "pl4nted"
+
+
+def credentials(text, mode=0o600):
+    path = os.path.join(harness.temp_dir("credentials"), "credentials.conf")
+    with open(path, "w") as file:
+        file.write(text)
+    os.chmod(path, mode)
+    return path
+
+
+def run(*words):
+    argv = [bin_path("keyway-cli"), *map(str, words)]
+    return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=90 * harness.TIME_SCALE)
+
+
+@pytest.mark.parametrize(
+    "text, mode, message",
+    [
+        (f"meta-secret {SECRET}", 0o644, "chmod 600"),
+        (f"meta-secret {SECRET}", 0o602, "chmod 600"),
+        (SECRET, 0o600, "credentials.conf:1: unknown directive"),
+        (f"# comment\nKEYWAY_SECRET={SECRET}", 0o600, "credentials.conf:2: unknown directive"),
+        (f"meta-secret {SECRET} {SECRET}", 0o600, "'meta-secret'"),
+        (f'meta-secret "{SECRET}', 0o600, "unbalanced quotes"),
+        ("include /dev/null", 0o600, "'include' is not allowed"),
+        ("proxy-username ann", 0o600, "Add 'proxy-password'"),
+    ],
+    ids=["readable", "writable", "bare_secret", "shell_syntax", "two_values", "open_quote", "include", "user_without_password"],
+)
+def test_bad_file_is_rejected_without_quoting_it(text, mode, message):
+    result = run("status", "--credentials", credentials(text, mode))
+    assert result.returncode == USAGE and message in result.stdout and SECRET not in result.stdout, result.stdout
+
+
+def test_unreadable_file_is_rejected(tmp_path):
+    for path, message in ((tmp_path / "missing", "No such file"), (tmp_path, "Is a directory")):
+        result = run("status", "--credentials", path)
+        assert result.returncode == USAGE and message in result.stdout, result.stdout
+
+
+def test_tls_key_passphrase(tmp_path):
+    certificate = tls_harness.Authority().issue("ann")
+    key = tmp_path / "encrypted.pem"
+    tls_harness.openssl("pkey", "-in", certificate.key, "-out", key, "-aes128", "-passout", "pass:" + SECRET)
+    words = ["databases", "--port", harness.free_port(), *certificate.flags(), "--key", key, "--credentials"]
+    assert "Cannot set up TLS" in run(*words, credentials("tls-key-file-pass wrong")).stdout
+    assert "Connection refused" in run(*words, credentials("tls-key-file-pass " + SECRET)).stdout
+
+
+class Logins(CliTest):
+    meta_nodes = 1
+    shards = {"primaries": 1, "replicas": 0, "node_timeout": 15000, "password": 'no"des # 1'}
+    META = f'meta-secret "{meta_harness.SECRET}"\n'
+    NODES = 'cluster-password "no\\"des # 1"\n'
+
+    def start_proxy(self):
+        proxy = harness.Proxy(self.cluster, {"cluster-password": self.shards["password"], "requirepass": "clients"})
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def test_sources_and_their_precedence(self):
+        right, wrong = credentials(self.META, 0o640), credentials("meta-secret incorrect")
+        self.good(self.cli("--credentials", right, "meta", "list", secret=None))
+        self.good(self.cli("meta", "list", secret="incorrect", env={"KEYWAY_CREDENTIALS": right}))
+        self.good(self.cli("meta", "list", "--credentials=" + right, secret=None, env={"KEYWAY_CREDENTIALS": wrong}))
+        self.good(self.cli("meta", "list", "--credentials", "/dev/stdin", secret=None, stdin=self.META))
+        self.good(self.cli("meta", "list", "--credentials", credentials('meta-secret ""')))
+        self.good(self.cli("meta", "list", "--credentials", wrong, "--secret-file", credentials(meta_harness.SECRET)))
+        self.gives(self.cli("meta", "list", "--credentials", wrong), FAILED, "rejected the secret", "credentials file")
+
+    def test_redis_login(self):
+        self.cluster.nodes[0]("ACL", "SETUSER", "ann", "on", ">hers", "~*", "+@all")
+        words = ["bigkeys", self.cluster.nodes[0].addr, "--credentials"]
+        self.good(run(*words, credentials(self.NODES)))
+        self.good(run(*words, credentials("cluster-username ann\ncluster-password hers")))
+        self.good(run(*words, credentials("cluster-username bob\ncluster-password hers"), "--username", "ann"))
+        self.gives(run(*words, credentials("cluster-password hers")), FAILED, "WRONGPASS", "credentials file")
+
+    def test_proxy_login(self):
+        words = ["families", "list", "--port", self.start_proxy().port, "--credentials"]
+        other_user = {"KEYWAY_PROXY_USER": "bob", "KEYWAY_PROXY_PASSWORD": "his"}
+        self.good(self.cli(*words, credentials("proxy-password clients"), meta=False, env=other_user))
+        self.good(run(*words, credentials("proxy-username default\nproxy-password clients")))
+        self.gives(run(*words, credentials("proxy-username bob\nproxy-password clients")), FAILED, "WRONGPASS")
+
+    def test_import_uses_only_the_source_login(self):
+        with harness.Server() as source:
+            source("SET", "imported", "1")
+            source("ACL", "SETUSER", "reader", "on", ">reads", "~*", "&*", "+@all")
+            words = ["import", source.addr, "--proxy", "127.0.0.1:%d" % self.start_proxy().port, "--no-follow"]
+            shared = self.NODES + "proxy-password clients\n"
+
+            def attempt(text, *more):
+                return self.cli(*words, *more, "--credentials", credentials(text), meta=False, cwd=harness.temp_dir("import"))
+
+            self.gives(attempt(shared, "--username", "reader"), USAGE, "'source-password'")
+            self.gives(attempt(shared + "source-username reader\nsource-password wrong"), FAILED, "WRONGPASS")
+            self.good(attempt(shared + "source-username reader\nsource-password reads"))
+        self.assertEqual(self.cluster.nodes[0]("GET", "imported"), b"1")
