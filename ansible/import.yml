@@ -2,6 +2,7 @@
 #   ansible-playbook import.yml -e source=10.0.0.5:6379
 # To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
 # Optional variables: source_user, source_password, source_tls, db (default: 0) and into (default: same as db).
+# Put source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
 - name: Import data from a Redis server
   hosts: keyway_proxies[0]
@@ -28,13 +29,27 @@
         state: directory
         mode: "0755"
 
-    - name: Copy and verify the keys
-      ansible.builtin.command:
-        cmd: >-
-          keyway-cli import {{ source }} --db {{ db | default(0) }} --into {{ into | default(db | default(0)) }}
-          --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--username ' ~ source_user if source_user is defined else '' }}
-          {{ '--switch' if switch | default(false) | bool else '--no-follow' }}
-          {{ '--tls-for proxy' if keyway_tls and not source_tls | default(false) | bool else '' }}
-        chdir: /var/cache/keyway
-      environment: "{{ keyway_cli_environment | combine({'KEYWAY_CLUSTER_PASSWORD': source_password | default('')}) }}"
-      changed_when: true
+    - name: Import the data
+      block:
+        - name: Add the source's password to the credentials
+          ansible.builtin.include_role:
+            name: keyway_common
+            tasks_from: credentials
+          vars:
+            keyway_imports: true
+
+        - name: Copy and verify the keys
+          ansible.builtin.command:
+            cmd: >-
+              keyway-cli import {{ source }} --db {{ db | default(0) }} --into {{ into | default(db | default(0)) }}
+              --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--username ' ~ source_user if source_user is defined else '' }}
+              {{ '--switch' if switch | default(false) | bool else '--no-follow' }}
+              {{ '--tls-for proxy' if keyway_tls and not source_tls | default(false) | bool else '' }}
+            chdir: /var/cache/keyway
+          environment: "{{ keyway_cli_environment }}"
+          changed_when: true
+      always:
+        - name: Remove the source's password from the credentials
+          ansible.builtin.include_role:
+            name: keyway_common
+            tasks_from: credentials

@@ -23,6 +23,7 @@
       changed_when: false
       failed_when: false
       check_mode: false
+      no_log: true # The file contains a hash of the passwords.
 
     # Phase 1 accepts both the old and new credentials, phase 2 switches to the new ones, and phase 3 revokes the old ones.
     - name: Rotate the credentials in three phases

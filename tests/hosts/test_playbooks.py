@@ -1,10 +1,12 @@
 """
 The playbooks in ansible/ on real systemd hosts (hosts.py), under a steady load whose acknowledged writes are verified.
+Every step also searches Ansible's verbose output and the hosts' journals for secrets.
 
 The steps build on each other and run in order. `./dev test ci` omits those that are marked slow, and runs the long
 playbooks through Mitogen, which halves their time. With KEYWAY_KEEP=1 the hosts stay up for inspection with hosts.py.
 """
 
+import hashlib
 import json
 import os
 import pathlib
@@ -27,7 +29,11 @@ pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only
 ROOT = hosts.ROOT
 PACKAGES = ROOT / "build-package/packages"
 INVENTORY = hosts.STATE / "inventory.json"
-SECRETS = {"keyway_secret": "metadata secret", "keyway_redis_password": 'no"des # 1', "keyway_requirepass": "clients"}
+# Every secret contains this marker, which survives any quoting. It must never appear in Ansible's output or a journal.
+MARKER = "pl4nted"
+CLIENT_PASSWORD, OPS_PASSWORD = "clients-" + MARKER, "its own " + MARKER
+SECRETS = {"keyway_secret": "metadata " + MARKER, "keyway_redis_password": 'no"des # $1 \\ ' + MARKER, "keyway_requirepass": CLIENT_PASSWORD}
+PLANTED = set()  # every secret that the inventory has contained
 SHARDS, FIRST = 3, 6  # the first six hosts: three shards with a replica each
 ADDRESS = hosts.NETWORK + ".200"
 SETTINGS = {"redis_maxmemory": "200mb", "keyway_address": ADDRESS, "keyway_proxy_settings": {"cross-slot": "yes"}}
@@ -52,6 +58,21 @@ def write_inventory(count):
         }
     }
     INVENTORY.write_text(json.dumps(inventory, indent=1))
+    PLANTED.update(SECRETS.values())
+
+
+def assert_no_secrets(text, where):
+    """Also searches for the hashes that Redis ACLs and Ansible's file checksums use."""
+    hashes = [hashlib.new(name, secret.encode()).hexdigest() for name in ("sha1", "sha256") for secret in PLANTED]
+    leaks = [line[:2000] for line in text.splitlines() if any(needle in line for needle in (MARKER, *hashes))]
+    assert not leaks, "secrets in %s:\n%s" % (where, "\n".join(leaks[:5]))
+
+
+def variables_file(**variables):
+    """Returns the value for -e that passes variables without putting them on the command line."""
+    path = hosts.STATE / "variables.json"
+    path.write_text(json.dumps(variables))
+    return "@%s" % path
 
 
 def shard_of(index):
@@ -63,10 +84,13 @@ def play(name, *words, refusal=None):
     environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
     environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
     environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
-    argv = ["ansible-playbook", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
+    argv = ["ansible-playbook", "-vvv", "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
-    if (done.returncode != 0) != bool(refusal) or (refusal or "") not in done.stdout:
-        raise AssertionError("%s failed:\n%s" % (name, done.stdout[-6000:]))
+    assert_no_secrets(done.stdout, "the output of " + name)
+    # Verbose output repeats the arguments of successful tasks, so look for the message only after the last failure starts.
+    failure = done.stdout[max(done.stdout.rfind("\nfatal: "), done.stdout.rfind("\nfailed: "), 0) :]
+    if (done.returncode != 0) != bool(refusal) or (refusal or "") not in failure:
+        raise AssertionError("%s failed:\n%s\n...\n%s" % (name, failure[:6000], done.stdout[-2000:]))
     return sum(int(n) for n in re.findall(r"changed=(\d+)", done.stdout)), done.stdout
 
 
@@ -115,7 +139,15 @@ def assert_no_crashes():
         assert not re.search(r"Main process exited, code=(dumped|killed, status=\d+/(SEGV|ABRT|BUS|ILL|FPE|SYS))", journal), journal[-6000:]
 
 
-def redis(*words, host=ADDRESS, port=7379, password="clients"):
+def assert_no_secrets_on_hosts():
+    """The journal has the arguments of every Ansible module, and every command line that sudo ran."""
+    for host in (host for host in hosts.all_hosts() if host.pid()):
+        assert_no_secrets(hosts.text_of(*host.inside("journalctl", "--no-pager", "--all", "--output", "export")), "the journal of " + host.name)
+        exposed = hosts.text_of(*host.inside("runuser", "-u", "deploy", "--", "grep", "-rlsD", "skip", MARKER, "/etc", "/home", "/run", "/tmp", "/var/tmp", "/var/log"))
+        assert not exposed, "an ordinary user of %s can read secrets in:\n%s" % (host.name, exposed)
+
+
+def redis(*words, host=ADDRESS, port=7379, password=CLIENT_PASSWORD):
     login = ["-a", password] if password else []
     return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *words)).strip()
 
@@ -153,6 +185,8 @@ def install():
     write_inventory(FIRST)
     play("site.yml")
     wait_healthy()
+    journal = hosts.text_of(*hosts.Host("h1").inside("journalctl", "--no-pager", "--all"))
+    assert "keyway-cli create" in journal, "the journal lacks Ansible's module arguments, so searching it for secrets proves nothing"
     assert sorted(s["slot_count"] for s in status()["shards"]) == [5461, 5461, 5462], status()["shards"]
 
 
@@ -179,6 +213,8 @@ def scan_ports():
 def interrupted():
     """The run ends when Redis has another configuration, and has not read it yet."""
     play("site.yml", "-e", "redis_maxmemory=9000gb", refusal="too small for 'redis_maxmemory'")
+    # The task that fails here has no_log, but the cause must still be visible.
+    play("status.yml", "-e", "keyway_credentials_dir=/etc/hostname/x", refusal="Not a directory")
     host, words = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]
     hosts.run(*host.inside("systemctl", "--quiet", "mask", "redis-server"))
     play(*words, refusal="masked")
@@ -244,7 +280,7 @@ def back_up():
     shutil.rmtree(BACKUP, ignore_errors=True)
     assert redis("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*") == "OK"
     assert redis("MSET", "a", 1, "b", 2, "c", 3, "cart:7:x", 4) == "OK"
-    assert redis("ACL", "SETUSER", "ops", "on", ">its own", "~*", "+@all") == "OK"
+    assert redis("ACL", "SETUSER", "ops", "on", ">" + OPS_PASSWORD, "~*", "+@all") == "OK"
     play("backup.yml", "-e", "backup=%s" % BACKUP)
     assert play("backup.yml", "-e", "backup=%s" % BACKUP)[0] == 0
 
@@ -261,18 +297,19 @@ def restore():
     play(*words)
     wait_healthy()
     wait_for(lambda: redis("PING") == "PONG", "the address to be served")
-    assert redis("--user", "ops", "MGET", "a", "b", "c", "cart:7:x", "later", password="its own").split() == list("1234")
+    assert redis("--user", "ops", "MGET", "a", "b", "c", "cart:7:x", "later", password=OPS_PASSWORD).split() == list("1234")
     assert int(redis("LOCK", "ACQUIRE", "l", "OWNER", "me", "PX", 1)) > int(token)
     assert all(len(shard["replicas"]) == 1 for shard in status()["shards"])
 
 
 def bring_in():
-    old = {"host": hosts.NETWORK + ".1", "port": 6379, "password": None}
-    argv = hosts.on_switch("redis-server", "--protected-mode", "no", "--save", "", "--dir", str(hosts.STATE))
+    old = {"host": hosts.NETWORK + ".1", "port": 6379, "password": "source " + MARKER}
+    argv = hosts.on_switch("redis-server", "--requirepass", old["password"], "--save", "", "--dir", str(hosts.STATE))
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
         try:
             wait_for(lambda: redis("SET", "old", "value", **old) == "OK", "a single Redis")
-            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old)
+            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old, "-e", variables_file(source_password=old["password"]))
+            assert hosts.text_of(*hosts.Host("h4").inside("grep", "-c", "source-password", "/run/keyway-ansible/credentials.conf")) == "0\n"
             assert redis("-n", 5, "GET", "old") == "value" and redis("SET", "late", 1, **old) != "OK"
         finally:
             server.kill()
@@ -286,13 +323,14 @@ def adopt():
 
 def rotate():
     old = {"old_secret": SECRETS["keyway_secret"], "old_redis_password": SECRETS["keyway_redis_password"]}
-    SECRETS.update(keyway_secret="another secret", keyway_redis_password="it's new", keyway_requirepass="next", keyway_requirepass_also="clients")
+    SECRETS.update(keyway_secret="another " + MARKER, keyway_redis_password="it's new " + MARKER)
+    SECRETS.update(keyway_requirepass="next-" + MARKER, keyway_requirepass_also=CLIENT_PASSWORD)
     write_inventory(FIRST)
-    play("rotate_secrets.yml", "-e", json.dumps(old))
-    assert play("rotate_secrets.yml", "-e", json.dumps(old))[0] == 0
+    play("rotate_secrets.yml", "-e", variables_file(**old))
+    assert play("rotate_secrets.yml", "-e", variables_file(**old))[0] == 0
     wait_healthy()
     first = hosts.Host("h1").address
-    assert redis("PING", password="next") == "PONG"
+    assert redis("PING", password=SECRETS["keyway_requirepass"]) == "PONG"
     assert "NOAUTH" in redis("KEYWAY", "OPS", host=first, port=7380, password=old["old_secret"])
     for user in ("keyway", "keyway-client"):
         assert "NOAUTH" in redis("--user", user, "PING", host=first, port=6379, password=old["old_redis_password"]), user
@@ -319,7 +357,7 @@ def switch_to_tls():
     assert redis("GET", "a") != "1"
     issue_certificates(authority, "second")
     assert redis("--tls", "--cacert", authority.cert, "ACL", "SETUSER", "default", "off") == "OK"
-    play("site.yml", "-e", json.dumps({"keyway_proxy_user": "ops", "keyway_proxy_password": "its own"}))
+    play("site.yml", "-e", variables_file(keyway_proxy_user="ops", keyway_proxy_password=OPS_PASSWORD))
     for name, port in (("h1", 6379), ("h1", 7380), ("h4", 7379)):
         shown = hosts.text_of(*hosts.on_switch("sh", "-c", "openssl s_client -connect %s:%d </dev/null" % (hosts.Host(name).address, port)))
         assert re.search("subject=CN ?= ?second", shown), (port, shown)
@@ -417,4 +455,5 @@ def test_playbook(run, completed_steps):
     completed_steps.append(False)
     run()
     assert_no_crashes()
+    assert_no_secrets_on_hosts()
     completed_steps[-1] = True

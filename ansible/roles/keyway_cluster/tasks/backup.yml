@@ -48,8 +48,6 @@
           chown {{ keyway_stage.uid }} slots-*
         chdir: "{{ keyway_stage.path }}"
         executable: /bin/bash
-      environment:
-        REDISCLI_AUTH: "{{ keyway_redis_password }}"
       loop: "{{ keyway_own | selectattr('slots') | list }}"
       changed_when: true
 

@@ -34,6 +34,7 @@
         src: "{{ keyway_set }}/slots-{{ keyway_slots[0][0] }}.rdb"
         dest: /var/lib/redis/dump.rdb
         mode: "0640"
+      diff: false
 
     # With appendonly enabled, Redis ignores dump.rdb, so the file also serves as the base of the AOF.
     - name: Write the AOF manifest and the slot assignment
@@ -70,6 +71,7 @@
         src: "{{ keyway_set }}/metadata"
         dest: /var/cache/keyway/
         mode: "0600"
+      diff: false # The file contains password hashes.
 
     - name: Load the metadata backup and detach the old Redis nodes
       ansible.builtin.shell: |

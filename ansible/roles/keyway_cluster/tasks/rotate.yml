@@ -1,4 +1,9 @@
 # Runs one phase of rotate_secrets.yml on all hosts.
+- name: Log in with the credentials of this phase
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: credentials
+
 - name: Verify that the cluster is healthy
   ansible.builtin.include_tasks: check.yml
   when: inventory_hostname == groups['keyway_meta'][0] and (keyway_round == 1 or not ansible_check_mode)
@@ -17,8 +22,18 @@
   when: inventory_hostname in groups[item.1]
 
 - name: Record that this phase is complete
-  ansible.builtin.shell: |
-    umask 077
-    mkdir -p /var/cache/keyway
-    echo {{ keyway_rotation }} {{ keyway_round }} >/var/cache/keyway/rotation
-  changed_when: true
+  block:
+    - name: Write the progress file
+      ansible.builtin.shell:
+        cmd: |
+          set -e
+          umask 077
+          mkdir -p /var/cache/keyway
+          cat >/var/cache/keyway/rotation
+        stdin: "{{ keyway_rotation }} {{ keyway_round }}"
+      changed_when: true
+      no_log: true # keyway_rotation is a hash of the passwords.
+  rescue:
+    - name: Report the error that no_log hid
+      ansible.builtin.fail:
+        msg: "Cannot write /var/cache/keyway/rotation: {{ keyway_hidden_error }}"

@@ -40,22 +40,25 @@ keyway_meta_nodes: >-
   {{- '' if loop.last else ',' -}}
   {%- endfor %}
 
-# Credentials and TLS settings for keyway-cli.
+# Directory on each host for the passwords that the playbooks use. Only root can read it, and a reboot deletes it.
+keyway_credentials_dir: /run/keyway-ansible
+
+# Environment for keyway-cli. Ansible puts it on a command line, so it must not contain secrets.
 keyway_cli_environment:
-  KEYWAY_SECRET: "{{ keyway_secret }}"
-  KEYWAY_CLUSTER_PASSWORD: "{{ keyway_redis_password }}"
-  KEYWAY_REQUIREPASS: "{{ keyway_requirepass }}"
-  KEYWAY_PROXY_USER: "{{ keyway_proxy_user }}"
-  KEYWAY_PROXY_PASSWORD: "{{ keyway_proxy_password }}"
+  KEYWAY_CREDENTIALS: "{{ keyway_credentials_dir }}/credentials.conf"
   KEYWAY_TLS: "{{ 'yes' if keyway_tls else 'no' }}"
   KEYWAY_TLS_CACERT: "{{ keyway_tls and keyway_tls_folder ~ '/ca.crt' }}"
   KEYWAY_TLS_CERT: "{{ keyway_tls and keyway_tls_folder ~ '/host.crt' }}"
   KEYWAY_TLS_KEY: "{{ keyway_tls and keyway_tls_folder ~ '/host.key' }}"
 
-# Command that connects to this host's Redis node. Pass the password in REDISCLI_AUTH.
+# Shell command that logs in to this host's Redis node.
 keyway_redis_cli: >-
+  REDISCLI_AUTH="$(cat {{ keyway_credentials_dir }}/redis-password)"
   redis-cli -e -h {{ keyway_ip }} -p {{ keyway_redis_port }} --user {{ keyway_redis_user }}
   {{ keyway_tls and '--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key'.format(keyway_tls_folder) }}
+
+# For the `rescue` section of a task with no_log: its error message, without its arguments.
+keyway_hidden_error: "{{ ansible_failed_result.stderr | default('') or ansible_failed_result.msg | default('unknown error') }}"
 
 # Port and TLS directives, which are the same for Redis, keyway-meta and keyway-proxy. Templates append the port number.
 keyway_port_directives: |-

@@ -10,14 +10,17 @@ argument_specs:
         description: Directory on the control node that contains the .deb files. If empty, packages come from apt.
       keyway_secret:
         type: str
+        no_log: true
         description: Shared secret of the metadata service. At least 8 characters.
         required: true
       keyway_redis_password:
         type: str
+        no_log: true
         description: Password of keyway_redis_user on the Redis nodes.
         required: true
       keyway_requirepass:
         type: str
+        no_log: true
         description: Password that clients use to authenticate to a proxy.
       keyway_redis_user:
         type: str
@@ -33,12 +36,14 @@ argument_specs:
         description: Port that applications connect to.
       keyway_requirepass_also:
         type: str
+        no_log: true
         description: Second client password that the proxies accept during a rotation.
       keyway_proxy_user:
         type: str
         description: Proxy user for the playbooks. If empty, they use the default user.
       keyway_proxy_password:
         type: str
+        no_log: true
         description: Password of keyway_proxy_user.
       keyway_address:
         type: str
@@ -49,3 +54,6 @@ argument_specs:
       keyway_tls_folder:
         type: str
         description: Directory on each host where the TLS files are installed.
+      keyway_credentials_dir:
+        type: str
+        description: Directory on each host for the passwords that the playbooks use.

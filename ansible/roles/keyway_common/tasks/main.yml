@@ -21,3 +21,7 @@
   changed_when: false
   check_mode: false
   when: keyway_system is not defined
+
+- name: Write the credentials once per run
+  ansible.builtin.include_tasks: credentials.yml
+  when: keyway_credentials_written is not defined

@@ -1,11 +1,18 @@
 - name: Configure the metadata service
-  ansible.builtin.template:
-    src: meta.conf.j2
-    dest: /etc/keyway/meta.conf
-    owner: keyway
-    group: keyway
-    mode: "0640"
-  diff: false # The file contains passwords.
+  block:
+    - name: Write meta.conf
+      ansible.builtin.template:
+        src: meta.conf.j2
+        dest: /etc/keyway/meta.conf
+        owner: keyway
+        group: keyway
+        mode: "0640"
+      diff: false
+      no_log: true
+  rescue:
+    - name: Report the error that no_log hid
+      ansible.builtin.fail:
+        msg: "Cannot write /etc/keyway/meta.conf: {{ keyway_hidden_error }}"
 
 # Restarts one host at a time. Comparing timestamps also catches a change that an interrupted run left unapplied.
 - name: Restart the metadata node if its configuration changed

@@ -1,11 +1,18 @@
 - name: Configure the proxy
-  ansible.builtin.template:
-    src: proxy.conf.j2
-    dest: /etc/keyway/proxy.conf
-    owner: keyway
-    group: keyway
-    mode: "0640"
-  diff: false # The file contains passwords.
+  block:
+    - name: Write proxy.conf
+      ansible.builtin.template:
+        src: proxy.conf.j2
+        dest: /etc/keyway/proxy.conf
+        owner: keyway
+        group: keyway
+        mode: "0640"
+      diff: false
+      no_log: true
+  rescue:
+    - name: Report the error that no_log hid
+      ansible.builtin.fail:
+        msg: "Cannot write /etc/keyway/proxy.conf: {{ keyway_hidden_error }}"
 
 # Restarts one host at a time. Comparing timestamps also catches a change that an interrupted run left unapplied.
 - name: Restart the proxy if its configuration changed

@@ -4,12 +4,12 @@
 #
 # Restarts the local Redis node. If the node is a primary with a replica, fails over first so that clients see no errors.
 # Waits until the node is a primary or a connected replica, then deletes the file MARKER. The environment must contain
-# REDIS_CLI (a command line), KEYWAY_META, and the credentials for redis-cli and keyway-cli.
+# REDIS_CLI (a shell command that logs in to the node), KEYWAY_META and KEYWAY_CREDENTIALS.
 set -eu
 node=$1
 note=$2
 
-ask() { $REDIS_CLI "$@" 2>/dev/null; }
+ask() { eval "$REDIS_CLI" '"$@"' 2>/dev/null; }
 is() { ask INFO replication | tr -d '\r' | grep -qx "$1"; }
 is_in_cluster() { ask CLUSTER INFO | tr -d '\r' | grep -qx 'cluster_state:ok'; }
 

@@ -1,8 +1,6 @@
 # If this node is a primary with a replica, promotes the replica.
-- name: Read the replication role of the node
-  ansible.builtin.command: "{{ keyway_redis_cli }} INFO replication"
-  environment:
-    REDISCLI_AUTH: "{{ keyway_redis_password }}"
+- name: Read the replication role of the node # noqa: command-instead-of-shell
+  ansible.builtin.shell: "{{ keyway_redis_cli }} INFO replication"
   register: keyway_replication
   changed_when: false
   check_mode: false

@@ -24,14 +24,21 @@
 
 # `validate` runs just before the file changes. Unlike a handler, the marker file that it creates survives an interrupted run.
 - name: Configure Redis
-  ansible.builtin.template:
-    src: keyway.conf.j2
-    dest: /etc/redis/keyway.conf
-    owner: redis
-    group: redis
-    mode: "0640"
-    validate: touch {{ redis_restart_note }} %s
-  diff: false # The file contains passwords.
+  block:
+    - name: Write keyway.conf
+      ansible.builtin.template:
+        src: keyway.conf.j2
+        dest: /etc/redis/keyway.conf
+        owner: redis
+        group: redis
+        mode: "0640"
+        validate: touch {{ redis_restart_note }} %s
+      diff: false
+      no_log: true
+  rescue:
+    - name: Report the error that no_log hid
+      ansible.builtin.fail:
+        msg: "Cannot write /etc/redis/keyway.conf: {{ keyway_hidden_error }}"
 
 - name: Include the Keyway settings at the end of redis.conf
   ansible.builtin.lineinfile:
@@ -39,6 +46,7 @@
     line: include /etc/redis/keyway.conf
     regexp: ^include /etc/redis/keyway\.conf
     validate: touch {{ redis_restart_note }} %s
+  diff: false # The file may contain passwords.
   ignore_errors: "{{ ansible_check_mode }}" # Redis is not installed before the first run.
 
 - name: Start Redis
@@ -56,14 +64,11 @@
   vars:
     redis_environment:
       REDIS_CLI: "{{ keyway_redis_cli }}"
-      REDISCLI_AUTH: "{{ keyway_redis_password }}"
       KEYWAY_META: "{{ keyway_meta_nodes }}"
   throttle: 1
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
-- name: Reload the TLS certificates
-  ansible.builtin.command: "{{ keyway_redis_cli }} CONFIG SET tls-cert-file {{ keyway_tls_folder }}/host.crt"
-  environment:
-    REDISCLI_AUTH: "{{ keyway_redis_password }}"
+- name: Reload the TLS certificates # noqa: command-instead-of-shell
+  ansible.builtin.shell: "{{ keyway_redis_cli }} CONFIG SET tls-cert-file {{ keyway_tls_folder }}/host.crt"
   changed_when: false
   when: keyway_tls | length > 0 and not ansible_check_mode
