@@ -127,10 +127,6 @@ static void try_locks(struct trial *trial) {
             need_key(trial, at, is(trial, 1, "check") || is(trial, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE);
         }
         break;
-    case KW_HANDLER_session:
-        /* A session may be anybody's, and its locks end with it. KEEP with PX can shorten its life. */
-        if (is(trial, 1, "close") || (is(trial, 1, "keep") && trial->argc > 3)) need_all_keys(trial, KW_ACCESS_WRITE);
-        break;
     default: break;
     }
 }
@@ -210,4 +206,13 @@ bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *c
     }
     kw_key_positions_deinit(&keys);
     return allowed;
+}
+
+bool kw_user_administers_locks(const struct kw_user *user) {
+    const struct kw_command *force = kw_command_lookup_sub(kw_command_lookup("lock", 4), "force", 5);
+    for (size_t i = 0; i < user->selector_count; i++) {
+        const struct kw_selector *selector = &user->selectors[i];
+        if (selector->all_keys && kw_selector_allows_command(selector, force, NULL)) return true;
+    }
+    return false;
 }

@@ -41,6 +41,9 @@ bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *c
 /* Whether any selector has the channel, or the pattern of PSUBSCRIBE. */
 bool kw_user_allows_channel(const struct kw_user *user, const struct kw_arg *name, bool is_pattern);
 
+/* Returns true if the user may run LOCK FORCE on every lock, and may therefore use other users' lock sessions. */
+bool kw_user_administers_locks(const struct kw_user *user);
+
 /* The KW_ACCESS_ flags that a key with these KW_KEY_ flags needs. */
 unsigned kw_access_of(unsigned key_flags);
 

@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/acl/check.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/recipe.h"
 #include "proxy/request/visit.h"
@@ -31,6 +32,7 @@ struct kw_lock_call {
     struct kw_session *session;  /* borrowed */
     struct kw_request *req;      /* borrowed; asynchronous until the reply is here */
     struct kw_leader_call *call; /* borrowed; valid until then, too */
+    char *user;                  /* own; the ACL user that the service checks sessions against; NULL: no check */
     bool grants;
     bool library;               /* the words are those of a lock library: see recipe.h */
     struct kw_lock_words *kept; /* own; with KEEPALIVE: the command, to be sent in a session; else NULL */
@@ -50,6 +52,7 @@ struct kw_lock_lease {
     struct kw_lock_lease *next;
     struct kw_session *session;  /* borrowed */
     struct kw_leader_call *call; /* borrowed; a renewal under way, or NULL */
+    char *user;                  /* own; as in the call that opened it */
     unsigned long long id, ttl_ms;
     uint64_t due_ms;
 };
@@ -57,6 +60,7 @@ struct kw_lock_lease {
 static void lock_free(struct kw_lock_call *lock) {
     if (lock->kept) kw_str_deinit(&lock->kept->bytes);
     kw_free(lock->kept);
+    kw_free(lock->user);
     kw_free(lock);
 }
 
@@ -79,6 +83,7 @@ static void ask(struct kw_lock_call *lock, const struct kw_arg *argv, size_t arg
     struct kw_leader_ask ask = {
         .argv = argv,
         .argc = argc,
+        .user = lock->user,
         .resp = kw_request_resp(lock->req),
         .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
         .grants = lock->grants,
@@ -134,9 +139,14 @@ bool kw_lock_unblock(struct kw_session *session, bool error) {
 
 /* ---- KEEPALIVE CONNECTION ---- */
 
-static struct kw_lock_lease **find_lease(struct kw_session *session, unsigned long long ttl_ms) {
+static bool same_user(const char *a, const char *b) {
+    return a && b ? strcmp(a, b) == 0 : a == b;
+}
+
+/* A connection that authenticates as another user needs another session. */
+static struct kw_lock_lease **find_lease(struct kw_session *session, unsigned long long ttl_ms, const char *user) {
     struct kw_lock_lease **at = &session->rare->leases;
-    while (*at && (*at)->ttl_ms != ttl_ms) at = &(*at)->next;
+    while (*at && ((*at)->ttl_ms != ttl_ms || !same_user((*at)->user, user))) at = &(*at)->next;
     return at;
 }
 
@@ -144,6 +154,7 @@ static void drop_lease(struct kw_lock_lease **at) {
     struct kw_lock_lease *lease = *at;
     *at = lease->next;
     if (lease->call) kw_leader_leave(lease->session->worker->leader, lease->call);
+    kw_free(lease->user);
     kw_free(lease);
 }
 
@@ -153,7 +164,7 @@ static bool on_renewed(void *ctx, const char *reply, size_t len) {
     lease->call = NULL;
     /* After an error it is tried again at the next tick. */
     if (reply[0] == '-') lease->due_ms = 0;
-    if (reply[0] == ':' && reply[1] == '0') drop_lease(find_lease(lease->session, lease->ttl_ms));
+    if (reply[0] == ':' && reply[1] == '0') drop_lease(find_lease(lease->session, lease->ttl_ms, lease->user));
     return true;
 }
 
@@ -163,6 +174,7 @@ static void renew(struct kw_lock_lease *lease, uint64_t now_ms) {
     const struct kw_arg argv[] = {{"SESSION", 7}, {"KEEP", 4}, {id, (size_t)len}};
     struct kw_leader_ask ask = {.argv = argv,
                                 .argc = KW_ARRAY_LEN(argv),
+                                .user = lease->user,
                                 .resp = 2,
                                 .timeout_ms = (unsigned)(lease->ttl_ms < 60000 ? lease->ttl_ms : 60000),
                                 .fn = on_renewed,
@@ -183,7 +195,7 @@ static on_answer on_opened, on_kept;
 /* Sends the command in the connection's session, which is opened first if there is none. */
 static void ask_kept(struct kw_lock_call *lock) {
     struct kw_lock_words *kept = lock->kept;
-    struct kw_lock_lease *lease = *find_lease(lock->session, kept->ttl_ms);
+    struct kw_lock_lease *lease = *find_lease(lock->session, kept->ttl_ms, lock->user);
     char number[24];
     int len = snprintf(number, sizeof(number), "%llu", lease ? lease->id : kept->ttl_ms);
     const struct kw_arg open[] = {{"SESSION", 7}, {"OPEN", 4}, {"PX", 2}, {number, (size_t)len}};
@@ -202,6 +214,7 @@ static bool on_opened(void *ctx, const char *reply, size_t len) {
     if (reply[0] != ':') return on_reply(lock, reply, len);
     struct kw_lock_lease *lease = kw_calloc(1, sizeof(*lease));
     lease->session = lock->session;
+    if (lock->user) lease->user = kw_strdup(lock->user);
     lease->id = kw_digits(reply + 1, reply + len);
     lease->ttl_ms = lock->kept->ttl_ms;
     lease->due_ms = kw_worker_now_us(lock->session->worker) / 1000 + lease->ttl_ms / RENEWALS;
@@ -217,7 +230,7 @@ static bool on_kept(void *ctx, const char *reply, size_t len) {
     if (lock->again || len < sizeof(lost) || memcmp(reply, lost, sizeof(lost) - 1) != 0) {
         return on_reply(lock, reply, len);
     }
-    struct kw_lock_lease **lease = find_lease(lock->session, lock->kept->ttl_ms);
+    struct kw_lock_lease **lease = find_lease(lock->session, lock->kept->ttl_ms, lock->user);
     if (*lease) drop_lease(lease);
     lock->again = true;
     ask_kept(lock);
@@ -281,12 +294,28 @@ static struct kw_lock_call *begin(struct kw_command_call *call, bool grants) {
     return lock;
 }
 
+/* Returns true if the command may name a session. A false positive only adds a check. */
+static bool may_use_session(const struct kw_command_call *call) {
+    for (size_t i = 0; i < call->argc; i++) {
+        if (kw_arg_is(&call->argv[i], "session")) return true;
+    }
+    return false;
+}
+
 static void run(struct kw_command_call *call) {
     bool grants = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "acquire");
     size_t keep = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
     struct kw_lock_words *kept = NULL;
+    /* After a stall, this could take over the wait of the retry that the client has since sent elsewhere. */
+    if (grants && kw_session_has_left(call->session)) {
+        kw_str_resp_error(call->out, "ERR the client closed its side of the connection, so the lock was not requested. "
+                                     "Keep the connection open until the reply arrives");
+        return;
+    }
     if (!has_service(call) || (keep && !(kept = keep_words(call, keep)))) return;
     struct kw_lock_call *lock = begin(call, grants);
+    const struct kw_user *user = call->session->user;
+    if ((kept || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
     lock->kept = kept;
     if (kept)
         ask_kept(lock);

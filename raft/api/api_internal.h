@@ -125,7 +125,7 @@ struct kw_api_pending {
     struct kw_api *api;
     struct kw_api_session *session; /* NULL: the client has gone */
     bool done;
-    bool client_left; /* it has said so: it will not send the request again */
+    bool client_left; /* the peer reported that no client will see the reply; see tagged.c */
     int resp;
     struct kw_str reply;
     struct kw_table_node tag_node; /* in a tagged session */
@@ -140,6 +140,7 @@ struct kw_api_pending {
     void (*left)(struct kw_api_pending *pending); /* the client has gone before there was a reply; NULL: no matter */
     /* Of a read: the call, for when it is confirmed. */
     const struct kw_api_row *row;
+    uint64_t user; /* as in struct kw_api_call */
     bool insist;
     bool read_due; /* confirmed (see `code`), not done yet */
     /* Of a reply too long for memory: an image, sent piece by piece as the client reads. */
@@ -159,7 +160,8 @@ struct kw_api_call {
     const struct kw_arg *args; /* those behind the command's name */
     size_t arg_count;
     int resp;
-    bool linear; /* confirmed by the quorum */
+    uint64_t user; /* from KEYWAY AS: identifies the ACL user; 0: an administrator */
+    bool linear;   /* confirmed by the quorum */
     bool has_id;
     unsigned char request_id[KW_REQUEST_ID_SIZE];
     struct kw_str *out;             /* the reply */
@@ -212,6 +214,8 @@ struct kw_api {
     bool fence_planned;
     uint64_t config_newest; /* version of the cluster-wide settings that watchers were last told of */
     size_t config_count;
+    /* lock.c */
+    uint64_t lock_attempts; /* ACQUIRE commands on connections that are not tagged */
     /* keyway_proxies.c */
     struct kw_table heard;
     bool leading;
@@ -281,6 +285,11 @@ void kw_api_pending_forget(struct kw_api_session *session);
 /* The same for one, which is in its session's queue no more. */
 void kw_api_pending_orphan(struct kw_api_pending *pending);
 
+/* Returns true if the reply cannot reach a client anymore. */
+static inline bool kw_api_pending_is_abandoned(const struct kw_api_pending *pending) {
+    return !pending->session || pending->client_left;
+}
+
 /* ---- tagged.c */
 /* Reads the tag of a request. False: there is nothing to run. */
 bool kw_api_tag_take(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
@@ -288,6 +297,8 @@ bool kw_api_tag_take(struct kw_api_session *session, const struct kw_arg *argv, 
 void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session);
 /* What stands before a reply. */
 void kw_api_tag_send(struct kw_api_session *session, uint64_t tag);
+/* Confirms that the client of that tag has left. This is the last reply for the tag. */
+void kw_api_tag_send_left(struct kw_api_session *session, uint64_t tag);
 void kw_api_tag_add(struct kw_api_pending *pending);
 void kw_api_tag_remove(struct kw_api_pending *pending);
 kw_api_handler kw_api_tagged;

@@ -79,6 +79,7 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
         .argv = pending->argv,
         .argc = pending->argc,
         .resp = pending->resp,
+        .user = pending->user,
         .linear = linear,
         .out = &pending->reply,
         .pending = pending,
@@ -121,6 +122,7 @@ void kw_api_call_read(struct kw_api_call *call, bool insist) {
     }
     struct kw_api_pending *pending = kw_api_pending_new(call->session, call->argv, call->argc);
     pending->row = call->row;
+    pending->user = call->user;
     pending->insist = insist;
     call->pending = pending;
     int err = kw_replica_read(api->replica, on_read, pending);

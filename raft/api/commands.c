@@ -10,6 +10,7 @@
 #include "base/base.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/status/status.h"
+#include "raft/state/hash.h"
 
 enum { NAME_MAX_LEN = 64, WORDS_MAX = 3, TAIL_MAX = 128 };
 
@@ -107,7 +108,7 @@ static const struct kw_api_row rows[] = {
     {"lock", -2, GROUP, 0, NULL, NULL, NULL},
     {"lock|acquire", -5, WRITE, KW_API_NO_ID, kw_api_lock_acquire, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
     {"lock|cancel", -5, WRITE, KW_API_NO_ID, kw_api_lock_cancel, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
-    {"lock|check", 5, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_check, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
+    {"lock|check", 5, WRITE, KW_API_NO_ID, kw_api_lock_check, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
     {"lock|force", -3, WRITE, KW_API_NO_ID, kw_api_lock_force, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
     {"lock|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
     {"lock|info", 3, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_info, "<name>", "Return the holders and waiters of a lock."},
@@ -249,8 +250,18 @@ static bool take_prefix(struct kw_api_call *call, bool *insist) {
     return true;
 }
 
+/* Removes the prefix KEYWAY AS <user>, which a proxy adds for users that are not administrators. */
+static void take_user(struct kw_api_call *call) {
+    if (call->argc < 4 || !kw_arg_is(&call->argv[0], "keyway") || !kw_arg_is(&call->argv[1], "as")) return;
+    /* The top bit keeps the value apart from 0 and KW_LOCK_ADMIN. */
+    call->user = kw_hash64(call->argv[2].data, call->argv[2].len, 0) | UINT64_C(1) << 63;
+    call->argv += 3;
+    call->argc -= 3;
+}
+
 bool kw_api_resolve(struct kw_api_call *call, bool *insist) {
     *insist = false;
+    take_user(call);
     if (!take_prefix(call, insist)) return false;
     const struct kw_api_row *row = kw_api_find(call->argv, call->argc);
     if (!row) {

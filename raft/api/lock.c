@@ -7,7 +7,9 @@
  * connection, which may be about the same lock.
  *
  * A client that waits has a pending reply until the claim leaves the queue (raft/leader/leases.h). If the client goes,
- * its claims end at once, or, where it can repeat the request by its REQ, after some time to do so.
+ * its claims end at once, or, where it can repeat the request by its REQ, after some time to do so. A grant is
+ * withdrawn only while it is provisional, which the state machine decides. LOCK CHECK is here because it confirms
+ * grants.
  */
 #include <string.h>
 
@@ -16,6 +18,7 @@
 #include "base/error.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/bytes.h"
+#include "raft/state/hash.h"
 
 /* A request under way. */
 struct lock_call {
@@ -24,8 +27,10 @@ struct lock_call {
     bool has_id;
     bool has_req; /* the client can send it again */
     enum kw_lock_op op;
-    uint64_t claim; /* ACQUIRE: of the first lock */
-    bool waits;     /* leases know of it */
+    bool tagged;      /* it came from a proxy */
+    uint64_t attempt; /* ACQUIRE: as in the request */
+    uint64_t claim;   /* ACQUIRE: of the first lock */
+    bool waits;       /* leases know of it */
 };
 
 static void lock_call_free(void *own) {
@@ -70,22 +75,22 @@ static void say_refused(struct kw_str *out, const struct kw_meta_result *result)
             kw_str_resp_error(out, "QUEUEFULL the wait queue for this lock is full (length %llu)",
                               (unsigned long long)result->version);
         else
-            kw_str_resp_error(out, "ERR too many locks in the metadata service or in this session");
+            kw_str_resp_error(out, "ERR too many locks in the metadata service or in this session, or too many "
+                                   "sessions for this lock and owner");
         break;
     case KW_EUNKNOWN: kw_str_resp_error(out, "NOSESSION the session does not exist or has expired"); break;
-    default: kw_str_resp_error(out, "ERR the request was rejected. Use a different owner name"); break;
+    default:
+        if (result->version == KW_LOCK_DENIED)
+            kw_str_resp_error(
+                out,
+                "NOPERM the session belongs to another user. No changes were made. Open your own with SESSION OPEN");
+        else
+            kw_str_resp_error(out, "ERR the request was rejected. Use a different owner name");
+        break;
     }
 }
 
 /* ---- clients that have gone ---- */
-
-static void abandon(struct kw_api_pending *pending, uint64_t ms) {
-    struct kw_lock_request request;
-    read_back(pending->own, &request);
-    for (unsigned i = 0; pending->api->leases && i < request.name_count; i++) {
-        kw_leases_abandon(pending->api->leases, kw_claim_id(&request.names[i], &request.owner), ms);
-    }
-}
 
 /* How long claims stay for a client that may come back and ask again. */
 static uint64_t return_ms(const struct kw_api_pending *pending) {
@@ -93,30 +98,39 @@ static uint64_t return_ms(const struct kw_api_pending *pending) {
     return lock->has_req || (lock->has_id && !pending->client_left) ? KW_LEASES_RETURN_MS : 0;
 }
 
-/* Nobody was told of the grant: it is taken back, once if the owner has taken it more often. */
-static void undo(struct kw_api_pending *pending) {
-    struct kw_lock_request request;
-    struct kw_str value = {0};
-    read_back(pending->own, &request);
-    request.op = KW_LOCK_RELEASE;
-    request.kind = request.limit = request.ttl_ms = request.wait_ms = request.session = request.queue_max = 0;
-    kw_lock_request_write(&value, &request);
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    if (pending->api->replica) kw_replica_submit(pending->api->replica, &record, NULL, NULL);
-    kw_str_deinit(&value);
+/* Gives up the wait or grant of a request whose client is gone. */
+static void abandon(struct kw_api_pending *pending) {
+    const struct lock_call *lock = pending->own;
+    struct kw_api *api = pending->api;
+    struct kw_claim claim;
+    if (!api->replica || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
+    /* A proxy that only lost its connection resends the attempt, and may already have passed the grant on. */
+    bool attempt_over = !lock->tagged || pending->client_left;
+    if (claim.token && (!attempt_over || claim.attempt != lock->attempt)) return;
+    kw_leases_abandon(api->leases, lock->claim, return_ms(pending));
 }
 
 static void on_left(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->own;
     if (!lock->waits) return; /* the replica's answer is still to come */
     lock->waits = false;
-    if (pending->api->leases && kw_leases_leave(pending->api->leases, lock->claim, pending)) {
-        abandon(pending, return_ms(pending));
-    }
+    if (pending->api->leases && kw_leases_leave(pending->api->leases, lock->claim, pending)) abandon(pending);
     kw_api_pending_done(pending);
 }
 
 /* ---- answers ---- */
+
+static void reply_token(struct kw_api_pending *pending, uint64_t token) {
+    if (token)
+        kw_str_resp_int(&pending->reply, (long long)token);
+    else
+        kw_str_resp_null(&pending->reply, pending->resp);
+}
+
+/* Returns true if withdrawing another attempt would end the claim, so that its token must not be revealed. */
+static bool depends_on_other_attempt(const struct lock_call *lock, const struct kw_claim *claim) {
+    return claim->count == 1 && claim->attempt != 0 && claim->attempt != lock->attempt;
+}
 
 static void on_wait_over(void *ctx, int code) {
     struct kw_api_pending *pending = ctx;
@@ -127,29 +141,11 @@ static void on_wait_over(void *ctx, int code) {
         kw_str_resp_error(&pending->reply, "ERR this request was superseded by a later request from the same owner");
     } else if (code) {
         kw_api_lock_outcome(pending->api, &pending->reply, code);
-    } else if (kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) && claim.token) {
-        kw_str_resp_int(&pending->reply, (long long)claim.token);
     } else {
-        kw_str_resp_null(&pending->reply, pending->resp);
+        bool found = kw_claim_read(kw_api_state(pending->api), lock->claim, &claim);
+        reply_token(pending, found && !depends_on_other_attempt(lock, &claim) ? claim.token : 0);
     }
     kw_api_pending_done(pending);
-}
-
-/* Whether no later request of the owner has got the claim. */
-static bool is_of(const struct lock_call *lock, const struct kw_claim *claim) {
-    return claim->request_id[0] == kw_get64(lock->id) && claim->request_id[1] == kw_get64(lock->id + 8);
-}
-
-/* The client has gone meanwhile. */
-static void take_back(struct kw_api_pending *pending, bool known) {
-    struct lock_call *lock = pending->own;
-    struct kw_claim claim;
-    if (!pending->api->replica || !kw_claim_read(kw_api_state(pending->api), lock->claim, &claim)) return;
-    if (known && !is_of(lock, &claim)) return;
-    if (return_ms(pending) == 0)
-        undo(pending);
-    else if (claim.count == 1)
-        abandon(pending, KW_LEASES_RETURN_MS);
 }
 
 /* Whether the owner has what this request was given when it was sent for the first time. */
@@ -164,8 +160,8 @@ static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
 static bool answer_acquire(struct kw_api_pending *pending, const struct kw_meta_result *result) {
     struct lock_call *lock = pending->own;
     struct kw_api *api = pending->api;
-    if (!pending->session) {
-        if (result->version) take_back(pending, result->known);
+    if (kw_api_pending_is_abandoned(pending)) {
+        if (result->version) abandon(pending);
     } else if (result->version & KW_LOCK_WAITS) {
         if (api->leases) {
             lock->waits = true;
@@ -173,10 +169,8 @@ static bool answer_acquire(struct kw_api_pending *pending, const struct kw_meta_
             return false;
         }
         kw_api_lock_outcome(api, &pending->reply, KW_ECLOSED);
-    } else if (result->version == 0 || (result->known && !still_holds(pending, result->version))) {
-        kw_str_resp_null(&pending->reply, pending->resp);
     } else {
-        kw_str_resp_int(&pending->reply, (long long)result->version);
+        reply_token(pending, result->known && !still_holds(pending, result->version) ? 0 : result->version);
     }
     return true;
 }
@@ -184,7 +178,10 @@ static bool answer_acquire(struct kw_api_pending *pending, const struct kw_meta_
 static void answer_count(struct kw_api_pending *pending, uint64_t version) {
     enum kw_lock_op op = ((struct lock_call *)pending->own)->op;
     bool yes_or_no = op == KW_LOCK_RENEW || op == KW_LOCK_CANCEL;
-    kw_str_resp_int(&pending->reply, yes_or_no ? version > 0 : (long long)version);
+    if (op == KW_LOCK_CHECK || op == KW_LOCK_ACQUIRE)
+        reply_token(pending, version);
+    else
+        kw_str_resp_int(&pending->reply, yes_or_no ? version > 0 : (long long)version);
 }
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
@@ -203,17 +200,28 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
 
 /* ---- on the way ---- */
 
+static kw_replica_done on_confirmed;
+
+static bool tracks_attempts(const struct kw_api *api) {
+    return kw_meta_state_level(kw_api_state(api)) >= KW_LOCK_ATTEMPT_LEVEL;
+}
+
 static void submit(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->own;
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
-    int err = kw_replica_submit(pending->api->replica, &record, on_submitted, pending);
+    /* Older format levels have no CHECK record. A NOP orders the read after the connection's earlier writes. */
+    bool barrier = lock->op == KW_LOCK_CHECK && !tracks_attempts(pending->api);
+    if (barrier) record.type = KW_RECORD_NOP;
+    int err = kw_replica_submit(pending->api->replica, &record, barrier ? on_confirmed : on_submitted, pending);
     if (err) on_submitted(pending, err, NULL);
 }
 
 /* Whether the answer is there without the log. Who repeats a request wants its first answer. */
 static bool is_idle(const struct kw_api *api, const struct lock_call *lock, const struct kw_lock_request *request) {
     const struct kw_meta_state *state = kw_api_state(api);
+    /* The log must record this REQ, or a delayed copy could release a later acquisition by the same owner. */
+    if (lock->op == KW_LOCK_RELEASE && lock->has_req) return false;
     return kw_lock_is_idle(state, request) && !(lock->has_id && kw_meta_state_knows(state, lock->id));
 }
 
@@ -226,13 +234,11 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
     read_back(lock, &request);
     if (code || !pending->api->replica) {
         kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
-    } else if (pending->session && !is_idle(pending->api, lock, &request)) {
+    } else if (!kw_api_pending_is_abandoned(pending) && !is_idle(pending->api, lock, &request)) {
         submit(pending);
         return;
-    } else if (lock->op == KW_LOCK_ACQUIRE) {
-        kw_str_resp_null(&pending->reply, pending->resp);
     } else {
-        kw_str_resp_int(&pending->reply, 0);
+        answer_count(pending, lock->op == KW_LOCK_CHECK ? kw_lock_token(kw_api_state(pending->api), &request) : 0);
     }
     kw_api_pending_done(pending);
 }
@@ -247,13 +253,31 @@ static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_a
     if (lock->has_id && !lock->has_req) kw_api_tag_id(lock->id, session);
 }
 
+/* Returns the ID of the current attempt, never 0. It stays the same when a proxy resends the request under its tag. */
+static uint64_t attempt_id(const struct kw_api_call *call) {
+    const struct kw_api *api = call->api;
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    if (!call->session->tagged) return kw_hash64(api->run_id, sizeof(api->run_id), call->api->lock_attempts++) | 1;
+    kw_api_tag_id(id, call->session);
+    return kw_get64(id);
+}
+
+static void identify_sender(const struct kw_api_call *call, struct kw_lock_request *request) {
+    if (!tracks_attempts(call->api)) return;
+    if (request->op == KW_LOCK_ACQUIRE) request->attempt = attempt_id(call);
+    if (request->session || request->op == KW_SESSION_OPEN) request->user = call->user ? call->user : KW_LOCK_ADMIN;
+}
+
 static void run(struct kw_api_call *call, enum kw_lock_op op) {
     struct kw_api_lock_words words;
     if (!kw_api_lock_read(call->out, op, call->args, call->arg_count, &words)) return;
     struct lock_call *lock = kw_calloc(1, sizeof(*lock));
+    identify_sender(call, &words.request);
     kw_lock_request_write(&lock->value, &words.request);
     set_id(lock, op, &words, call->session);
     lock->op = op;
+    lock->tagged = call->session->tagged;
+    lock->attempt = words.request.attempt;
     if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&words.request.names[0], &words.request.owner);
     bool idle = !call->session->head && is_idle(call->api, lock, &words.request);
     struct kw_api_pending *pending = kw_api_later(call);
@@ -270,6 +294,10 @@ static void run(struct kw_api_call *call, enum kw_lock_op op) {
 
 void kw_api_lock_acquire(struct kw_api_call *call) {
     run(call, KW_LOCK_ACQUIRE);
+}
+
+void kw_api_lock_check(struct kw_api_call *call) {
+    run(call, KW_LOCK_CHECK);
 }
 
 void kw_api_lock_renew(struct kw_api_call *call) {

@@ -46,6 +46,7 @@ static const struct command {
     [KW_SESSION_OPEN] = {PX | REQ, PX, false},
     [KW_SESSION_KEEP] = {PX, 0, false},
     [KW_SESSION_CLOSE] = {0, 0, false},
+    [KW_LOCK_CHECK] = {OWNER, OWNER, true},
 };
 
 static bool refuse(struct kw_str *out, const char *why) {
@@ -184,6 +185,8 @@ void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_l
     memset(out, 0, KW_REQUEST_ID_SIZE);
     if (words->req.len == 0) return;
     uint64_t seed = request->op;
+    /* Two users that pick the same REQ must get different sessions. */
+    if (request->op == KW_SESSION_OPEN && request->user > KW_LOCK_ADMIN) seed ^= request->user;
     if (request->owner.len) seed = kw_hash64(request->owner.data, request->owner.len, seed);
     for (unsigned i = 0; i < request->name_count; i++) {
         seed = kw_hash64(request->names[i].data, request->names[i].len, seed);

@@ -1,4 +1,4 @@
-/* LOCK CHECK, INFO and LIST, SESSION LIST: what the state knows. Only the leader answers, once a majority has confirmed
+/* LOCK INFO and LIST, SESSION LIST: what the state knows. Only the leader answers, once a majority has confirmed
  * it. */
 #include <stdio.h>
 
@@ -9,18 +9,6 @@ enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000 };
 
 static const char *const kinds[] = {
     [KW_LOCK_EXCLUSIVE] = "exclusive", [KW_LOCK_SHARED] = "shared", [KW_LOCK_COUNTING] = "counting"};
-
-/* CHECK name OWNER owner */
-void kw_api_lock_check(struct kw_api_call *call) {
-    struct kw_claim claim;
-    if (!kw_arg_is(&call->args[1], "owner")) {
-        kw_api_syntax(call);
-    } else if (kw_claim_find(kw_api_state(call->api), &call->args[0], &call->args[2], &claim) && claim.token) {
-        kw_str_resp_int(call->out, (long long)claim.token);
-    } else {
-        kw_str_resp_null(call->out, call->resp);
-    }
-}
 
 /* ---- INFO ---- */
 
@@ -122,13 +110,17 @@ void kw_api_session_list(struct kw_api_call *call) {
     struct kw_str page = {0};
     struct kw_lock_session session;
     uint64_t cursor, id;
-    long long count, rows = 0;
+    long long count, scanned = 0;
+    size_t rows = 0;
     if (!list_args(call, &cursor, &count)) return;
-    for (; rows < count && kw_lock_session_next(kw_api_state(call->api), &cursor, &id, &session); rows++) {
+    /* Other users' sessions count toward COUNT, which bounds the work of one call. */
+    for (; scanned < count && kw_lock_session_next(kw_api_state(call->api), &cursor, &id, &session); scanned++) {
+        if (call->user && !kw_lock_session_allows(&session, call->user)) continue;
+        rows++;
         kw_str_resp_array(&page, 3);
         kw_str_resp_int(&page, (long long)id);
         kw_str_resp_int(&page, (long long)session.ttl_ms);
         kw_str_resp_int(&page, (long long)session.claims);
     }
-    print_page(call, rows < count ? 0 : cursor, (size_t)rows, &page);
+    print_page(call, scanned < count ? 0 : cursor, rows, &page);
 }

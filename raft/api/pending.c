@@ -86,8 +86,11 @@ static void send_tagged(struct kw_api_pending *pending) {
         kw_str_resp_error(&pending->reply, "ERR the reply is too large for a tagged connection");
     }
     count_error(pending);
-    kw_api_tag_send(session, pending->tag);
-    kw_api_send(session, pending->reply.data, pending->reply.len);
+    if (!pending->client_left || (pending->reply.len && pending->reply.data[0] == '-')) {
+        kw_api_tag_send(session, pending->tag);
+        kw_api_send(session, pending->reply.data, pending->reply.len);
+    }
+    if (pending->client_left) kw_api_tag_send_left(session, pending->tag);
     pending_free(pending);
 }
 

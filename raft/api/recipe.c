@@ -104,8 +104,9 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
     } else {
         publish(api, &answer);
         append_reply(&pending->reply, &answer.reply, pending->resp);
-        bool left = !pending->session && pending->client_left && call->has_id;
-        if (left && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
+        bool left = pending->client_left && call->has_id;
+        bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_RECIPE_CONFIRM_LEVEL;
+        if (left && safe && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
     }
     kw_api_pending_done(pending);
 }
@@ -137,7 +138,7 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
     (void)result;
     if (code || !pending->api->replica) {
         kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
-    } else if (pending->session) {
+    } else if (!kw_api_pending_is_abandoned(pending)) {
         bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
         KW_ASSERT(ok);
         bool idle = is_idle(pending->api, call, &reply);

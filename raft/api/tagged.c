@@ -4,7 +4,9 @@
  *
  * After KEYWAY TAGGED each request begins with a tag, a number of the peer's own, and each reply is [tag, reply] and
  * leaves as soon as it is there: a client that waits for a lock holds up nobody else. A tag without words says that
- * the client of that request has left. That is answered [tag, LEFT], and nothing more comes for the tag.
+ * the client of that request has left. That is answered [tag, LEFT] once the request's outcome is known, and nothing
+ * more comes for the tag. If the request failed, its error comes first, so that the peer can resend one that is in
+ * doubt.
  *
  * The connection's name and the tag are the id of a request: sent again on another connection of the same name, perhaps
  * at the next leader, it is carried out once.
@@ -47,16 +49,20 @@ void kw_api_tag_remove(struct kw_api_pending *pending) {
     pending->session->pending_count--;
 }
 
-static void left(struct kw_api_session *session, uint64_t tag) {
+void kw_api_tag_send_left(struct kw_api_session *session, uint64_t tag) {
     static const char text[] = "+LEFT\r\n";
-    struct kw_api_pending *pending = find(session, tag);
-    if (pending) {
-        kw_api_tag_remove(pending);
-        pending->client_left = true;
-        kw_api_pending_orphan(pending);
-    }
     kw_api_tag_send(session, tag);
     kw_api_send(session, text, sizeof(text) - 1);
+}
+
+static void left(struct kw_api_session *session, uint64_t tag) {
+    struct kw_api_pending *pending = find(session, tag);
+    if (!pending) {
+        kw_api_tag_send_left(session, tag);
+        return;
+    }
+    pending->client_left = true;
+    if (pending->left) pending->left(pending);
 }
 
 /* ---- requests ---- */

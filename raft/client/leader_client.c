@@ -227,8 +227,9 @@ static void begin_leaving(struct kw_leader_client *client, struct kw_leader_call
 }
 
 /* The service has said something of a call whose caller has gone. */
-static void settle(struct kw_leader_client *client, struct kw_leader_call *call, const char *reply) {
-    if (reply[0] != '+') {
+static void settle(struct kw_leader_client *client, struct kw_leader_call *call, const char *reply, size_t len) {
+    static const char left[] = "+LEFT\r\n";
+    if (len != sizeof(left) - 1 || memcmp(reply, left, len) != 0) {
         call->granted = is_grant(call, reply);
     } else if (call->granted) {
         call->granted = false;
@@ -271,7 +272,7 @@ void kw_leader_replied(struct kw_leader_client *client, uint64_t tag, const char
         unsend(client, call, doubt);
         refused(client);
     } else if (call->left) {
-        settle(client, call, reply);
+        settle(client, call, reply, len);
     } else {
         answer(client, call, reply, len);
     }
@@ -324,8 +325,13 @@ struct kw_leader_call *kw_leader_ask(struct kw_leader_client *client, const stru
     uint64_t now = kw_clock_ms(), wait_ms = wait_of(ask), next = client->tag + 1;
     size_t wait_at = 0;
     snprintf(tag, sizeof(tag), "%llu", (unsigned long long)next);
-    kw_str_resp_array(&frame, ask->argc + 1);
+    kw_str_resp_array(&frame, ask->argc + (ask->user ? 4 : 1));
     kw_str_resp_text(&frame, tag);
+    if (ask->user) {
+        kw_str_resp_text(&frame, "KEYWAY");
+        kw_str_resp_text(&frame, "AS");
+        kw_str_resp_text(&frame, ask->user);
+    }
     for (size_t i = 0; i < ask->argc; i++) {
         if (wait_ms && i == ask->wait_at)
             wait_at = frame.len;

@@ -24,7 +24,8 @@ int kw_leader_client_new(struct kw_leader_client **out, uv_loop_t *loop, const c
 struct kw_leader_ask {
     const struct kw_arg *argv; /* borrowed for the call */
     size_t argc;
-    int resp; /* of the reply: 2 or 3 */
+    const char *user; /* borrowed for the call; the ACL user to act as; NULL: an administrator */
+    int resp;         /* of the reply: 2 or 3 */
     /* How long it may be without an answer. Then the reply is -NOQUORUM (it was not carried out) or -INDOUBT. */
     unsigned timeout_ms;
     size_t wait_at; /* the argument that says how many ms the command may wait beyond that; 0: none */

@@ -33,7 +33,7 @@ enum deadline_kind {
     LEASE, /* a new leader gives it anew */
     SESSION,
     WAIT, /* of a client that waits */
-    LEFT, /* nobody knows of it any more: it has no lease to rely on */
+    LEFT, /* its client is gone: see kw_leases_abandon() */
 };
 
 struct deadline {
@@ -209,8 +209,23 @@ static void end_all(struct kw_leases *leases, struct kw_lock_request *request) {
     request->end_count = 0;
 }
 
+/* The records that one run of the timer submits. */
+struct expiries {
+    struct kw_lock_request ends, withdrawals;
+};
+
+static struct wait *wait_find(const struct kw_leases *leases, uint64_t id);
+
+/* Returns the record that gives up an abandoned claim, or NULL if a client may still rely on the claim. */
+static struct kw_lock_request *record_for_abandoned(const struct kw_leases *leases, uint64_t id, struct expiries *due) {
+    struct kw_claim claim;
+    if (!kw_claim_read(kw_replica_state(leases->replica), id, &claim)) return NULL;
+    if (claim.token) return claim.attempt ? &due->withdrawals : NULL;
+    return wait_find(leases, claim.lead ? claim.lead : id) ? NULL : &due->ends;
+}
+
 /* A row whose time has come. */
-static void judge(struct kw_leases *leases, struct deadline row, uint64_t now, struct kw_lock_request *request) {
+static void judge(struct kw_leases *leases, struct deadline row, uint64_t now, struct expiries *due) {
     uint64_t ms;
     if (!is_last_sign(leases, &row, &ms)) return;
     bool anew = row.kind == LEASE || row.kind == SESSION;
@@ -219,6 +234,8 @@ static void judge(struct kw_leases *leases, struct deadline row, uint64_t now, s
         push(leases, row);
         return;
     }
+    struct kw_lock_request *request = row.kind == LEFT ? record_for_abandoned(leases, row.id, due) : &due->ends;
+    if (!request) return;
     request->ends[request->end_count++] = (struct kw_lock_end){row.id, row.version, row.kind == SESSION};
     if (request->end_count == KW_LOCK_ENDS_MAX) end_all(leases, request);
     row.due_ms = now + AGAIN_MS;
@@ -240,13 +257,14 @@ static void arm(struct kw_leases *leases) {
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_leases *leases = timer->data;
-    struct kw_lock_request request = {.op = KW_LOCK_END};
+    struct expiries due = {.ends = {.op = KW_LOCK_END}, .withdrawals = {.op = KW_LOCK_WITHDRAW}};
     uint64_t now = kw_clock_ms();
     leases->armed_ms = 0;
     for (unsigned i = 0; i < RUN_MAX && leases->count && leases->heap[0].due_ms <= now; i++) {
-        judge(leases, pop(leases), now, &request);
+        judge(leases, pop(leases), now, &due);
     }
-    end_all(leases, &request);
+    end_all(leases, &due.ends);
+    end_all(leases, &due.withdrawals);
     arm(leases);
 }
 

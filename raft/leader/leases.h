@@ -42,7 +42,8 @@ void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done
 /* The client that waits with that `ctx` has gone: `done` never runs. False: another request has taken its wait over;
  * otherwise the claims of the request are to be abandoned. */
 bool kw_leases_leave(struct kw_leases *leases, uint64_t id, const void *ctx);
-/* Nobody knows of the claim: it ends after `ms`, unless it shows life. */
+/* Gives up the claim and its siblings after `ms`, unless the claim changes first. A wait ends unless a client is
+ * waiting for it here. A grant is withdrawn only if it is still provisional. */
 void kw_leases_abandon(struct kw_leases *leases, uint64_t id, uint64_t ms);
 
 /* Passes on all events of the state's locks, from within a change. */

@@ -54,34 +54,95 @@ static bool is_repeated(const struct kw_claim *claim, const struct kw_record *re
     return kw_record_has_id(record) && memcmp(of.request_id, claim->request_id, sizeof(of.request_id)) == 0;
 }
 
-/* A lease never becomes shorter by taking a lock once more. */
-static void take_again(struct kw_claim *claim, const struct kw_lock_request *request, bool repeated) {
-    if (claim->token == 0) {
-        claim->wait_ms = request->wait_ms;
-        claim->ttl_ms = request->ttl_ms;
-        return;
-    }
-    if (!repeated) claim->count++;
-    if (claim->ttl_ms && claim->ttl_ms < request->ttl_ms) claim->ttl_ms = request->ttl_ms;
+static bool tracks_attempts(const struct kw_meta_state *state) {
+    return state->level >= KW_LOCK_ATTEMPT_LEVEL;
 }
 
-/* The owner has claims at these locks: it takes them once more, or its wait over. */
+/* Returns the claim that follows the nth one in the ring of a request, or 0 if the request has one lock. */
+static uint64_t sibling_of(const struct kw_lock_request *request, unsigned nth) {
+    return request->name_count == 1 ? 0
+                                    : kw_claim_id(&request->names[(nth + 1) % request->name_count], &request->owner);
+}
+
+/* The rule below KW_LOCK_ATTEMPT_LEVEL, which old logs need. */
+static void extend_legacy(struct kw_claim *claim, const struct kw_lock_request *request) {
+    if (claim->token == 0 || (claim->ttl_ms && claim->ttl_ms < request->ttl_ms)) claim->ttl_ms = request->ttl_ms;
+}
+
+/* Makes the claim last as long as this request and every earlier one expects. The order of arrival says nothing about
+ * which of them the client still relies on, because a stalled proxy delivers an old attempt last. */
+static void extend(struct kw_meta_state *state, struct kw_claim *claim, const struct kw_lock_request *request) {
+    if (claim->ttl_ms && (request->ttl_ms == 0 || claim->ttl_ms < request->ttl_ms)) claim->ttl_ms = request->ttl_ms;
+    if (claim->session && !kw_claim_has_session(claim, request->session)) {
+        kw_claim_add_session(state, claim, request->session);
+    }
+}
+
+/* Returns 0 if extend() can serve the request for all of the owner's claims, or else the result code. */
+static int check_extend(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    struct kw_lock_session session = {0};
+    struct kw_claim claim;
+    if (request->session && !kw_lock_session_read(state, request->session, &session)) return KW_EUNKNOWN;
+    for (unsigned i = 0; i < request->name_count; i++) {
+        kw_claim_find(state, &request->names[i], &request->owner, &claim);
+        /* A claim cannot last until the later of a lease and a session. */
+        if (claim.session ? request->session == 0 : claim.ttl_ms && request->ttl_ms == 0) return KW_ECONFLICT;
+        if (claim.session == 0 || kw_claim_has_session(&claim, request->session)) continue;
+        if (kw_claim_free_standby(state, &claim) == KW_CLAIM_STANDBY_MAX) return KW_ELIMIT;
+        if (++session.claims + session.standby > KW_SESSION_CLAIMS_MAX) return KW_ELIMIT;
+    }
+    return 0;
+}
+
+/* Confirms what other attempts created, because this attempt is about to learn of it. */
+static void confirm_others(struct kw_meta_state *state, const struct kw_lock_request *request, bool repeated) {
+    for (unsigned i = 0; i < request->name_count; i++) {
+        struct kw_claim claim;
+        kw_claim_find(state, &request->names[i], &request->owner, &claim);
+        if (claim.attempt == 0 || (repeated && claim.attempt == request->attempt)) continue;
+        if (claim.token)
+            kw_grant_confirm(state, &claim);
+        else
+            kw_claim_set(state, claim.id, offsetof(struct kw_claim, attempt), 0);
+    }
+}
+
+static void take_again(struct kw_meta_state *state, struct kw_claim *claim, const struct kw_lock_request *request,
+                       unsigned nth, bool repeated) {
+    if (tracks_attempts(state))
+        extend(state, claim, request);
+    else
+        extend_legacy(claim, request);
+    if (claim->token == 0) {
+        claim->wait_ms = request->wait_ms;
+    } else if (!repeated) {
+        claim->count++;
+        claim->attempt = request->attempt;
+        claim->sibling = request->attempt ? sibling_of(request, nth) : 0;
+    }
+}
+
+/* The owner has claims at these locks: it takes them once more, or its wait over. `repeated`: the claims already
+ * count this request. */
 static void acquire_again(struct kw_meta_state *state, const struct kw_record *record,
-                          const struct kw_lock_request *request, const struct standing *standing,
+                          const struct kw_lock_request *request, const struct standing *standing, bool repeated,
                           struct kw_meta_result *result) {
     const struct kw_claim *first = &standing->first;
-    bool waits = first->token == 0, repeated = is_repeated(first, record);
+    bool waits = first->token == 0;
     if (standing->claims != request->name_count || !standing->together || first->kind != request->kind ||
         (waits && count_siblings(state, first) != request->name_count)) {
         result->code = KW_ECONFLICT;
         return;
     }
     if (waits && request->wait_ms == 0) return; /* it only asks whether it has it */
+    if (tracks_attempts(state)) result->code = check_extend(state, request);
+    if (result->code) return;
+    confirm_others(state, request, repeated);
     uint64_t version = kw_meta_next_version(state);
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         kw_claim_find(state, &request->names[i], &request->owner, &claim);
-        take_again(&claim, request, repeated);
+        take_again(state, &claim, request, i, repeated);
         set_request_id(&claim, record);
         claim.version = version;
         kw_claim_write(state, &claim);
@@ -101,7 +162,7 @@ static int find_room(const struct kw_meta_state *state, const struct kw_lock_req
     if (!has_room(state, KW_META_CLAIMS, more) || !has_room(state, KW_META_LOCKS, more)) return KW_ELIMIT;
     if (request->session == 0) return 0;
     if (!kw_lock_session_read(state, request->session, &session)) return KW_EUNKNOWN;
-    return session.claims + more <= KW_SESSION_CLAIMS_MAX ? 0 : KW_ELIMIT;
+    return session.claims + session.standby + more <= KW_SESSION_CLAIMS_MAX ? 0 : KW_ELIMIT;
 }
 
 /* Whether all locks are free; `queue` is the longest of their queues. */
@@ -125,7 +186,7 @@ static void copy_text(char *to, size_t *len, const struct kw_arg *from) {
 /* The claim at the nth lock, which the owner gets at once when it is free. */
 static void make_claim(struct kw_claim *claim, const struct kw_record *record, const struct kw_lock_request *request,
                        unsigned nth, uint64_t version, bool free) {
-    const struct kw_arg *name = &request->names[nth], *other = &request->names[(nth + 1) % request->name_count];
+    const struct kw_arg *name = &request->names[nth];
     memset(claim, 0, offsetof(struct kw_claim, name));
     copy_text(claim->name, &claim->name_len, name);
     copy_text(claim->owner, &claim->owner_len, &request->owner);
@@ -139,9 +200,9 @@ static void make_claim(struct kw_claim *claim, const struct kw_record *record, c
     claim->wait_ms = free ? 0 : request->wait_ms;
     claim->count = 1;
     claim->session = request->session;
-    if (free || request->name_count == 1) return;
-    claim->sibling = kw_claim_id(other, &request->owner);
-    claim->lead = kw_claim_id(&request->names[0], &request->owner);
+    claim->attempt = request->attempt;
+    if (!free || claim->attempt) claim->sibling = sibling_of(request, nth);
+    if (!free && claim->sibling) claim->lead = kw_claim_id(&request->names[0], &request->owner);
 }
 
 static void acquire(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
@@ -152,7 +213,7 @@ static void acquire(struct kw_meta_state *state, const struct kw_record *record,
     result->code = look(state, request, &standing);
     if (result->code) return;
     if (standing.claims) {
-        acquire_again(state, record, request, &standing, result);
+        acquire_again(state, record, request, &standing, is_repeated(&standing.first, record), result);
         return;
     }
     bool free = all_free(state, request, &queue);
@@ -183,6 +244,7 @@ static void renew(struct kw_meta_state *state, const struct kw_record *record, c
     uint64_t version = kw_meta_next_version(state);
     for (unsigned i = 0; i < request->name_count; i++) {
         kw_claim_find(state, &request->names[i], &request->owner, &claim);
+        kw_grant_confirm(state, &claim);
         claim.version = version;
         if (claim.ttl_ms && request->ttl_ms) claim.ttl_ms = request->ttl_ms;
         kw_claim_write(state, &claim);
@@ -191,16 +253,33 @@ static void renew(struct kw_meta_state *state, const struct kw_record *record, c
     result->version = request->name_count;
 }
 
+static void check(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                  struct kw_meta_result *result) {
+    struct kw_claim claim;
+    (void)record;
+    if (!kw_claim_find(state, &request->names[0], &request->owner, &claim)) return;
+    kw_grant_confirm(state, &claim);
+    result->version = claim.token;
+}
+
+/* Releases one of several acquisitions. The claim keeps the request ID, in case a retry outlives the result cache. */
+static void release_once(struct kw_meta_state *state, const struct kw_record *record, struct kw_claim *claim) {
+    kw_grant_confirm(state, claim);
+    claim->count--;
+    if (tracks_attempts(state)) set_request_id(claim, record);
+    kw_claim_write(state, claim);
+}
+
 static void release(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
                     struct kw_meta_result *result) {
-    (void)record;
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         if (!kw_claim_find(state, &request->names[i], &request->owner, &claim)) continue;
         kw_meta_next_version(state);
         result->version += claim.token != 0;
+        if (tracks_attempts(state) && is_repeated(&claim, record)) continue;
         if (claim.token && claim.count > 1 && !request->all)
-            kw_claim_set(state, claim.id, offsetof(struct kw_claim, count), claim.count - 1);
+            release_once(state, record, &claim);
         else
             kw_claim_end(state, &claim);
     }
@@ -248,7 +327,7 @@ static void session_open(struct kw_meta_state *state, const struct kw_record *re
         return;
     }
     result->version = kw_meta_next_version(state);
-    struct kw_lock_session session = {.version = result->version, .ttl_ms = request->ttl_ms};
+    struct kw_lock_session session = {.version = result->version, .ttl_ms = request->ttl_ms, .user = request->user};
     kw_lock_session_write(state, result->version, &session);
     session_tell(state, result->version, &session);
 }
@@ -271,7 +350,7 @@ static bool session_end(struct kw_meta_state *state, uint64_t id) {
     if (!kw_lock_session_read(state, id, &session)) return false;
     kw_meta_next_version(state);
     while (kw_claim_read(state, session.newest, &claim)) {
-        kw_claim_end(state, &claim);
+        if (!kw_claim_promote_standby(state, &claim)) kw_claim_end(state, &claim);
         kw_lock_session_read(state, id, &session);
     }
     kw_lock_session_delete(state, id);
@@ -303,6 +382,12 @@ static void end(struct kw_meta_state *state, const struct kw_record *record, con
     for (unsigned i = 0; i < request->end_count; i++) result->version += end_one(state, &request->ends[i]);
 }
 
+static void withdraw(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                     struct kw_meta_result *result) {
+    (void)record;
+    for (unsigned i = 0; i < request->end_count; i++) result->version += kw_grant_withdraw(state, &request->ends[i]);
+}
+
 /* ---- what the state machine calls ---- */
 
 typedef void op_fn(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
@@ -312,24 +397,63 @@ static op_fn *const ops[] = {
     [KW_LOCK_ACQUIRE] = acquire,      [KW_LOCK_RENEW] = renew,          [KW_LOCK_RELEASE] = release,
     [KW_LOCK_CANCEL] = cancel,        [KW_LOCK_FORCE] = force,          [KW_LOCK_END] = end,
     [KW_SESSION_OPEN] = session_open, [KW_SESSION_KEEP] = session_keep, [KW_SESSION_CLOSE] = session_close,
+    [KW_LOCK_CHECK] = check,          [KW_LOCK_WITHDRAW] = withdraw,
 };
+
+/* Returns false and sets the error if the request is above the format level or names another user's session. */
+static bool admit(const struct kw_meta_state *state, const struct kw_lock_request *request,
+                  struct kw_meta_result *result) {
+    struct kw_lock_session session;
+    bool too_new = !tracks_attempts(state) && (request->op >= KW_LOCK_CHECK || request->attempt || request->user);
+    bool denied = request->user && request->session && kw_lock_session_read(state, request->session, &session) &&
+                  !kw_lock_session_allows(&session, request->user);
+    if (!too_new && !denied) return true;
+    *result = (struct kw_meta_result){.code = KW_EINVALID, .version = denied ? KW_LOCK_DENIED : 0};
+    return false;
+}
 
 void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     struct kw_lock_request request;
     bool ok = kw_lock_request_read(&request, record->value, record->value_len);
     KW_ASSERT(ok);
+    if (!admit(state, &request, result)) return;
     state->lock_op = request.op;
     ops[request.op](state, record, &request, result);
     kw_lock_settle(state);
 }
 
-void kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record) {
-    struct kw_lock_request request;
+/* Serves the retry of an ACQUIRE that was granted or queued. The result is 0 if the owner has since lost the claims. */
+static void resume(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
+                   struct kw_meta_result *result) {
+    struct standing standing;
+    uint64_t cached = result->version;
+    bool queued = cached & KW_LOCK_WAITS;
+    result->version = 0;
+    if (!admit(state, request, result) || look(state, request, &standing) != 0 || standing.claims == 0) return;
+    if (!queued && standing.first.token != cached) return;
+    /* A queued request has no token to identify its claims by. If in doubt, count it again. */
+    acquire_again(state, record, request, &standing, !queued || is_repeated(&standing.first, record), result);
+}
+
+/* The rule below KW_LOCK_ATTEMPT_LEVEL, which old logs need. */
+static void resume_legacy(struct kw_meta_state *state, const struct kw_record *record,
+                          const struct kw_lock_request *request) {
     struct kw_meta_result ignored = {0};
     struct standing standing;
-    if (!kw_lock_request_read(&request, record->value, record->value_len) || request.op != KW_LOCK_ACQUIRE) return;
-    if (look(state, &request, &standing) != 0 || standing.claims == 0) return;
-    if (is_repeated(&standing.first, record)) acquire_again(state, record, &request, &standing, &ignored);
+    if (!admit(state, request, &ignored) || look(state, request, &standing) != 0 || standing.claims == 0) return;
+    if (is_repeated(&standing.first, record)) acquire_again(state, record, request, &standing, true, &ignored);
+}
+
+bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    struct kw_lock_request request;
+    if (!kw_lock_request_read(&request, record->value, record->value_len) || request.op != KW_LOCK_ACQUIRE) return true;
+    if (!tracks_attempts(state)) {
+        resume_legacy(state, record, &request);
+        return true;
+    }
+    if (result->code) return false;
+    if (result->version) resume(state, record, &request, result);
+    return true;
 }
 
 void kw_lock_begin(struct kw_meta_state *state) {
@@ -360,9 +484,20 @@ static bool has_claim(const struct kw_meta_state *state, const struct kw_lock_re
     return false;
 }
 
+uint64_t kw_lock_token(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    struct kw_claim claim;
+    return kw_claim_find(state, &request->names[0], &request->owner, &claim) ? claim.token : 0;
+}
+
+static bool has_provisional_grant(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+    struct kw_claim claim;
+    return kw_claim_find(state, &request->names[0], &request->owner, &claim) && claim.token && claim.attempt;
+}
+
 bool kw_lock_is_idle(const struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
     uint64_t queue;
+    if (request->op == KW_LOCK_CHECK) return !has_provisional_grant(state, request);
     if (state->level < KW_LOCK_LEVEL) return false;
     switch (request->op) {
     case KW_LOCK_ACQUIRE:

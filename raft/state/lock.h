@@ -12,6 +12,10 @@
  * The state knows no time. Whoever measures it (raft/leader/leases.h) is told of each claim by an event, and ends one
  * by an END record, which names the version of the last sign of life that it knows: a renewal that came meanwhile wins.
  *
+ * An *attempt* is one transmission of an ACQUIRE by a client; a retry with the same request ID is another attempt. A
+ * grant is *provisional* while only the attempt that created it can know of it. Every other request that reveals the
+ * grant confirms it, and WITHDRAW undoes only provisional grants. See docs/decisions/0011-locks.md.
+ *
  * Pure and deterministic, as all of raft/state.
  */
 #ifndef KW_RAFT_STATE_LOCK_H
@@ -26,6 +30,8 @@
 
 enum {
     KW_LOCK_LEVEL = 3,            /* the format level from which there are locks */
+    KW_LOCK_ATTEMPT_LEVEL = 6,    /* the format level that adds attempts, standby sessions and session owners */
+    KW_CLAIM_STANDBY_MAX = 7,     /* standby sessions of one claim */
     KW_LOCK_NAME_MAX = 512,       /* bytes */
     KW_LOCK_OWNER_MAX = 128,      /* bytes */
     KW_LOCK_NAMES_MAX = 16,       /* locks of one request */
@@ -42,14 +48,21 @@ enum kw_lock_op {
      * service or the session (version 0). KW_ECONFLICT: the owner has some of these locks already, but not as asked.
      * KW_EUNKNOWN: no such session. */
     KW_LOCK_ACQUIRE = 1,
-    KW_LOCK_RENEW = 2,   /* all names or none; how many */
-    KW_LOCK_RELEASE = 3, /* how many were held; a wait ends, too */
-    KW_LOCK_CANCEL = 4,  /* how many were waited for */
-    KW_LOCK_FORCE = 5,   /* how many owners have lost it */
-    KW_LOCK_END = 6,     /* how many of `ends` were still as they say */
-    KW_SESSION_OPEN = 7, /* the session's id */
-    KW_SESSION_KEEP = 8, /* 1, or 0: no such session */
-    KW_SESSION_CLOSE = 9 /* as KEEP; its claims end */
+    KW_LOCK_RENEW = 2,     /* all names or none; how many */
+    KW_LOCK_RELEASE = 3,   /* how many were held; a wait ends, too */
+    KW_LOCK_CANCEL = 4,    /* how many were waited for */
+    KW_LOCK_FORCE = 5,     /* how many owners have lost it */
+    KW_LOCK_END = 6,       /* how many of `ends` were still as they say */
+    KW_SESSION_OPEN = 7,   /* the session's id */
+    KW_SESSION_KEEP = 8,   /* 1, or 0: no such session */
+    KW_SESSION_CLOSE = 9,  /* as KEEP; its claims end, unless they have a standby session */
+    KW_LOCK_CHECK = 10,    /* confirms the owner's grant; its token, or 0 */
+    KW_LOCK_WITHDRAW = 11, /* as END, but undoes only provisional grants */
+};
+
+enum {
+    KW_LOCK_ADMIN = 1,  /* a `user` that may use every session */
+    KW_LOCK_DENIED = 1, /* the `version` of a KW_EINVALID result if the session belongs to another user */
 };
 
 #define KW_LOCK_WAITS (UINT64_C(1) << 62) /* above all versions */
@@ -75,6 +88,8 @@ struct kw_lock_request {
     uint64_t session;   /* 0: none */
     uint64_t queue_max; /* how many may wait for one lock */
     uint64_t all;       /* RELEASE: 1: however often the owner has taken it */
+    uint64_t attempt;   /* ACQUIRE: identifies the attempt; 0: the grant cannot be withdrawn */
+    uint64_t user;      /* hash of the ACL user's name, or KW_LOCK_ADMIN; 0 below KW_LOCK_ATTEMPT_LEVEL */
     struct kw_arg owner;
     struct kw_arg names[KW_LOCK_NAMES_MAX];
     unsigned name_count;
@@ -90,8 +105,12 @@ bool kw_lock_request_read(struct kw_lock_request *request, const void *bytes, si
 /*
  * Whether the request would change nothing now: the lock is taken and it does not wait, or there is nothing to renew or
  * to release. Its answer is 0 then, and need not go through the log; the caller makes sure that the state is current.
+ * A CHECK is idle unless the grant is provisional, and kw_lock_token() returns its answer.
  */
 bool kw_lock_is_idle(const struct kw_meta_state *state, const struct kw_lock_request *request);
+
+/* Returns the token with which the request's owner holds the first named lock, or 0. */
+uint64_t kw_lock_token(const struct kw_meta_state *state, const struct kw_lock_request *request);
 
 /* ---- what is there ---- */
 
@@ -103,11 +122,13 @@ struct kw_claim {
     uint64_t ttl_ms, wait_ms;
     uint64_t count;         /* how often the owner has taken it */
     uint64_t prev, next;    /* among the holders (the newest first), or in the queue */
-    uint64_t sibling;       /* of a wait for several locks: the next of them, in a ring; 0: there is only this one */
-    uint64_t lead;          /* of such a wait: the claim at the lock that was named first; 0 as `sibling` */
+    uint64_t sibling;       /* ring of the claims of one wait or provisional grant; 0: there is only this one */
+    uint64_t lead;          /* of a wait for several locks: the claim at the lock that was named first; else 0 */
     uint64_t session;       /* 0: none */
     uint64_t older, newer;  /* claims of that session */
-    uint64_t request_id[2]; /* of the request that asked for it last */
+    uint64_t request_id[2]; /* of the request that changed `count` or the wait last */
+    uint64_t attempt;       /* the only attempt that knows of the wait or of the last acquisition; 0: confirmed */
+    uint64_t standby[KW_CLAIM_STANDBY_MAX]; /* sessions that take over when `session` ends; 0: unused */
     size_t name_len, owner_len;
     char name[KW_LOCK_NAME_MAX], owner[KW_LOCK_OWNER_MAX];
 };
@@ -122,7 +143,12 @@ struct kw_lock_session {
     uint64_t version; /* of its last sign of life */
     uint64_t ttl_ms;
     uint64_t claims, newest;
+    uint64_t standby; /* claims that list it as a standby; they count toward KW_SESSION_CLAIMS_MAX */
+    uint64_t user;    /* of the request that opened it; 0: it predates session owners, and anyone may use it */
 };
+
+/* Returns true if `user` (see struct kw_lock_request) may renew, close, list or acquire locks in the session. */
+bool kw_lock_session_allows(const struct kw_lock_session *session, uint64_t user);
 
 /* The id of the claim that an owner has, or would have. Two owners whose ids are the same cannot both have one: the
  * second is refused with KW_EINVALID. That does not happen by chance. */

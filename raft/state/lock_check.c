@@ -12,8 +12,8 @@ static bool claim_is_possible(const struct kw_claim *claim) {
     bool waits = claim->token == 0;
     return claim->id == kw_claim_id(&name, &owner) && claim->token <= claim->version && claim->count > 0 &&
            claim->kind <= KW_LOCK_COUNTING && (claim->kind == KW_LOCK_COUNTING) == (claim->limit > 0) &&
-           waits == (claim->wait_ms > 0) && (waits || claim->sibling == 0) &&
-           (claim->sibling != 0) == (claim->lead != 0);
+           waits == (claim->wait_ms > 0) && (waits || claim->attempt != 0 || claim->sibling == 0) &&
+           (waits && claim->sibling != 0) == (claim->lead != 0);
 }
 
 /* The ring of a wait for several locks: of one owner, and of one request. */

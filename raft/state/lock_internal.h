@@ -3,6 +3,7 @@
  *   lock_request.c   requests as bytes
  *   lock_store.c     locks, claims and sessions as records of their tables
  *   lock_queue.c     the lists of a lock; who is next
+ *   lock_grant.c     provisional grants
  *   lock.c           what each request does
  *   lock_check.c     whether a loaded state can have come about
  */
@@ -37,9 +38,25 @@ bool kw_lock_is_free(const struct kw_lock *lock, uint64_t kind, uint64_t limit);
 void kw_claim_add(struct kw_meta_state *state, struct kw_claim *claim);
 /* Removes a claim, and all others of the same wait. Their locks are looked at by kw_lock_settle. */
 void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *claim);
+/* Returns true if the claim is in that session or has it as a standby. */
+bool kw_claim_has_session(const struct kw_claim *claim, uint64_t session);
+/* Returns the index of an unused or expired standby entry, or KW_CLAIM_STANDBY_MAX if there is none. */
+unsigned kw_claim_free_standby(const struct kw_meta_state *state, const struct kw_claim *claim);
+/* Moves the claim to `session` and keeps its previous session as a standby, which needs a free entry. The caller
+ * writes the claim. */
+void kw_claim_add_session(struct kw_meta_state *state, struct kw_claim *claim, uint64_t session);
+/* Moves the claim to a standby session and writes it. Returns false if none of them exists anymore. */
+bool kw_claim_promote_standby(struct kw_meta_state *state, struct kw_claim *claim);
 /* Gives the locks that claims have left to those who are next. Called once a request, at its end. */
 void kw_lock_settle(struct kw_meta_state *state);
 void kw_claim_tell(const struct kw_meta_state *state, enum kw_lock_event_kind kind, const struct kw_claim *claim,
                    uint64_t waiter);
+
+/* ---- lock_grant.c */
+/* If the claim is a provisional grant, makes it permanent together with its siblings, and updates `claim`. */
+void kw_grant_confirm(struct kw_meta_state *state, struct kw_claim *claim);
+/* Undoes one acquisition of the claim and its siblings. Returns false unless it is a provisional grant that still has
+ * that version. */
+bool kw_grant_withdraw(struct kw_meta_state *state, const struct kw_lock_end *end);
 
 #endif

@@ -85,6 +85,7 @@ static void join_session(struct kw_meta_state *state, struct kw_claim *claim) {
     bool there = kw_lock_session_read(state, claim->session, &session);
     KW_ASSERT(there);
     claim->older = session.newest;
+    claim->newer = 0;
     if (claim->older) kw_claim_set(state, claim->older, offsetof(struct kw_claim, newer), claim->id);
     session.newest = claim->id;
     session.claims++;
@@ -117,6 +118,61 @@ void kw_claim_add(struct kw_meta_state *state, struct kw_claim *claim) {
     kw_lock_write(state, &name, &lock);
 }
 
+/* ---- standby sessions ---- */
+
+/* Clears a standby entry. Returns the session that it named, or 0 if that does not exist. */
+static uint64_t take_standby(struct kw_meta_state *state, uint64_t *entry) {
+    struct kw_lock_session session;
+    uint64_t id = *entry;
+    *entry = 0;
+    if (id == 0 || !kw_lock_session_read(state, id, &session)) return 0;
+    if (session.standby > 0) session.standby--;
+    kw_lock_session_write(state, id, &session);
+    return id;
+}
+
+static void move_to_session(struct kw_meta_state *state, struct kw_claim *claim, uint64_t session) {
+    leave_session(state, claim);
+    claim->session = session;
+    join_session(state, claim);
+}
+
+bool kw_claim_has_session(const struct kw_claim *claim, uint64_t session) {
+    for (unsigned i = 0; i < KW_CLAIM_STANDBY_MAX; i++) {
+        if (claim->standby[i] == session) return true;
+    }
+    return claim->session == session;
+}
+
+unsigned kw_claim_free_standby(const struct kw_meta_state *state, const struct kw_claim *claim) {
+    struct kw_lock_session session;
+    unsigned i = 0;
+    while (i < KW_CLAIM_STANDBY_MAX && kw_lock_session_read(state, claim->standby[i], &session)) i++;
+    return i;
+}
+
+void kw_claim_add_session(struct kw_meta_state *state, struct kw_claim *claim, uint64_t session) {
+    struct kw_lock_session previous;
+    unsigned entry = kw_claim_free_standby(state, claim);
+    bool exists = kw_lock_session_read(state, claim->session, &previous);
+    KW_ASSERT(exists && entry < KW_CLAIM_STANDBY_MAX);
+    previous.standby++;
+    kw_lock_session_write(state, claim->session, &previous);
+    claim->standby[entry] = claim->session;
+    move_to_session(state, claim, session);
+}
+
+bool kw_claim_promote_standby(struct kw_meta_state *state, struct kw_claim *claim) {
+    for (unsigned i = 0; i < KW_CLAIM_STANDBY_MAX; i++) {
+        uint64_t session = take_standby(state, &claim->standby[i]);
+        if (session == 0) continue;
+        move_to_session(state, claim, session);
+        kw_claim_write(state, claim);
+        return true;
+    }
+    return false;
+}
+
 /* ---- leaving ---- */
 
 /* Has kw_lock_settle look at that lock. */
@@ -136,10 +192,12 @@ void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *of) {
         struct kw_claim claim;
         struct kw_lock lock;
         read_there(state, id, &claim);
+        kw_grant_confirm(state, &claim); /* the other locks of a grant stay held */
         struct kw_arg name = kw_claim_name(&claim);
         kw_lock_read(state, &name, &lock);
         leave_list(state, &lock, &claim);
         if (claim.session) leave_session(state, &claim);
+        for (unsigned i = 0; i < KW_CLAIM_STANDBY_MAX; i++) take_standby(state, &claim.standby[i]);
         kw_claim_delete(state, id);
         kw_lock_write(state, &name, &lock);
         kw_claim_tell(state, KW_CLAIM_ENDED, &claim, claim.token ? 0 : waiter_of(&claim));
@@ -187,7 +245,8 @@ static void grant(struct kw_meta_state *state, uint64_t first) {
         uint64_t waiter = waiter_of(&claim);
         id = claim.sibling;
         claim.token = claim.version = version;
-        claim.wait_ms = claim.sibling = claim.lead = 0;
+        claim.wait_ms = claim.lead = 0;
+        if (claim.attempt == 0) claim.sibling = 0;
         join_holders(state, &lock, &claim);
         kw_claim_write(state, &claim);
         kw_lock_write(state, &name, &lock);

@@ -10,7 +10,8 @@
 
 #define AT(member) offsetof(struct kw_lock_request, member)
 static const struct kw_numbers form = {
-    8, {AT(op), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(session), AT(queue_max), AT(all)}};
+    10,
+    {AT(op), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(session), AT(queue_max), AT(all), AT(attempt), AT(user)}};
 #undef AT
 
 void kw_lock_request_write(struct kw_str *out, const struct kw_lock_request *request) {
@@ -55,9 +56,10 @@ static void read_lists(struct kw_reader *reader, struct kw_lock_request *request
 static const struct {
     unsigned char names, owner, ends, session, ttl; /* 1: must be there, 2: may be there */
 } needs[] = {
-    [KW_LOCK_ACQUIRE] = {1, 1, 0, 2, 2}, [KW_LOCK_RENEW] = {1, 1, 0, 0, 2},   [KW_LOCK_RELEASE] = {1, 1, 0, 0, 0},
-    [KW_LOCK_CANCEL] = {1, 1, 0, 0, 0},  [KW_LOCK_FORCE] = {1, 0, 0, 0, 0},   [KW_LOCK_END] = {0, 0, 1, 0, 0},
-    [KW_SESSION_OPEN] = {0, 0, 0, 0, 1}, [KW_SESSION_KEEP] = {0, 0, 0, 1, 2}, [KW_SESSION_CLOSE] = {0, 0, 0, 1, 0},
+    [KW_LOCK_ACQUIRE] = {1, 1, 0, 2, 2}, [KW_LOCK_RENEW] = {1, 1, 0, 0, 2},    [KW_LOCK_RELEASE] = {1, 1, 0, 0, 0},
+    [KW_LOCK_CANCEL] = {1, 1, 0, 0, 0},  [KW_LOCK_FORCE] = {1, 0, 0, 0, 0},    [KW_LOCK_END] = {0, 0, 1, 0, 0},
+    [KW_SESSION_OPEN] = {0, 0, 0, 0, 1}, [KW_SESSION_KEEP] = {0, 0, 0, 1, 2},  [KW_SESSION_CLOSE] = {0, 0, 0, 1, 0},
+    [KW_LOCK_CHECK] = {1, 1, 0, 0, 0},   [KW_LOCK_WITHDRAW] = {0, 0, 1, 0, 0},
 };
 
 static bool as_needed(unsigned need, uint64_t there) {

@@ -2,7 +2,8 @@
  * Records of the three tables that locks have:
  *
  *   locks     name -> the numbers of struct kw_lock
- *   claims    u64 id -> the numbers of struct kw_claim, u8 bytes of the owner, the owner, the name
+ *   claims    u64 id -> the numbers of struct kw_claim, [u8 0, the standby sessions], u8 bytes of the owner, the
+ *             owner, the name
  *   sessions  u64 id -> the numbers of struct kw_lock_session
  *
  * The version of a record in its table is that of the last sign of life: whoever changes a neighbour in a list keeps
@@ -20,17 +21,20 @@ enum { ID_SIZE = 8, SEED = 0x6c6f636b /* "lock" */ };
 
 #define AT(member) offsetof(struct kw_claim, member)
 static const struct kw_numbers claim_form = {
-    15,
+    16,
     {AT(token), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(count), AT(prev), AT(next), AT(sibling), AT(session),
-     AT(older), AT(newer), AT(request_id[0]), AT(request_id[1]), AT(lead)},
+     AT(older), AT(newer), AT(request_id[0]), AT(request_id[1]), AT(lead), AT(attempt)},
 };
+static const struct kw_numbers standby_form = {
+    KW_CLAIM_STANDBY_MAX,
+    {AT(standby[0]), AT(standby[1]), AT(standby[2]), AT(standby[3]), AT(standby[4]), AT(standby[5]), AT(standby[6])}};
 #undef AT
 #define AT(member) offsetof(struct kw_lock, member)
 static const struct kw_numbers lock_form = {
     6, {AT(kind), AT(holders), AT(first_holder), AT(waiters), AT(first_waiter), AT(last_waiter)}};
 #undef AT
 #define AT(member) offsetof(struct kw_lock_session, member)
-static const struct kw_numbers session_form = {3, {AT(ttl_ms), AT(claims), AT(newest)}};
+static const struct kw_numbers session_form = {5, {AT(ttl_ms), AT(claims), AT(newest), AT(standby), AT(user)}};
 #undef AT
 
 /* ---- reading ---- */
@@ -64,7 +68,12 @@ static struct kw_reader reader_of(const struct kw_ptable_item *item) {
 bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) {
     struct kw_reader reader = reader_of(item);
     kw_numbers_read(&reader, &claim_form, claim);
+    memset(claim->standby, 0, sizeof(claim->standby));
     claim->owner_len = (size_t)kw_reader_number(&reader, 1);
+    if (claim->owner_len == 0) {
+        kw_numbers_read(&reader, &standby_form, claim);
+        claim->owner_len = (size_t)kw_reader_number(&reader, 1);
+    }
     const unsigned char *owner = kw_reader_take(&reader, claim->owner_len);
     claim->name_len = kw_reader_left(&reader);
     bool fits = !reader.bad && item->key_len == ID_SIZE && claim->owner_len > 0 && claim->name_len > 0 &&
@@ -135,6 +144,10 @@ bool kw_lock_session_read(const struct kw_meta_state *state, uint64_t id, struct
     return true;
 }
 
+bool kw_lock_session_allows(const struct kw_lock_session *session, uint64_t user) {
+    return session->user == 0 || session->user == user || user == KW_LOCK_ADMIN;
+}
+
 static bool next(const struct kw_meta_state *state, enum kw_meta_table table, uint64_t *cursor,
                  struct kw_ptable_item *item) {
     return state->level >= KW_LOCK_LEVEL && kw_ptable_next(state->tables[table], cursor, item);
@@ -178,8 +191,13 @@ static void delete_id(struct kw_meta_state *state, enum kw_meta_table table, uin
 }
 
 void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim) {
+    static const uint64_t no_standby[KW_CLAIM_STANDBY_MAX];
     kw_str_clear(&state->scratch);
     kw_numbers_write(&state->scratch, &claim_form, claim);
+    if (memcmp(claim->standby, no_standby, sizeof(no_standby)) != 0) {
+        kw_str_append_number(&state->scratch, 1, 0);
+        kw_numbers_write(&state->scratch, &standby_form, claim);
+    }
     kw_str_append_number(&state->scratch, 1, claim->owner_len);
     kw_str_append(&state->scratch, claim->owner, claim->owner_len);
     kw_str_append(&state->scratch, claim->name, claim->name_len);

@@ -123,6 +123,20 @@ static unsigned char *row_to_write(struct kw_requests *requests, size_t row) {
     return kw_pages_edit(&requests->pages, page, at, at < len ? ROW : 0, ROW);
 }
 
+static void row_write(struct kw_requests *requests, size_t row, const unsigned char *id,
+                      const struct kw_meta_result *result) {
+    unsigned char *bytes = row_to_write(requests, row);
+    memcpy(bytes, id, KW_REQUEST_ID_SIZE);
+    kw_put64(bytes + KW_REQUEST_ID_SIZE, result->version);
+    bytes[KW_REQUEST_ID_SIZE + 8] = (unsigned char)code_number(result->code);
+    kw_pages_seal(&requests->pages, row / PAGE_ROWS);
+}
+
+void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
+    uint32_t entry = requests->added ? requests->index[index_place(requests, id)] : 0;
+    if (entry) row_write(requests, entry - 1, id, result);
+}
+
 void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
     size_t count = kw_requests_count(requests), row = (size_t)(requests->added % KW_REQUESTS_MAX);
     if (count == KW_REQUESTS_MAX) index_remove(requests, index_place(requests, row_at(requests, row)));
@@ -131,11 +145,7 @@ void kw_requests_add(struct kw_requests *requests, const unsigned char *id, cons
         bool built = index_build(requests, after);
         KW_ASSERT(built);
     }
-    unsigned char *bytes = row_to_write(requests, row);
-    memcpy(bytes, id, KW_REQUEST_ID_SIZE);
-    kw_put64(bytes + KW_REQUEST_ID_SIZE, result->version);
-    bytes[KW_REQUEST_ID_SIZE + 8] = (unsigned char)code_number(result->code);
-    kw_pages_seal(&requests->pages, row / PAGE_ROWS);
+    row_write(requests, row, id, result);
     requests->added++;
     size_t at = index_place(requests, id);
     KW_ASSERT(!requests->index[at]);

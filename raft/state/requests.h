@@ -32,6 +32,8 @@ size_t kw_requests_count(const struct kw_requests *requests);
 bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_meta_result *result);
 /* `id` must not be there. */
 void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result);
+/* Replaces the result of `id`. Does nothing if `id` is not cached. */
+void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result);
 /* The `nth` oldest that is still there. */
 void kw_requests_row(const struct kw_requests *requests, size_t nth, const unsigned char **id,
                      struct kw_meta_result *result);

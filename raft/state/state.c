@@ -272,6 +272,13 @@ static int check_record(const struct kw_meta_state *state, const struct kw_recor
     return allowed ? kw_record_check(record) : KW_EINVALID;
 }
 
+static void repeat_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    if (kw_lock_repeat(state, record, result)) return;
+    *result = (struct kw_meta_result){0};
+    write_lock(state, record, result);
+    kw_requests_replace(&state->requests, record->request_id, result);
+}
+
 static void apply_record(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     const struct action *action = &actions[record->type];
     bool id = kw_record_has_id(record);
@@ -279,7 +286,7 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
     *result = (struct kw_meta_result){0};
     if (id && kw_requests_find(&state->requests, record->request_id, result)) {
         result->known = true;
-        if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) kw_lock_repeat(state, record);
+        if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) repeat_lock(state, record, result);
         return;
     }
     result->code = check_record(state, record);

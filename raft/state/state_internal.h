@@ -47,8 +47,9 @@ void kw_meta_drop_parts(struct kw_meta_state *state);
 
 /* lock.c: what a LOCK record does. */
 void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
-/* A LOCK record whose request was answered before: it is a sign of life of what came of it. */
-void kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record);
+/* Handles a record whose request ID is cached. `result` holds the cached result, and is updated to what the owner has
+ * now. Returns false if the request was rejected or withdrawn, and must be applied again. */
+bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 /* The tables of locks are empty from now on: until their format level people could write there by hand. */
 void kw_lock_begin(struct kw_meta_state *state);
 /* Tells the listener that another state was loaded. */

@@ -18,6 +18,7 @@
 #include "base/error.h"
 #include "raft/state/bytes.h"
 #include "raft/state/lock.h"
+#include "raft/state/requests.h"
 #include "raft/state/state.h"
 #include "tests/unit/next_record.h"
 
@@ -371,13 +372,13 @@ static void the_same_request_takes_it_once(void **state) {
     assert_int_equal(end_claim(meta, "ann", "l", token), 0); /* it was a sign of life */
     assert_int_equal(release(meta, "ann", "l"), 1);
     assert_int_equal(token_of(meta, "ann", "l"), 0);
-    assert_int_equal(ask_as(meta, &request, 1).version, token); /* the first answer: it is not taken anew */
+    assert_int_equal(ask_as(meta, &request, 1).version, 0); /* it is not taken anew */
     assert_int_equal(token_of(meta, "ann", "l"), 0);
 
     take(meta, "bob", "l");
     request.wait_ms = SECOND;
     uint64_t wait = ask_as(meta, &request, 2).version;
-    assert_int_equal(ask_as(meta, &request, 2).version, wait);
+    assert_true(ask_as(meta, &request, 2).version & KW_LOCK_WAITS);
     assert_true(wait & KW_LOCK_WAITS);
     assert_int_equal(end_claim(meta, "ann", "l", wait & ~KW_LOCK_WAITS), 0);
     assert_true(ask_as(meta, &request, 3).version > wait); /* another request of the same owner takes the wait over */
@@ -385,6 +386,133 @@ static void the_same_request_takes_it_once(void **state) {
     release(meta, "bob", "l");
     assert_int_equal(release(meta, "ann", "l"), 1);
     assert_lock(meta, "l", 0, 0);
+    kw_meta_state_free(meta);
+}
+
+/* ---- provisional grants ---- */
+
+static struct kw_lock_request attempt_of(const char *names, uint64_t attempt) {
+    struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "ann", names);
+    request.ttl_ms = SECOND;
+    request.attempt = attempt;
+    return request;
+}
+
+/* Acquires as "ann", with request ID `id`. */
+static uint64_t acquire_as(struct kw_meta_state *meta, const char *names, uint64_t id, uint64_t attempt) {
+    struct kw_lock_request request = attempt_of(names, attempt);
+    return ask_as(meta, &request, id).version;
+}
+
+static struct kw_claim claim_of_ann(const struct kw_meta_state *meta, const char *name) {
+    struct kw_claim claim;
+    struct kw_arg who = arg("ann"), what = arg(name);
+    assert_true(kw_claim_find(meta, &what, &who, &claim));
+    return claim;
+}
+
+/* Withdraws the claim at its current version, so that only a confirmation can prevent it. */
+static uint64_t withdraw(struct kw_meta_state *meta, const char *name) {
+    struct kw_claim claim = claim_of_ann(meta, name);
+    struct kw_lock_request request = {
+        .op = KW_LOCK_WITHDRAW, .end_count = 1, .ends = {{claim.id, claim.version, false}}};
+    return done(meta, &request);
+}
+
+static void a_withdrawn_request_runs_again(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state();
+    uint64_t token = acquire_as(meta, "a b", 1, 11);
+    assert_int_equal(acquire_as(meta, "a b", 1, 11), token); /* a resend of the same attempt confirms nothing */
+    struct kw_meta_state *fresh = reloaded(meta);
+    assert_int_equal(withdraw(fresh, "b"), 1);
+    assert_lock(fresh, "a", 0, 0);
+    assert_lock(fresh, "b", 0, 0);
+    assert_true(acquire_as(fresh, "a b", 1, 12) > token);
+    kw_meta_state_free(fresh);
+    kw_meta_state_free(meta);
+}
+
+static void any_other_request_confirms_the_whole_grant(void **state KW_UNUSED) {
+    static const enum kw_lock_op ops[] = {KW_LOCK_ACQUIRE, KW_LOCK_CHECK, KW_LOCK_RENEW, KW_LOCK_RELEASE};
+    for (size_t i = 0; i < KW_ARRAY_LEN(ops); i++) {
+        struct kw_meta_state *meta = new_state();
+        struct kw_lock_request request = request_of(ops[i], "ann", "b");
+        if (ops[i] == KW_LOCK_ACQUIRE) request = attempt_of("b", 12);
+        acquire_as(meta, "a b c", 1, 11);
+        assert_false(kw_lock_is_idle(meta, &request));
+        assert_true(done(meta, &request) > 0);
+        assert_int_equal(withdraw(meta, "a"), 0);
+        assert_int_equal(withdraw(meta, "c"), 0);
+        kw_meta_state_free(meta);
+    }
+}
+
+static void a_reentrant_acquisition_is_withdrawn_alone(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state();
+    uint64_t token = acquire_as(meta, "l", 1, 11);
+    acquire_as(meta, "l", 2, 12);
+    assert_int_equal(withdraw(meta, "l"), 1);
+    assert_int_equal(withdraw(meta, "l"), 0);
+    assert_int_equal(claim_of_ann(meta, "l").count, 1);
+    assert_int_equal(acquire_as(meta, "l", 2, 13), token);
+    assert_int_equal(acquire_as(meta, "l", 1, 14), token); /* the retry of an earlier request */
+    assert_int_equal(withdraw(meta, "l"), 0);
+    assert_int_equal(claim_of_ann(meta, "l").count, 2);
+    kw_meta_state_free(meta);
+}
+
+static void evict_cached_results(struct kw_meta_state *meta) {
+    static uint64_t id = 1000;
+    struct kw_lock_request request = request_of(KW_LOCK_CANCEL, "bob", "other");
+    for (unsigned i = 0; i < KW_REQUESTS_MAX; i++) ask_as(meta, &request, id++);
+}
+
+static void retries_are_safe_after_the_result_is_evicted(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state();
+    struct kw_lock_request unlock = request_of(KW_LOCK_RELEASE, "ann", "l");
+    uint64_t token = acquire_as(meta, "l", 1, 11);
+    evict_cached_results(meta);
+    assert_int_equal(acquire_as(meta, "l", 1, 12), token);
+    assert_int_equal(claim_of_ann(meta, "l").count, 1);
+    assert_int_equal(withdraw(meta, "l"), 0);
+    acquire_as(meta, "l", 2, 13);
+    assert_int_equal(ask_as(meta, &unlock, 3).version, 1);
+    evict_cached_results(meta);
+    assert_int_equal(ask_as(meta, &unlock, 3).version, 1);
+    assert_int_equal(token_of(meta, "ann", "l"), token);
+    kw_meta_state_free(meta);
+}
+
+static void a_claim_lasts_until_its_last_session_ends(void **state KW_UNUSED) {
+    enum { SESSIONS = KW_CLAIM_STANDBY_MAX + 1 };
+    struct kw_meta_state *meta = new_state();
+    struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = SECOND}, request = attempt_of("a b", 0);
+    uint64_t sessions[SESSIONS + 1];
+    for (unsigned i = 0; i <= SESSIONS; i++) {
+        request.session = sessions[i] = done(meta, &open);
+        assert_int_equal(ask_as(meta, &request, 1).code, i < SESSIONS ? 0 : KW_ELIMIT);
+    }
+    request.session = 0;
+    assert_int_equal(ask(meta, &request).code, KW_ECONFLICT); /* its lease could outlast the sessions */
+    struct kw_meta_state *fresh = reloaded(meta);
+    for (unsigned i = SESSIONS; i-- > 0;) {
+        assert_lock(fresh, "a", 1, 0);
+        assert_lock(fresh, "b", 1, 0);
+        done(fresh, &(struct kw_lock_request){.op = KW_SESSION_CLOSE, .session = sessions[i]});
+    }
+    assert_lock(fresh, "a", 0, 0);
+    kw_meta_state_free(fresh);
+    kw_meta_state_free(meta);
+}
+
+static void older_levels_reject_attempts(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = kw_meta_state_new();
+    struct kw_lock_request request = attempt_of("l", 11);
+    raise_to(meta, KW_LOCK_ATTEMPT_LEVEL - 1);
+    assert_int_equal(ask(meta, &request).code, KW_EINVALID);
+    take(meta, "ann", "l");
+    raise_to(meta, KW_LOCK_ATTEMPT_LEVEL);
+    assert_int_equal(withdraw(meta, "l"), 0);
     kw_meta_state_free(meta);
 }
 
@@ -419,7 +547,7 @@ static void strange_requests_are_refused(void **state) {
         request_of(KW_LOCK_ACQUIRE, "ann", big),
         request_of(KW_LOCK_END, "", ""),
         request_of((enum kw_lock_op)0, "ann", "l"),
-        request_of((enum kw_lock_op)10, "ann", "l"),
+        request_of((enum kw_lock_op)(KW_LOCK_WITHDRAW + 1), "ann", "l"),
         request_of(KW_SESSION_OPEN, "", ""),
         request_of(KW_LOCK_ACQUIRE, "ann", "l"),
         request_of(KW_LOCK_ACQUIRE, "ann", "l"),
@@ -515,9 +643,9 @@ static const char *const some_owners[] = {"ann", "bob", "cat", "dan", "eve", "fa
 static const char *const some_names[] = {"a", "b", "c", "d", "a b", "b c", "c a", "a b c d", "d c"};
 
 static struct kw_lock_request random_request(const uint64_t *sessions) {
-    enum kw_lock_op op = pick(2) ? KW_LOCK_ACQUIRE : (enum kw_lock_op)(1 + pick(9));
-    if (op >= KW_SESSION_OPEN && pick(4)) op = KW_LOCK_RELEASE;
-    bool about_locks = op <= KW_LOCK_FORCE;
+    enum kw_lock_op op = pick(2) ? KW_LOCK_ACQUIRE : (enum kw_lock_op)(1 + pick(KW_LOCK_WITHDRAW));
+    if (op >= KW_SESSION_OPEN && op <= KW_SESSION_CLOSE && pick(4)) op = KW_LOCK_RELEASE;
+    bool about_locks = op <= KW_LOCK_FORCE || op == KW_LOCK_CHECK;
     struct kw_lock_request request =
         request_of(op, about_locks && op != KW_LOCK_FORCE ? some_owners[pick(KW_ARRAY_LEN(some_owners))] : "",
                    about_locks ? some_names[pick(KW_ARRAY_LEN(some_names))] : "");
@@ -526,6 +654,7 @@ static struct kw_lock_request random_request(const uint64_t *sessions) {
         request.limit = request.kind == KW_LOCK_COUNTING ? 1 + pick(3) : 0;
         request.wait_ms = pick(3) ? SECOND : 0;
         request.queue_max = 4;
+        request.attempt = pick(4);
     }
     if (op == KW_LOCK_ACQUIRE || op == KW_SESSION_OPEN) request.ttl_ms = SECOND;
     if (op == KW_SESSION_KEEP || op == KW_SESSION_CLOSE || (op == KW_LOCK_ACQUIRE && pick(3) == 0)) {
@@ -580,7 +709,7 @@ static void whatever_is_asked_the_lists_stay_whole(void **state) {
     seed = 5;
     for (unsigned i = 0; i < 30000; i++) {
         struct kw_lock_request request = random_request(sessions);
-        if (request.op == KW_LOCK_END) random_end(meta, &request);
+        if (request.op == KW_LOCK_END || request.op == KW_LOCK_WITHDRAW) random_end(meta, &request);
         uint64_t highest = highest_token(meta);
         struct kw_meta_result result = ask_as(meta, &request, pick(3) ? 0 : 1 + pick(3000));
         /* The answer to a repeated id may be that of another kind of request. */
@@ -676,6 +805,12 @@ int main(void) {
         cmocka_unit_test(a_renewal_wins_over_the_end_of_the_lease),
         cmocka_unit_test(a_session_is_one_lease),
         cmocka_unit_test(the_same_request_takes_it_once),
+        cmocka_unit_test(a_withdrawn_request_runs_again),
+        cmocka_unit_test(any_other_request_confirms_the_whole_grant),
+        cmocka_unit_test(a_reentrant_acquisition_is_withdrawn_alone),
+        cmocka_unit_test(retries_are_safe_after_the_result_is_evicted),
+        cmocka_unit_test(a_claim_lasts_until_its_last_session_ends),
+        cmocka_unit_test(older_levels_reject_attempts),
         cmocka_unit_test(a_queue_can_be_full),
         cmocka_unit_test(strange_requests_are_refused),
         cmocka_unit_test(nobody_writes_locks_by_hand),

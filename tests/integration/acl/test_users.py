@@ -373,7 +373,7 @@ class Shared(UsersTest):
         c = self.user("+@lock +set +get +del +eval ~mine* ~lock:mine*")
         token = c.ok("LOCK", "ACQUIRE", "mine", "OWNER", "me", "PX", 60000)
         c.ok("FENCED", "mine", token, "SET", "mine", 1)
-        for text in ("LOCK ACQUIRE mine2 other OWNER me PX 9", "LOCK RELEASE owner OWNER me", "LOCK INFO other", "SESSION CLOSE 1",
+        for text in ("LOCK ACQUIRE mine2 other OWNER me PX 9", "LOCK RELEASE owner OWNER me", "LOCK INFO other",
                      "FENCED other 9 SET mine 1", "FENCED mine 9 SET other 1", "SET lock:other me NX PX 9"):  # fmt: skip
             self.assertError(c(*text.split()), NO_KEY)
         self.assertError(c("FENCED", "mine", token, "INCR", "mine"), NO_COMMAND)

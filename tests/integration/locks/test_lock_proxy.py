@@ -546,7 +546,6 @@ class Failures(LockProxyTest):
         wait_until(lambda: self.info("nq") is None, 20, "no lock to be left")
 
     @pytest.mark.timing  # the request must time out before the leader steps down
-    @pytest.mark.xfail(raises=harness.WaitTimeout, reason="known bug: the leader confirms LEFT before the ACQUIRE is committed")
     def test_a_request_that_times_out_before_the_leader_steps_down_leaves_no_lock(self):
         leader = self.meta.leader()
         followers = self.acquire_without_a_majority("abandoned", 100)
