@@ -214,6 +214,28 @@ static void a_grant_that_nobody_was_told_of_is_taken_back(void **state KW_UNUSED
     kw_meta_state_free(meta);
 }
 
+static void a_grant_that_was_read_is_permanent(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state("k");
+    ask(meta, "set k ann nx");
+    uint64_t taken = last_id;
+    assert_true(is_idle(meta, "set k bob nx")); /* this reply does not reveal the holder */
+    assert_false(is_idle(meta, "get k"));
+    assert_string_equal(ask(meta, "get k"), "$3\r\nann\r\n");
+    assert_true(is_idle(meta, "get k"));
+    assert_int_equal(take_back(meta, taken), 0);
+    kw_meta_state_free(meta);
+}
+
+static void a_grant_of_several_keys_is_not_rolled_back_in_part(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state("k");
+    eval(meta, "redis.call('set', 'k1', 'ann') redis.call('set', 'k2', 'ann') return 1", "k1");
+    uint64_t taken = last_id;
+    ask(meta, "pexpire k1 5000");
+    assert_int_equal(take_back(meta, taken), 0);
+    assert_string_equal(ask(meta, "exists k2"), ":1\r\n");
+    kw_meta_state_free(meta);
+}
+
 static void a_lock_taken_twice_is_taken_back_once(void **state KW_UNUSED) {
     struct kw_meta_state *meta = new_state("k");
     ask(meta, "hincrby k ann 1");
@@ -375,6 +397,8 @@ int main(void) {
         cmocka_unit_test(a_lease_ends_by_the_clock_of_the_state),
         cmocka_unit_test(what_is_over_leaves),
         cmocka_unit_test(a_grant_that_nobody_was_told_of_is_taken_back),
+        cmocka_unit_test(a_grant_that_was_read_is_permanent),
+        cmocka_unit_test(a_grant_of_several_keys_is_not_rolled_back_in_part),
         cmocka_unit_test(a_lock_taken_twice_is_taken_back_once),
         cmocka_unit_test(a_repeated_request_gets_its_answer_again),
         cmocka_unit_test(a_script_that_fails_keeps_what_it_wrote),

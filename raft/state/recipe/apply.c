@@ -124,6 +124,7 @@ static uint64_t answer_keep(struct kw_recipe_run *run, const struct kw_str *repl
     struct kw_str *bytes = &run->to->scratch;
     bool took = run->gives && !run->takes && run->before.len <= BEFORE_MAX;
     unsigned char key[8];
+    if (took && run->state->level >= KW_RECIPE_CONFIRM_LEVEL) kw_recipe_mark_provisional(run);
     kw_str_clear(bytes);
     kw_str_append_number(bytes, 8, run->version);
     kw_str_append_number(bytes, 1, took);
@@ -168,6 +169,7 @@ static void take_back(struct kw_recipe_run *run, const struct kw_recipe_request 
     uint64_t version;
     if (!kw_requests_find(&run->state->requests, request->id, &known) || known.code) return;
     if (!answer_read(run->state, known.version, &answer, &version, &before) || !answer.took) return;
+    if (run->state->level >= KW_RECIPE_CONFIRM_LEVEL && !kw_recipe_is_provisional(run, &before, version)) return;
     result->version = kw_recipe_put_back(run, &before, version);
     answer_drop(run, known.version);
 }

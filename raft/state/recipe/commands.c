@@ -83,6 +83,7 @@ static void set(struct kw_recipe_run *run, const struct kw_arg *words, unsigned 
         return;
     }
     if (options.lease && !read_lease(run, options.lease, options.unit_ms, "set", &value.deadline_ms, out)) return;
+    run->blind = !run->scripted;
     bool there = kw_recipe_get(run, &words[1], &old);
     if (there ? options.if_absent : options.if_there) {
         kw_str_resp_nil(out);
@@ -97,6 +98,7 @@ static void set(struct kw_recipe_run *run, const struct kw_arg *words, unsigned 
 static void setnx(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
     struct kw_recipe_value value = {.type = KW_RECIPE_STRING, .content = words[2]}, old;
     (void)count;
+    run->blind = !run->scripted;
     bool there = kw_recipe_get(run, &words[1], &old);
     if (!there) kw_recipe_put(run, &words[1], &value);
     run->gives = run->gives || !there;

@@ -26,6 +26,7 @@
 
 enum {
     KW_RECIPE_LEVEL = 4,              /* the format level from which there are recipes */
+    KW_RECIPE_CONFIRM_LEVEL = 6,      /* the format level from which reading a grant prevents its rollback */
     KW_RECIPE_WORDS_MAX = 1024,       /* of one command */
     KW_RECIPE_BYTES_MAX = 128 * 1024, /* of all its words */
     KW_RECIPE_NAME_MAX = 1024,        /* bytes of a key's name */
@@ -40,8 +41,8 @@ enum {
 
 enum kw_recipe_op {
     KW_RECIPE_RUN = 1,       /* a client's command. The result's `version` names the answer (kw_recipe_answer) */
-    KW_RECIPE_TAKE_BACK = 2, /* nobody was told of what the request `id` took: it is given back, unless something
-                                happened to it since. `version`: how many keys */
+    KW_RECIPE_TAKE_BACK = 2, /* nobody was told of what the request `id` took: it is given back, unless another
+                                command has since read or changed any of its keys. `version`: how many keys */
     KW_RECIPE_TICK = 3       /* time goes on, and what is over leaves */
 };
 

@@ -38,6 +38,7 @@ struct kw_recipe_run {
     uint64_t version; /* of all that it writes; 0: nothing yet */
     unsigned db;
     bool scripted;          /* the command comes from a script */
+    bool blind;             /* the reply does not depend on the value of a key, so it cannot confirm a grant */
     bool changes;           /* it has written, or would have */
     bool gives, takes;      /* something new is there; something was taken away */
     struct kw_str refusal;  /* why all of it is refused; empty: it is not */
@@ -72,6 +73,10 @@ bool kw_recipe_delete(struct kw_recipe_run *run, const struct kw_arg *name);
 void kw_recipe_refuse(struct kw_recipe_run *run, const char *fmt, ...) KW_PRINTF(2, 3);
 /* Puts back what the keys were, as `before` says; with `since`, only those that have that version still. How many. */
 unsigned kw_recipe_put_back(struct kw_recipe_run *run, const struct kw_arg *before, uint64_t since);
+/* Marks the keys that this run changed as provisional. The next command that reads such a key clears the mark. */
+void kw_recipe_mark_provisional(struct kw_recipe_run *run);
+/* Returns true if every key in `before` is still provisional and has that version. */
+bool kw_recipe_is_provisional(const struct kw_recipe_run *run, const struct kw_arg *before, uint64_t version);
 /* Looks at the next `count` keys, and removes those that are over. */
 void kw_recipe_clean(struct kw_recipe_run *run, unsigned count);
 /* Whether the keys of a loaded snapshot can have come about; adds up what the head counts. */

@@ -19,6 +19,7 @@
 enum {
     KEY_MAX = 1 + KW_RECIPE_NAME_MAX,
     HEADER = 9,
+    PROVISIONAL = 0x80, /* in the type byte: only the command that wrote the key knows of its value */
     NOTE_HEADER = 14,
     NOTE_SIZE = 4,
     NOTES_MAX = 1024 * 1024, /* bytes of keys that one command changes */
@@ -75,8 +76,9 @@ static void make_key(const struct kw_recipe_run *run, const struct kw_arg *name,
 static bool decode(struct kw_recipe_value *value, const struct kw_ptable_item *item) {
     const char *bytes = item->value;
     if (item->value_len < HEADER) return false;
-    *value = (struct kw_recipe_value){
-        (unsigned char)bytes[0], kw_get64(bytes + 1), {bytes + HEADER, item->value_len - HEADER}};
+    *value = (struct kw_recipe_value){(unsigned char)bytes[0] & ~(unsigned)PROVISIONAL,
+                                      kw_get64(bytes + 1),
+                                      {bytes + HEADER, item->value_len - HEADER}};
     return true;
 }
 
@@ -150,6 +152,57 @@ unsigned kw_recipe_put_back(struct kw_recipe_run *run, const struct kw_arg *befo
     return count;
 }
 
+/* ---- provisional grants ---- */
+
+static bool is_provisional(const struct kw_ptable_item *item) {
+    return *(const unsigned char *)item->value & PROVISIONAL;
+}
+
+/* Rewrites the key with the same version, which invalidates `item`. */
+static void set_provisional(struct kw_recipe_run *run, const struct key *key, const struct kw_ptable_item *item,
+                            bool provisional) {
+    struct kw_str copy = {0};
+    kw_str_append(&copy, item->value, item->value_len);
+    copy.data[0] = (char)(provisional ? copy.data[0] | PROVISIONAL : copy.data[0] & ~PROVISIONAL);
+    write(run, key, copy.data, copy.len, item->version);
+    kw_str_deinit(&copy);
+}
+
+/* Reads the key of the note that ends at `*end`, and moves `*end` to the start of that note. */
+static void previous_key(const char *before, size_t *end, struct key *key) {
+    *end -= kw_get32(before + *end - NOTE_SIZE) + NOTE_SIZE;
+    key->len = kw_get16(before + *end + 12);
+    memcpy(key->data, before + *end + NOTE_HEADER, key->len);
+}
+
+void kw_recipe_mark_provisional(struct kw_recipe_run *run) {
+    struct kw_ptable_item item;
+    struct key key;
+    for (size_t end = run->before.len; end > 0;) {
+        previous_key(run->before.data, &end, &key);
+        if (find(run, &key, &item)) set_provisional(run, &key, &item, true);
+    }
+}
+
+bool kw_recipe_is_provisional(const struct kw_recipe_run *run, const struct kw_arg *before, uint64_t version) {
+    struct kw_ptable_item item;
+    struct key key;
+    for (size_t end = before->len; end > 0;) {
+        previous_key(before->data, &end, &key);
+        if (!find(run, &key, &item) || item.version != version || !is_provisional(&item)) return false;
+    }
+    return true;
+}
+
+/* The reader may conclude that it holds the lock, so the grant becomes permanent through the log. Updates `item`. */
+static void confirm(struct kw_recipe_run *run, const struct key *key, struct kw_ptable_item *item) {
+    if (run->blind || !is_provisional(item)) return;
+    run->changes = true;
+    if (!run->to) return;
+    set_provisional(run, key, item, false);
+    find(run, key, item);
+}
+
 /* ---- what commands call ---- */
 
 bool kw_recipe_get(struct kw_recipe_run *run, const struct kw_arg *name, struct kw_recipe_value *value) {
@@ -159,6 +212,7 @@ bool kw_recipe_get(struct kw_recipe_run *run, const struct kw_arg *name, struct 
     if (!is_served(run, name)) return false;
     make_key(run, name, &key);
     if (!find(run, &key, &item)) return false;
+    confirm(run, &key, &item);
     bool ok = decode(value, &item);
     KW_ASSERT(ok);
     if (value->deadline_ms == 0 || run->now_ms <= value->deadline_ms) return true;
