@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """
 Acquire, renew and release locks while metadata nodes are killed, frozen and partitioned, and while their disks and clocks
-fail. Checks:
+fail. Some clients go through proxies that are frozen at random. They time out, and retry with the same REQ on another
+proxy. Checks:
 
 * Conflicting holders never overlap, for exclusive, read-write and counting locks. A client holds a lock from the reply
   until its lease expires, measured from before it sent the request.
@@ -13,6 +14,7 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 """
 
 import os
+import signal
 import sys
 import time
 
@@ -20,7 +22,11 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 import meta  # noqa: E402
 
+import harness  # noqa: E402
+
 CLIENTS = 12
+PROXIES, PROXY_CLIENTS = 3, 6
+RETRY_TTL_MS = 4000  # outlasts a freeze and the two seconds after which an abandoned grant is withdrawn
 EXCLUSIVE, SHARED, COUNTING = "exclusive", "shared", "counting"
 # name -> how it is taken; few, so that clients meet.
 LOCKS = {"one": EXCLUSIVE, "two": EXCLUSIVE, "three": EXCLUSIVE, "book": SHARED, "seats": COUNTING}
@@ -71,17 +77,18 @@ class Judge(meta.Judge):
     def __init__(self):
         super().__init__()
         self.holds = []
-        self.refused = self.renewed = 0
+        self.refused = self.renewed = self.switched = 0
 
     def held(self, hold):
         with self.lock:
             self.holds.append(hold)
 
     def summary(self):
-        return "%d grants, %d renewals, %d refusals" % (len(self.holds), self.renewed, self.refused)
+        return "%d grants, %d renewals, %d refusals, %d retries on another proxy" % (len(self.holds), self.renewed, self.refused, self.switched)
 
     def look(self):
-        for name, kind in LOCKS.items():
+        for name in {hold.name for hold in self.holds}:
+            kind = LOCKS.get(name, EXCLUSIVE)
             for first, second in collide([hold for hold in self.holds if hold.name == name], kind):
                 self.fail("%s (%s) had two owners: %r, and %r" % (name, kind, first, second))
         for first, second in disorder(self.holds):
@@ -155,10 +162,87 @@ def client(me, link, judge, rng, stop):
     Client(me, link, judge, rng, stop).run()
 
 
+class ProxyClient:
+    """
+    Retries on the next proxy after a timeout, and then relies on the lock without renewing it. A renewal would hide a
+    wrong withdrawal. Each lock has a new name, and a rival tries to acquire it before the lease ends.
+    """
+
+    def __init__(self, me, ports, judge, rng, stop):
+        self.me, self.ports, self.judge, self.rng, self.stop = me, ports, judge, rng, stop
+        self.at = me % len(ports)
+        self.holds = []  # not yet challenged
+
+    def run(self):
+        count = 0
+        while not self.stop.is_set():
+            count += 1
+            self.acquire("retry-%d-%d" % (self.me, count), "holder", self.holds)
+            while self.holds and time.monotonic() > self.holds[0].until - 0.7:
+                self.acquire(self.holds.pop(0).name, "rival", [])
+            self.at = self.rng.randrange(len(self.ports))
+            time.sleep(self.rng.uniform(0, 0.1))
+
+    def acquire(self, name, owner, holds):
+        asked = time.monotonic()
+        token = self.ask("LOCK", "ACQUIRE", name, "OWNER", owner, "PX", RETRY_TTL_MS, "REQ", 1)
+        if isinstance(token, int):
+            holds.append(Hold(name, True, token, asked, time.monotonic(), asked + RETRY_TTL_MS / 1000))
+            self.judge.held(holds[-1])
+        elif token is not None:
+            self.judge.fail("LOCK ACQUIRE %s through a proxy returned %s" % (name, token))
+
+    def ask(self, *words):
+        while not self.stop.is_set():
+            try:
+                with harness.Client(self.ports[self.at], timeout=meta.ANSWER_S) as c:
+                    c.cmd(*words)
+                    reply = c.read(meta.ANSWER_S / 2)
+                if not (isinstance(reply, Exception) and str(reply).encode().startswith(meta.RETRY)):
+                    return reply
+            except (OSError, harness.ConnectionClosed):
+                pass
+            self.at = (self.at + 1) % len(self.ports)
+            self.judge.switched += 1
+        return None
+
+
+def freeze_proxies(proxies, rng, stop):
+    """Freezes one proxy at a time, for longer than its clients wait."""
+    while not stop.wait(rng.uniform(0, 0.3)):
+        proc = rng.choice(proxies).proc
+        proc.send_signal(signal.SIGSTOP)
+        stop.wait(rng.uniform(0.3, 0.9))
+        proc.send_signal(signal.SIGCONT)
+
+
 class Run(meta.Run):
     judge_of = Judge
+    shards, proxies = None, ()
+
+    def start_proxy_load(self):
+        self.shards, self.proxies = harness.Cluster(1, node_timeout=15000), []
+        settings = {"meta-nodes": self.cluster.addresses(), "meta-secret": self.cluster.secret, "workers": 1}
+        for _ in range(PROXIES):
+            self.proxies.append(harness.Proxy(self.shards.addresses(), settings))
+        ports = [proxy.port for proxy in self.proxies]
+        for me in range(PROXY_CLIENTS):
+            self._work(ProxyClient(me, ports, self.judge, meta.random.Random(self.rng.random()), self.stop).run)
+        self._work(freeze_proxies, self.proxies, meta.random, self.stop)
+
+    def close(self):
+        self.stop.set()
+        try:
+            for proxy in self.proxies:
+                proxy.proc.send_signal(signal.SIGCONT)
+                proxy.stop()
+        finally:
+            if self.shards:
+                self.shards.stop()
+            super().close()
 
     def start_load(self):
+        self.start_proxy_load()
         for me in range(CLIENTS):
             self._work(client, me, meta.Follower, self.judge, meta.random, self.stop)
         self.progress("before the first fault")
