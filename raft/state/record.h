@@ -121,7 +121,8 @@ bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint3
 
 /*
  * An entry: begin (empties `entry`), add encoded records, end (pads with zeros to a multiple of 8 as libraft wants,
- * fills in count and checksum). `time_ms` is data for the state machine: the leader's wall clock, for people only.
+ * fills in count and checksum). `time_ms` is data for the state machine: the leader's wall clock, which is
+ * the floor for versions when the format level rises or a backup is restored.
  */
 void kw_entry_begin(struct kw_str *entry, uint64_t time_ms);
 void kw_entry_end(struct kw_str *entry, unsigned record_count);

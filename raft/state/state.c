@@ -6,8 +6,8 @@
  * judged as a whole before its first record is written.
  *
  * Versions count writes and are never below the index of the entry: so two
- * writes of one entry have different versions, and no version is used again
- * after a restore.
+ * writes of one entry have different versions. They start at the wall clock when
+ * a service is created or restored, so no version is used again after a loss.
  */
 #include "raft/state/state.h"
 
@@ -34,6 +34,7 @@ void kw_meta_state_deinit(struct kw_meta_state *state) {
 }
 
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh) {
+    fresh->entry_ms = state->entry_ms;
     fresh->listener = state->listener;
     fresh->listener_ctx = state->listener_ctx;
     kw_meta_state_deinit(state);
@@ -88,6 +89,13 @@ size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
 uint64_t kw_meta_next_version(struct kw_meta_state *state) {
     state->clock = state->clock + 1 > state->index ? state->clock + 1 : state->index;
     return state->clock;
+}
+
+uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
+    /* The year 2223. Even with an absurd clock, 10^15 versions remain below 2^53, the limit of JavaScript and Lua. */
+    const uint64_t latest_ms = UINT64_C(8000000000000);
+    if (state->level < KW_RECOVERY_LEVEL) return 0;
+    return (state->entry_ms < latest_ms ? state->entry_ms : latest_ms) * 1000;
 }
 
 /* Registrations of proxies do not count as use of the service: a restore is still allowed after them. */
@@ -207,7 +215,11 @@ static void write_level(struct kw_meta_state *state, const struct kw_record *rec
     uint32_t since;
     kw_record_level_read(record, &level, &since);
     if (state->level < KW_LOCK_LEVEL && level >= KW_LOCK_LEVEL) kw_lock_begin(state);
-    if (state->level < level) state->level = level;
+    if (state->level < level) {
+        state->level = level;
+        uint64_t floor = kw_meta_version_floor(state);
+        if (state->clock < floor) state->clock = floor;
+    }
     result->version = state->level;
 }
 
@@ -320,6 +332,7 @@ int kw_meta_state_apply(struct kw_meta_state *state, uint64_t index, const void 
     struct kw_meta_result result;
     kw_entry_open(&reader, entry, len);
     state->index = index;
+    state->entry_ms = reader.time_ms;
     for (unsigned nth = 0; kw_entry_next(&reader, &record) > 0; nth++) {
         apply_record(state, &record, &result);
         if (fn) fn(ctx, nth, &result);

@@ -72,9 +72,10 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
 /*
  * Backup and restore: an image is the backup. To restore it, RESTORE records of at most 512 KiB payload each are
  * submitted in order to a new, empty service. The last one puts the backup into effect and raises its recovery epoch by
- * one. Versions of later writes, and that of the map, then rise by KW_META_RESTORE_GAP: clients and proxies may still
- * hold versions that the old service gave after the backup, and these must not be used again. Encodes part `nth` of the
- * image at `bytes`; false: there is no such part.
+ * one. Clients and proxies may still hold versions that the old service issued after the backup. So later versions, and
+ * that of the map, continue from the leader's wall clock in microseconds. If that clock is behind the backup, or below
+ * format level 6, they rise by KW_META_RESTORE_GAP instead. Encodes part `nth` of the image at `bytes`; false: there is
+ * no such part.
  */
 #define KW_META_RESTORE_GAP (UINT64_C(1) << 40)
 bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const void *bytes, size_t len, unsigned nth);

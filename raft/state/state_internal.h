@@ -12,6 +12,9 @@
 /* Higher numbers cannot have come about: a snapshot that has one is refused, and nothing overflows. */
 #define KW_META_NUMBER_MAX (UINT64_MAX / 4)
 
+/* The format level from which versions start at the wall clock, and writes that proxies make do not block a restore. */
+enum { KW_RECOVERY_LEVEL = 6 };
+
 struct kw_meta_state {
     struct kw_ptable *tables[KW_META_TABLE_COUNT];
     struct kw_ptable *parts; /* of a backup that is coming in: u32 number -> bytes */
@@ -26,6 +29,7 @@ struct kw_meta_state {
     /* Not replicated. */
     kw_lock_event_fn *listener; /* NULL: none */
     void *listener_ctx;
+    uint64_t entry_ms;     /* the leader's wall clock, as stored in the entry being applied */
     uint64_t lock_op;      /* the request being applied, for the listener */
     struct kw_str scratch; /* a value that is being written */
     struct kw_str stirred; /* locks that a claim has left (lock_queue.c); empty between requests */
@@ -37,6 +41,12 @@ void kw_meta_state_deinit(struct kw_meta_state *state);
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
 /* The version of a write that is about to be done. */
 uint64_t kw_meta_next_version(struct kw_meta_state *state);
+/*
+ * Returns a version above all that an earlier service can have issued: the current entry's time in microseconds since
+ * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second. Returns 0 below
+ * KW_RECOVERY_LEVEL.
+ */
+uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
 
 /* The entry of a RESTORE record at `index`. */
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);

@@ -115,6 +115,14 @@ static void carry_requests(struct kw_meta_state *to, const struct kw_meta_state 
     }
 }
 
+/*
+ * Returns a version above all that followed `saved` in the service that wrote the backup. The fixed gap is the same for
+ * each restore of one backup, so it is only the fallback for a wall clock that is behind the backup.
+ */
+static uint64_t skip_lost_versions(uint64_t saved, uint64_t floor) {
+    return saved < floor ? floor : saved + KW_META_RESTORE_GAP;
+}
+
 /* Puts the loaded backup in the place of the state. */
 static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup) {
     struct kw_ptable *proxies = state->tables[KW_META_PROXIES];
@@ -124,9 +132,12 @@ static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup)
     if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_begin(backup);
     backup->level = state->level;
     backup->recovery_epoch++;
+    uint64_t floor = kw_meta_version_floor(state);
+    if (floor == 0 && backup->clock < state->clock) backup->clock = state->clock; /* as lower levels compute it */
+    backup->clock = skip_lost_versions(backup->clock, floor);
     if (backup->clock < state->clock) backup->clock = state->clock;
-    backup->clock += KW_META_RESTORE_GAP;
-    if (backup->map->version > 0) backup->map->version += KW_META_RESTORE_GAP; /* just read: nobody else holds it */
+    /* The map was just loaded, so it has no other references. */
+    if (backup->map->version > 0) backup->map->version = skip_lost_versions(backup->map->version, floor);
     backup->touched = true;
     kw_meta_drop_parts(backup);
     carry_requests(backup, state);

@@ -37,10 +37,12 @@ static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *re
     results->row[results->count++] = *result;
 }
 
+static uint64_t wall_clock_ms; /* the timestamp of the entries that apply() writes */
+
 static struct kw_meta_result apply(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
     struct kw_str entry = {0};
     struct results results = {0};
-    kw_entry_begin(&entry, 0);
+    kw_entry_begin(&entry, wall_clock_ms);
     kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 1);
     assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, note_result, &results), 0);
@@ -871,6 +873,31 @@ static void recovery_epochs_grow(void **state) {
     kw_meta_state_free(meta);
 }
 
+/* Returns the first version that a new service issues at that level and time, after restoring `backup` if not NULL. */
+static uint64_t first_version(unsigned level, uint64_t now_ms, const struct kw_str *backup, struct kw_str *image) {
+    struct kw_meta_state *meta = kw_meta_state_new();
+    wall_clock_ms = now_ms;
+    raise(meta, level);
+    if (backup) assert_result(restore_part(meta, backup, 0, 0), 0, 1);
+    uint64_t version = put(meta, KW_META_CONFIG, "a", "1", KW_EXPECT_ANY).version;
+    if (image) bytes_of(image, meta);
+    wall_clock_ms = 0;
+    kw_meta_state_free(meta);
+    return version;
+}
+
+static void versions_start_at_the_wall_clock(void **state) {
+    (void)state;
+    struct kw_str backup = {0};
+    assert_int_equal(first_version(5, 7000, NULL, NULL), 2); /* older logs replay as before */
+    assert_int_equal(first_version(6, 7000, NULL, &backup), 7000001);
+    assert_int_equal(first_version(6, 8000, &backup, NULL), 8000001);
+    assert_int_equal(first_version(6, 9000, &backup, NULL), 9000001);
+    assert_int_equal(first_version(6, 6000, &backup, NULL), 7000002 + KW_META_RESTORE_GAP); /* the clock is behind */
+    assert_true(first_version(6, UINT64_MAX, NULL, NULL) < UINT64_C(1) << 53);
+    kw_str_deinit(&backup);
+}
+
 static void restore_only_into_an_empty_state(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state();
@@ -1008,6 +1035,7 @@ int main(void) {
         cmocka_unit_test(a_backup_comes_back),
         cmocka_unit_test(a_backup_waits_for_its_level),
         cmocka_unit_test(recovery_epochs_grow),
+        cmocka_unit_test(versions_start_at_the_wall_clock),
         cmocka_unit_test(restore_only_into_an_empty_state),
         cmocka_unit_test(parts_come_in_order),
         cmocka_unit_test(a_bad_backup_leaves_nothing),
