@@ -206,6 +206,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
+    if (process->settings->meta_nodes[0]) kw_follow_topology(topology);
     kw_keeper_topology(process->server.keeper, topology);
     share_topology(process);
 }
@@ -448,6 +449,7 @@ static int start_follow(struct kw_process *process) {
         .id = process->run_id,
         .address = process->address,
         .workers = worker_count(settings),
+        .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,

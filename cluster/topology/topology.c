@@ -165,7 +165,8 @@ static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {
     if (a == b) return true;
     if (a->node_count != b->node_count || a->standalone != b->standalone || a->cluster_epoch != b->cluster_epoch ||
-        strcmp(a->server_name, b->server_name) != 0 || strcmp(a->server_version, b->server_version) != 0 ||
+        a->failover_disabled != b->failover_disabled || strcmp(a->server_name, b->server_name) != 0 ||
+        strcmp(a->server_version, b->server_version) != 0 ||
         memcmp(&a->profile, &b->profile, sizeof(a->profile)) != 0 ||
         memcmp(a->owner, b->owner, sizeof(a->owner)) != 0 ||
         memcmp(a->open_slots, b->open_slots, sizeof(a->open_slots)) != 0) {

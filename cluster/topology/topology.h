@@ -54,6 +54,7 @@ struct kw_topology {
     unsigned primary_count;                  /* primaries that own at least one slot; this is the number of shards */
     unsigned owned_slots;                    /* slots that have an owner */
     bool standalone;                         /* one Redis without cluster mode, shown as one shard */
+    bool failover_disabled;                  /* a primary has cluster-replica-no-failover, as while attached */
     char server_name[16];                    /* "redis" or "valkey"; "" when unknown */
     char server_version[32];                 /* the lowest version among the nodes; "" when unknown */
     struct kw_server_profile profile;        /* of a node with that version */

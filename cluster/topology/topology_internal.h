@@ -13,6 +13,7 @@ struct kw_topo_view_node {
     unsigned port; /* 0 when unknown */
     bool primary;
     bool fail;
+    bool nofailover;
     uint64_t epoch;
     unsigned slot_count;
 };

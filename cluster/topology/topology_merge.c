@@ -435,6 +435,17 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
     }
 }
 
+/* Only primaries count, because operators also set the flag on individual replicas that must never be promoted. */
+static bool is_failover_disabled(const struct merge *m) {
+    for (size_t i = 0; i < m->entry_count; i++) {
+        const struct kw_topo_view *view = m->entries[i].view;
+        for (unsigned j = 0; m->entries[i].used && j < view->node_count; j++) {
+            if (view->nodes[j].primary && view->nodes[j].nofailover) return true;
+        }
+    }
+    return false;
+}
+
 struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, size_t n,
                                       const struct kw_topology *current) {
     if (n == 0) return NULL;
@@ -452,6 +463,7 @@ struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, s
     struct kw_topology *topo = build_nodes(m);
     build_links(m, topo);
     judge_failed(m, topo);
+    topo->failover_disabled = is_failover_disabled(m);
     kw_topology_index(topo);
     merge_deinit(m);
     kw_free(m);

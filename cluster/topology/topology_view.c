@@ -95,7 +95,7 @@ static bool parse_address(struct span field, struct kw_topo_view_node *node) {
 }
 
 struct flags {
-    bool myself, handshake, noaddr, primary, replica, fail;
+    bool myself, handshake, noaddr, primary, replica, fail, nofailover;
 };
 
 static struct flags parse_flags(struct span field) {
@@ -108,6 +108,7 @@ static struct flags parse_flags(struct span field) {
         f.primary = f.primary || span_is(flag, "master") || span_is(flag, "primary");
         f.replica = f.replica || span_is(flag, "slave") || span_is(flag, "replica");
         f.fail = f.fail || span_is(flag, "fail");
+        f.nofailover = f.nofailover || span_is(flag, "nofailover");
     }
     return f;
 }
@@ -168,6 +169,7 @@ static int parse_line(struct kw_topo_view *view, struct span line, bool *seen_se
     node->primary = !flags.replica;
     if (node->primary) node->primary_id[0] = '\0';
     node->fail = flags.fail;
+    node->nofailover = flags.nofailover;
     if (flags.noaddr || node->port == 0) {
         node->host[0] = '\0';
         node->port = 0;
@@ -265,7 +267,7 @@ bool kw_topo_view_self_primary(const struct kw_topo_view *view) {
 static bool view_node_equal(const struct kw_topo_view_node *a, const struct kw_topo_view_node *b) {
     return strcmp(a->id, b->id) == 0 && strcmp(a->primary_id, b->primary_id) == 0 && strcmp(a->host, b->host) == 0 &&
            strcmp(a->name, b->name) == 0 && a->port == b->port && a->primary == b->primary && a->fail == b->fail &&
-           a->epoch == b->epoch;
+           a->nofailover == b->nofailover && a->epoch == b->epoch;
 }
 
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b) {

@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "cluster/topology/discovery.h"
+#include "cluster/topology/topology.h"
 #include "lua/across/texts.h"
 #include "proxy/meta/families.h"
 #include "proxy/meta/flush.h"
@@ -24,6 +25,7 @@
 #include "proxy/request/durable.h"
 #include "proxy/thread/server.h"
 #include "raft/client/meta_frame.h"
+#include "raft/client/meta_guard.h"
 #include "raft/state/recipe/recipe.h"
 
 enum {
@@ -62,6 +64,31 @@ struct kw_follow {
     void *closed_ctx;
 };
 
+/* ---- an empty service ---- */
+
+/*
+ * An empty service is acceptable only with evidence that the cluster is not attached. A running proxy remembers that it
+ * received a slot map. A new proxy relies on the Redis nodes, whose own failover is disabled while they are attached.
+ * Once the guard is on, it stays on.
+ */
+void kw_follow_topology(const struct kw_topology *topology) {
+    bool reachable = false;
+    for (unsigned i = 0; i < topology->node_count; i++) reachable |= topology->nodes[i].reachable;
+    if (!reachable || kw_meta_guard_get() == KW_META_GUARD_ON) return;
+    kw_meta_guard_set(topology->failover_disabled ? KW_META_GUARD_ON : KW_META_GUARD_OFF);
+}
+
+bool kw_follow_rejects_service(const struct kw_follow *follow) {
+    return follow->facts.empty;
+}
+
+static void log_empty_service(const char *node) {
+    kw_log(KW_LOG_WARNING,
+           "Ignoring the metadata service, because node %s is empty. Locks and failover are unavailable. If the "
+           "metadata was lost, run `keyway-cli meta restore`. For a new deployment, run `keyway-cli attach`.",
+           node);
+}
+
 /* ---- the map ---- */
 
 static void believe(struct kw_follow *follow) {
@@ -77,6 +104,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE,
            "Received slot map version %llu from the metadata service: %u node%s%s.", (unsigned long long)map->version,
            map->node_count, map->node_count == 1 ? "" : "s", map->node_count == 0 ? " (no cluster is attached)" : "");
+    if (map->version > 0) kw_meta_guard_set(KW_META_GUARD_ON);
     kw_map_unref(follow->map);
     follow->map = kw_map_ref(map);
     believe(follow);
@@ -258,6 +286,7 @@ static void watch_leader(const struct kw_meta_client_facts *facts) {
 static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
     watch_leader(facts);
+    if (facts->empty && !follow->facts.empty) log_empty_service(facts->node);
     /* A node without a leader does not hear of fences either. */
     kw_discovery_need_majority(follow->discovery, !facts->up || facts->overdue || facts->leader_id == 0);
     uv_mutex_lock(&follow->lock);
@@ -282,10 +311,12 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         return;
     }
     follow->down = true;
-    kw_log(KW_LOG_WARNING,
-           "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
-           facts->node, facts->why,
-           facts->refused ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
+    if (!facts->empty) {
+        kw_log(KW_LOG_WARNING,
+               "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
+               facts->node, facts->why,
+               facts->refused ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
+    }
     kw_families_unreachable(follow->families);
     /* A fence stays: the leader may rely on it, and go on. */
     if (follow->believed) kw_discovery_hint(follow->discovery, NULL);
@@ -362,6 +393,7 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         .on_users = on_users,
         .ctx = follow,
     };
+    kw_meta_guard_set(opts->has_seeds ? KW_META_GUARD_UNDECIDED : KW_META_GUARD_ON);
     int err = kw_meta_client_new(&follow->client, loop, &options);
     if (err) {
         kw_live_free(follow->live);

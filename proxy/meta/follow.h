@@ -17,12 +17,14 @@ struct kw_discovery;
 struct kw_config;
 struct kw_keeper;
 struct kw_server;
+struct kw_topology;
 
 struct kw_follow_options {
     const char *nodes, *secret;
     const char *id;                  /* id of this process */
     const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
     unsigned workers;                /* number of worker threads */
+    bool has_seeds;                  /* discovery can find the Redis nodes without the service */
     struct kw_discovery *discovery;  /* borrowed; must outlive this */
     struct kw_server *server;        /* borrowed; its workers */
     struct kw_config *cfg;           /* borrowed; cluster-wide settings are applied to it */
@@ -50,6 +52,12 @@ struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
 
 /* Whether a node is followed that knows a leader. Main thread. */
 bool kw_follow_has_leader(const struct kw_follow *follow);
+
+/* Decides from a new topology whether an empty service is acceptable (raft/client/meta_guard.h). Main thread. */
+void kw_follow_topology(const struct kw_topology *topology);
+
+/* Returns true while the service is rejected because it is empty. Main thread. */
+bool kw_follow_rejects_service(const struct kw_follow *follow);
 
 /* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out);

@@ -12,13 +12,14 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
+#include "proxy/meta/follow.h"
 #include "proxy/meta/users.h"
 #include "proxy/thread/server.h"
 #include "proxy/users/file.h"
 #include "proxy/users/mark.h"
 #include "proxy/users/publish.h"
 
-enum { AGAIN_MS = 200 };
+enum { AGAIN_MS = 200, MARK_POLL_MS = 1000 };
 
 struct kw_keeper {
     struct kw_server *server;           /* borrowed; server->users is in force */
@@ -29,9 +30,12 @@ struct kw_keeper {
     struct kw_users_record record;
     struct kw_users_mark *mark; /* own */
     uv_timer_t again;
-    bool busy;  /* a question is under way */
-    bool stale; /* the service may have something newer than was asked for last */
-    bool names_judged, closed;
+    bool busy;      /* a question is under way */
+    bool stale;     /* the service may have something newer than was asked for last */
+    bool seeding;   /* `written` holds this proxy's users, not the result of a change */
+    bool no_record; /* the last read found no users in the service */
+    bool unmarked;  /* the shards have confirmed that none are missing */
+    bool loss_logged, names_judged, closed;
     void (*settled)(void *ctx); /* NULL: it is */
     void *ctx;
 };
@@ -120,11 +124,27 @@ static void on_again(uv_timer_t *timer) {
     kw_keeper_refresh(timer->data);
 }
 
+/* Rejects all clients with LOADING until users are adopted. Returns false if that was already the case. */
+static bool deny_all(struct kw_keeper *keeper) {
+    const struct kw_users *current = keeper->server->users;
+    if (current->state == KW_USERS_PROVISIONAL && !current->default_user->enabled) return false;
+    struct kw_acl_context context = context_of(keeper);
+    struct kw_users *users = copy_of(keeper, current);
+    users->state = KW_USERS_PROVISIONAL;
+    kw_users_change_default(users, "off", &context);
+    kw_users_publish(keeper->server, users);
+    settle(keeper);
+    return true;
+}
+
 static void fail(struct kw_keeper *keeper, const char *error) {
     while (keeper->changes) finish(keeper, error);
     keeper->busy = false;
+    keeper->no_record = false;
     if (keeper->closed) return;
     uv_timer_start(&keeper->again, on_again, AGAIN_MS, 0);
+    /* A proxy that never read the lost metadata knows neither the users nor the key families. */
+    if (keeper->configured && kw_follow_rejects_service(keeper->server->follow)) deny_all(keeper);
     kw_keeper_stop_waiting(keeper);
 }
 
@@ -149,7 +169,7 @@ static void write_users(struct kw_keeper *keeper, struct kw_users *users) {
 static void on_written(struct kw_users_record *record, int err, const char *error) {
     struct kw_keeper *keeper = KW_CONTAINER_OF(record, struct kw_keeper, record);
     struct kw_users *users = keeper->written;
-    bool seeded = keeper->configured != NULL;
+    bool seeded = keeper->seeding;
     keeper->written = NULL;
     if (!err) adopt(keeper, copy_of(keeper, users)); /* requirepass may have changed meanwhile */
     kw_users_unref(users);
@@ -188,7 +208,22 @@ static bool take_text(struct kw_keeper *keeper, const struct kw_arg *text) {
     return users != NULL;
 }
 
-/* A service that has lost its users does not take them from a running proxy: that would open the default user. */
+static void on_mark(void *ctx, bool marked);
+
+/* Returns a reference to the users that a service without any should get from this proxy, or NULL. */
+static struct kw_users *seed_users(struct kw_keeper *keeper) {
+    if (!keeper->configured) return says_anything(keeper->server->users) ? kw_users_ref(keeper->server->users) : NULL;
+    if (!says_anything(keeper->configured)) {
+        adopt(keeper, copy_of(keeper, keeper->configured));
+        return NULL;
+    }
+    return keeper->names_judged ? kw_users_ref(keeper->configured) : NULL; /* a mistake must not be shared */
+}
+
+/*
+ * A service without users may have lost them. A running proxy then writes its own back. A starting proxy uses its
+ * configuration only after the shards have confirmed that the default user had no rules.
+ */
 static void on_read(struct kw_users_record *record, const struct kw_arg *news, const char *error) {
     struct kw_keeper *keeper = KW_CONTAINER_OF(record, struct kw_keeper, record);
     struct kw_users *users = NULL;
@@ -197,11 +232,13 @@ static void on_read(struct kw_users_record *record, const struct kw_arg *news, c
              error ? error : "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
         return;
     }
-    if (says_anything(keeper->configured)) {
-        if (keeper->names_judged) users = kw_users_ref(keeper->configured); /* a mistake must not be shared */
-    } else if (keeper->configured) {
-        adopt(keeper, copy_of(keeper, keeper->configured));
+    keeper->no_record = record->version == 0;
+    if (keeper->configured && !keeper->unmarked) {
+        kw_users_mark_read(keeper->mark, on_mark, keeper);
+    } else if (keeper->no_record) {
+        users = seed_users(keeper);
     }
+    keeper->seeding = users != NULL;
     while (!users && keeper->changes) {
         users = edited(keeper, keeper->changes);
         if (!users) finish(keeper, NULL);
@@ -216,19 +253,31 @@ static void on_read(struct kw_users_record *record, const struct kw_arg *news, c
 
 /* ---- a start without it */
 
+static void on_mark_without_record(struct kw_keeper *keeper, bool marked) {
+    keeper->unmarked = !marked;
+    uv_timer_start(&keeper->again, on_again, marked ? MARK_POLL_MS : 0, 0);
+    if (!marked) return;
+    deny_all(keeper);
+    if (keeper->loss_logged) return;
+    keeper->loss_logged = true;
+    kw_log(KW_LOG_WARNING, "The metadata service has lost the ACL users that the shards expect. No clients are served. "
+                           "See docs/operate/backup.md to restore the users or start over.");
+}
+
 static void on_mark(void *ctx, bool marked) {
     struct kw_keeper *keeper = ctx;
-    struct kw_acl_context context = context_of(keeper);
     if (!keeper->configured) return; /* the service was faster */
-    struct kw_users *users = copy_of(keeper, keeper->server->users);
-    users->state = KW_USERS_PROVISIONAL;
-    if (marked) {
-        kw_users_change_default(users, "off", &context);
+    if (keeper->no_record) {
+        on_mark_without_record(keeper, marked);
+    } else if (!marked) {
+        struct kw_users *users = copy_of(keeper, keeper->server->users);
+        users->state = KW_USERS_PROVISIONAL;
+        kw_users_publish(keeper->server, users);
+        settle(keeper);
+    } else if (deny_all(keeper)) {
         kw_log(KW_LOG_WARNING, "Waiting for the ACL users from the metadata service. No clients are served until they "
                                "are loaded. Start the metadata nodes, or correct 'meta-nodes'.");
     }
-    kw_users_publish(keeper->server, users);
-    settle(keeper);
 }
 
 void kw_keeper_stop_waiting(struct kw_keeper *keeper) {

@@ -4,6 +4,7 @@
  *
  * With a metadata service, users in the configuration are only what an empty service begins with. Until its leader has
  * answered, no named user can log in, nor can the default user where the shards say that it has rules there (mark.h).
+ * If the service has lost its users, a running proxy writes its own back, and a starting proxy serves nobody.
  *
  * Main thread.
  */

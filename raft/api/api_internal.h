@@ -471,7 +471,7 @@ kw_api_handler kw_api_get, kw_api_version, kw_api_count, kw_api_scan, kw_api_put
 kw_api_handler kw_api_meta_list, kw_api_meta_add, kw_api_meta_remove, kw_api_meta_transfer;
 kw_api_handler kw_api_attach, kw_api_detach;
 kw_api_handler kw_api_failover, kw_api_vote;
-kw_api_handler kw_api_backup, kw_api_restore;
+kw_api_handler kw_api_backup, kw_api_restore, kw_api_initialized;
 
 /* A run of slots with one owner. Pure. */
 struct kw_api_range {

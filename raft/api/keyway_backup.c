@@ -73,15 +73,6 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
     kw_api_pending_done(pending);
 }
 
-/* Ignores proxies: those that still run register with a new service before anybody can restore. */
-static bool is_empty(const struct kw_meta_state *state) {
-    size_t records = 0;
-    for (unsigned t = 0; t < KW_META_TABLE_COUNT; t++) {
-        if (t != KW_META_PROXIES) records += kw_ptable_count(kw_meta_state_table(state, (enum kw_meta_table)t));
-    }
-    return records == 0 && kw_meta_state_map(state)->version == 0;
-}
-
 /* Whether the bytes can be loaded: tried on a state that is thrown away. */
 static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
     char why[256] = "";
@@ -106,7 +97,7 @@ void kw_api_restore(struct kw_api_call *call) {
         return;
     }
     /* With a request id this may be a repetition of a RESTORE that succeeded. */
-    if (!call->has_id && !is_empty(kw_api_state(call->api))) {
+    if (!call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
         kw_str_resp_error(call->out,
                           "ERR the metadata service already contains data. Restore into a new, empty service");
         return;
@@ -124,4 +115,16 @@ void kw_api_restore(struct kw_api_call *call) {
     pending->own = restore;
     pending->free_own = restore_free;
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
+}
+
+/* KEYWAY INITIALIZED. Proxies send it when they connect: see raft/client/meta_guard.h. */
+void kw_api_initialized(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    if (!kw_meta_state_is_new(state)) {
+        kw_str_resp_simple(call->out, "OK");
+    } else if (kw_meta_state_index(state) == 0) {
+        kw_str_resp_error(call->out, "LOADING this metadata node has not applied its log yet");
+    } else {
+        kw_str_resp_error(call->out, "EMPTY no cluster was attached and no backup was restored");
+    }
 }

@@ -26,6 +26,8 @@ struct kw_leader_peer {
     uint64_t heard_ms;
     struct kw_backoff pause;
     unsigned attempts;
+    unsigned greeting_replies;
+    bool guarded; /* the greeting includes KEYWAY INITIALIZED (meta_guard.h) */
 };
 
 struct kw_leader_client {

@@ -15,6 +15,7 @@
 #include "base/log.h"
 #include "raft/client/leader_internal.h"
 #include "raft/client/meta_frame.h"
+#include "raft/client/meta_guard.h"
 #include "raft/client/meta_link.h"
 
 enum {
@@ -86,9 +87,11 @@ static void on_push(struct kw_leader_peer *peer, const char *bytes, size_t len) 
     }
 }
 
-/* HELLO answers a map, KEYWAY TAGGED the node's id. */
+/* HELLO returns a map, KEYWAY INITIALIZED returns OK, and KEYWAY TAGGED returns the node's ID. */
 static void on_greeting(struct kw_leader_peer *peer, const char *bytes, size_t len) {
-    if (bytes[0] == '-') {
+    bool guard_reply = peer->guarded && peer->greeting_replies == 1;
+    peer->greeting_replies++;
+    if (guard_reply ? kw_meta_guard_rejects(bytes, len) : bytes[0] == '-') {
         char why[KW_META_CLIENT_WHY_SIZE];
         snprintf(why, sizeof(why), "%.*s", (int)(len < 3 ? 0 : len - 3), bytes + 1);
         kw_leader_peer_lose(peer, why);
@@ -148,6 +151,13 @@ static void on_open(void *ctx) {
         put_text(&out, "AUTH");
         put_text(&out, "default");
         put_text(&out, client->secret);
+    }
+    peer->greeting_replies = 0;
+    peer->guarded = kw_meta_guard_get() != KW_META_GUARD_OFF;
+    if (peer->guarded) {
+        kw_str_resp_array(&out, 2);
+        put_text(&out, "KEYWAY");
+        put_text(&out, "INITIALIZED");
     }
     kw_str_resp_array(&out, 3);
     put_text(&out, "KEYWAY");

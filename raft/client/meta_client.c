@@ -27,6 +27,7 @@
 #include "cluster/topology/lease.h"
 #include "raft/client/meta_calls.h"
 #include "raft/client/meta_frame.h"
+#include "raft/client/meta_guard.h"
 #include "raft/client/meta_link.h"
 #include "raft/client/meta_nodes.h"
 
@@ -88,6 +89,7 @@ struct kw_meta_client {
 };
 
 static void lose(struct kw_meta_client *c, int err, const char *why);
+static void retry_later(struct kw_meta_client *c, int err, const char *why);
 static void begin_attempt(struct kw_meta_client *c);
 static void on_timer(uv_timer_t *timer);
 
@@ -406,6 +408,17 @@ static void refused(struct kw_meta_client *c, const char *bytes, size_t len) {
     lose(c, KW_EUNREACHABLE, why);
 }
 
+/* While the guard is undecided, the service may turn out to be acceptable, so its rejection is not an outage. */
+static void on_initialized(struct kw_meta_client *c, const char *bytes, size_t len) {
+    if (!kw_meta_guard_rejects(bytes, len)) return;
+    if (kw_meta_guard_get() == KW_META_GUARD_UNDECIDED) {
+        retry_later(c, KW_EUNREACHABLE, "waiting for the Redis nodes to confirm that the cluster is not attached");
+        return;
+    }
+    c->facts.empty |= kw_meta_is_error(bytes, len, "EMPTY");
+    refused(c, bytes, len);
+}
+
 static void on_following(struct kw_meta_client *c) {
     uint64_t now = kw_clock_ms();
     c->state = FOLLOWING;
@@ -417,6 +430,7 @@ static void on_following(struct kw_meta_client *c) {
     kw_meta_nodes_trust(&c->nodes, c->nodes.at);
     c->facts.up = true;
     c->facts.refused = false;
+    c->facts.empty = false;
     c->facts.why[0] = '\0';
     c->facts.reconnects += c->was_followed;
     c->was_followed = true;
@@ -489,6 +503,8 @@ static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
         refused(c, bytes, len);
     } else if (kind == KW_META_CALL_WATCH && c->state == GREETING) {
         on_following(c);
+    } else if (kind == KW_META_CALL_INITIALIZED) {
+        on_initialized(c, bytes, len);
     } else if (kind == KW_META_CALL_STATUS) {
         on_status(c, bytes, len);
     } else if (kind == KW_META_CALL_REGISTER) {
@@ -520,8 +536,12 @@ static void on_value(void *ctx, char type, const char *bytes, size_t len) {
 static void on_open(void *ctx) {
     struct kw_meta_client *c = ctx;
     const char *argv[] = {"HELLO", "3", "AUTH", "default", c->secret};
+    static const char *const initialized[] = {"KEYWAY", "INITIALIZED"};
     c->state = GREETING;
     say(c, KW_META_CALL_HELLO, c->secret ? 5 : 2, argv);
+    if (kw_meta_guard_get() != KW_META_GUARD_OFF) {
+        say(c, KW_META_CALL_INITIALIZED, KW_ARRAY_LEN(initialized), initialized);
+    }
     say_watch(c, false);
 }
 
@@ -551,7 +571,8 @@ static uint64_t pause_before_next(struct kw_meta_client *c) {
     return kw_backoff_next(&c->rounds, kw_clock_us());
 }
 
-static void lose(struct kw_meta_client *c, int err, const char *why) {
+/* Closes the link and schedules an attempt on the next node. */
+static void retry_later(struct kw_meta_client *c, int err, const char *why) {
     uint64_t now = kw_clock_ms();
     if (c->state == FOLLOWING && now - c->up_since_ms >= SETTLED_MS) {
         c->failures = 0;
@@ -567,6 +588,11 @@ static void lose(struct kw_meta_client *c, int err, const char *why) {
     drop_link(c);
     kw_meta_nodes_advance(&c->nodes);
     tell_facts(c);
+}
+
+/* As retry_later(), but reports an outage once every node has failed. */
+static void lose(struct kw_meta_client *c, int err, const char *why) {
+    retry_later(c, err, why);
     if (c->failures < c->nodes.count) return;
     kw_meta_calls_give_up(&c->calls);
     if (c->told_down) return;

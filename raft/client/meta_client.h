@@ -42,6 +42,7 @@ struct kw_meta_client_facts {
     bool up;                                  /* a node is being followed */
     bool overdue;                             /* signs of life fail to come: news may not arrive either */
     bool refused;                             /* the last attempt failed because a node did not take the secret */
+    bool empty;                               /* since the last link, a node was rejected as empty (meta_guard.h) */
     char node[KW_META_CLIENT_ADDRESS_SIZE];   /* being followed, or tried last */
     char leader[KW_META_CLIENT_ADDRESS_SIZE]; /* as that node last reported */
     uint64_t leader_id;                       /* 0: none is known */

@@ -67,6 +67,14 @@ uint64_t kw_meta_state_recovery_epoch(const struct kw_meta_state *state) {
     return state->recovery_epoch;
 }
 
+bool kw_meta_state_is_new(const struct kw_meta_state *state) {
+    return state->map->version == 0 && state->recovery_epoch == 0;
+}
+
+bool kw_meta_state_accepts_restore(const struct kw_meta_state *state) {
+    return !state->touched;
+}
+
 unsigned kw_meta_state_level(const struct kw_meta_state *state) {
     return state->level;
 }
@@ -98,7 +106,23 @@ uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
     return (state->entry_ms < latest_ms ? state->entry_ms : latest_ms) * 1000;
 }
 
-/* Registrations of proxies do not count as use of the service: a restore is still allowed after them. */
+/*
+ * Returns true for a PUT or DELETE that running proxies cause without an operator: registrations, cached scripts, their
+ * key families, and the initial settings and users, which they write only if absent.
+ */
+static bool is_automatic(const struct kw_meta_state *state, const struct kw_record *record) {
+    if (state->level < KW_RECOVERY_LEVEL) return record->table == KW_META_PROXIES;
+    switch (record->table) {
+    case KW_META_PROXIES:
+    case KW_META_SCRIPTS:
+    case KW_META_FAMILIES: return true;
+    case KW_META_CONFIG:
+    case KW_META_USERS: return record->expect == KW_EXPECT_ABSENT;
+    default: return false;
+    }
+}
+
+/* A write that counts as use of the service rules out a restore. */
 static void note_write(struct kw_meta_state *state, bool counts) {
     if (!counts || state->touched) return;
     state->touched = true;
@@ -142,7 +166,7 @@ static void write_put(struct kw_meta_state *state, const struct kw_record *recor
     result->version = kw_meta_next_version(state);
     kw_ptable_put(state->tables[record->table], record->key, record->key_len, record->value, record->value_len,
                   result->version);
-    note_write(state, record->table != KW_META_PROXIES);
+    note_write(state, !is_automatic(state, record));
 }
 
 static void judge_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
@@ -154,7 +178,7 @@ static void judge_delete(const struct kw_meta_state *state, const struct kw_reco
 static void write_delete(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     kw_ptable_delete(state->tables[record->table], record->key, record->key_len);
     result->version = kw_meta_next_version(state);
-    note_write(state, record->table != KW_META_PROXIES);
+    note_write(state, !is_automatic(state, record));
 }
 
 /* ---- the map ---- */

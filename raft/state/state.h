@@ -50,6 +50,10 @@ unsigned kw_meta_state_level(const struct kw_meta_state *state); /* the format l
 struct kw_map *kw_meta_state_map(const struct kw_meta_state *state); /* kw_map_ref to keep it */
 const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
 size_t kw_meta_state_bytes(const struct kw_meta_state *state);
+/* Returns true if no cluster was ever attached and no backup was restored. */
+bool kw_meta_state_is_new(const struct kw_meta_state *state);
+/* Returns true if the state holds nothing but what proxies write automatically, which a restore may replace. */
+bool kw_meta_state_accepts_restore(const struct kw_meta_state *state);
 /* Whether a request with that id was applied, lately enough to be remembered. */
 bool kw_meta_state_knows(const struct kw_meta_state *state, const unsigned char *request_id);
 

@@ -4,11 +4,12 @@ import os
 import subprocess
 
 import harness
-from harness import wait_until
+from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster
 
 LEASE_MS = 600000
 JAVASCRIPT_MAX = 2**53 - 1
+REJECTED = "Ignoring the metadata service"
 
 
 class RecoveryTest(harness.ProxyTest):
@@ -66,3 +67,120 @@ class Tokens(RecoveryTest):
         issue()
         self.assertEqual(issued, sorted(set(issued)))
         self.assertLess(issued[-1], JAVASCRIPT_MAX)
+
+
+class Proxies(RecoveryTest):
+    def setUp(self):
+        self.cluster = harness.Cluster(1)
+        self.addCleanup(self.cluster.stop)
+        self.shard = self.cluster.nodes[0]
+        super().setUp()
+
+    def attach(self):
+        self.node.keyway("ATTACH", self.shard("CLUSTER", "NODES"))
+        wait_until(lambda: b"nofailover" in self.shard("CLUSTER", "NODES"), 30, "the service to manage the node")
+
+    def new_proxy(self, directives=None, seeds=True, wait=True):
+        settings = {"meta-nodes": self.node.addr, "meta-secret": SECRET, "workers": 1, "lock-prefix": "lock:", "cross-slot": "yes"}
+        proxy = harness.Proxy(self.cluster if seeds else None, {**settings, **(directives or {})}, wait=wait)
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def run_as(self, proxy, user, *command):
+        """Runs a command on a new connection, anonymously if `user` is None. Returns errors as values."""
+        with proxy.client(password=None) as c:
+            login = c("AUTH", user, "pw") if user else None
+            return login if isinstance(login, ReplyError) else c(*command)
+
+    def wait_reply(self, expected, proxy, user, *command):
+        """Waits for a reply, or for an error that starts with `expected`."""
+
+        def matches():
+            reply = self.run_as(proxy, user, *command)
+            return reply.text.startswith(expected) if isinstance(reply, ReplyError) and isinstance(expected, str) else reply == expected
+
+        wait_until(matches, 30, "%s to return %r" % (command[0], expected))
+
+    def require_login(self, proxy):
+        """Creates the user ann and disables the default user."""
+        self.wait_reply(b"OK", proxy, None, "ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
+        self.assertEqual(self.run_as(proxy, "ann", "ACL", "SETUSER", "default", "off"), b"OK")
+        wait_until(lambda: self.shard("FUNCTION", "LIST", "LIBRARYNAME", "keyway_users"), 30, "the marker on the shard")
+
+    def test_proxies_fail_closed_until_the_restore(self):
+        self.attach()
+        running = self.new_proxy({"request-timeout": 1000})
+        self.require_login(running)
+        self.wait_reply(b"OK", running, "ann", "KEYWAY", "CONFIG", "SET", "slowlog-max-len", "77")
+        self.wait_reply(b"OK", running, "ann", "KEYWAY", "FAMILY", "SET", "orders", "order:{*}:*")
+        self.wait_reply(b"OK", running, "ann", "SET", "order:1:state", "paid")
+        sha = self.run_as(running, "ann", "SCRIPT", "LOAD", "return 7")
+        wait_until(lambda: self.node.keyway("GET", "scripts", sha), 30, "the script to be shared")
+        token = self.node("LOCK", "ACQUIRE", "account", "OWNER", "ann", "PX", LEASE_MS)
+        self.wait_reply(token, running, "ann", "LOCK", "CHECK", "account", "OWNER", "ann")
+        self.back_up()
+        self.assertEqual(self.run_as(running, "ann", "ACL", "SETUSER", "late", "on", ">pw", "+ping"), b"OK")
+
+        self.lose_metadata()
+        started = [self.new_proxy(seeds=seeds, wait=False) for seeds in (True, False)]
+        for proxy in started:
+            self.wait_reply("LOADING", proxy, None, "GET", "order:1:state")
+            self.assertError(self.run_as(proxy, None, "LOCK", "ACQUIRE", "account", "OWNER", "eve", "PX", LEASE_MS), "LOADING")
+        wait_until(lambda: REJECTED in running.log(), 30, "the running proxy to reject the service")
+        self.assertError(self.run_as(running, None, "GET", "order:1:state"), "NOAUTH")
+        self.assertEqual(self.run_as(running, "ann", "GET", "order:1:state"), b"paid")
+        self.assertEqual(self.run_as(running, "ann", "CONFIG", "GET", "slowlog-max-len")[1], b"77")
+        self.assertError(self.run_as(running, "ann", "LOCK", "ACQUIRE", "account", "OWNER", "bob", "PX", LEASE_MS), "NOQUORUM")
+        self.assertError(self.run_as(running, "ann", "SET", "lock:a", "bob", "NX", "PX", LEASE_MS), "NOQUORUM")
+
+        self.restore()
+        for proxy in [running] + started:
+            self.wait_reply(b"paid", proxy, "ann", "GET", "order:1:state")
+            self.wait_reply(token, proxy, "ann", "LOCK", "CHECK", "account", "OWNER", "ann")
+            self.wait_reply([b"slowlog-max-len", b"77"], proxy, "ann", "CONFIG", "GET", "slowlog-max-len")
+            self.wait_reply(7, proxy, "ann", "EVALSHA", sha, 0)
+            self.wait_reply("WRONGPASS", proxy, "late", "PING")
+            self.assertError(self.run_as(proxy, None, "GET", "order:1:state"), "NOAUTH")
+
+    def test_the_redis_nodes_reveal_the_loss_to_a_new_proxy(self):
+        self.attach()
+        self.lose_metadata()
+        proxy = self.new_proxy(wait=False)
+        self.wait_reply("LOADING", proxy, None, "GET", "k")
+        self.attach()
+        self.wait_reply(b"OK", proxy, None, "SET", "lock:a", "ann", "NX", "PX", LEASE_MS)
+
+    def test_a_running_proxy_supplies_the_users_when_starting_over(self):
+        self.attach()
+        self.require_login(self.new_proxy())
+        self.lose_metadata()
+        self.attach()
+        proxy = self.new_proxy(wait=False)
+        self.wait_reply(b"PONG", proxy, "ann", "PING")
+        self.assertError(self.run_as(proxy, None, "GET", "k"), "NOAUTH")
+
+    def test_lost_users_keep_a_new_proxy_closed_until_the_marker_is_deleted(self):
+        self.attach()
+        old = self.new_proxy()
+        self.require_login(old)
+        old.stop()
+        self.lose_metadata()
+        self.attach()
+        proxy = self.new_proxy({"user": ["bob", "on", ">pw", "+ping"]}, wait=False)
+        self.wait_reply("LOADING", proxy, None, "GET", "k")
+        wait_until(lambda: "has lost the ACL users" in proxy.log(), 30, "the reason to be logged")
+        self.shard("FUNCTION", "DELETE", "keyway_users")
+        self.wait_reply(b"PONG", proxy, "bob", "PING")
+
+    def test_automatic_writes_do_not_block_a_restore(self):
+        """Without an attached cluster, proxies accept the empty service and write their configuration to it."""
+        proxy = self.new_proxy({"user": ["ann", "on", ">pw", "+@all", "~*"], "family": ["orders", "order:{*}:*"]})
+        self.wait_reply(b"OK", proxy, "ann", "KEYWAY", "CONFIG", "SET", "slowlog-max-len", "77")
+        self.back_up()
+        self.lose_metadata()
+        sha = self.run_as(proxy, "ann", "SCRIPT", "LOAD", "return 7")
+        for table, key in (("config", "lock-prefix"), ("users", "of-all-proxies"), ("families", "of-all-proxies")):
+            wait_until(lambda: self.node.keyway("GET", table, key), 30, "the proxy to write to " + table)
+        self.node.keyway("PUT", "scripts", sha, "return 7")
+        self.restore()
+        self.wait_reply([b"slowlog-max-len", b"77"], proxy, "ann", "CONFIG", "GET", "slowlog-max-len")
