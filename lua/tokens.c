@@ -38,8 +38,7 @@ static void skip_comment(struct kw_lua_scan *scan) {
         take_long(scan, level);
         return;
     }
-    const char *line_end = memchr(scan->at, '\n', (size_t)(scan->end - scan->at));
-    scan->at = line_end ? line_end : scan->end;
+    while (scan->at < scan->end && *scan->at != '\n' && *scan->at != '\r') scan->at++;
 }
 
 static void skip_blanks(struct kw_lua_scan *scan) {

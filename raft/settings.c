@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "base/tls/tls.h"
 
-enum { SECRET_MIN = 8, PORT_MAX = 65535 };
+enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };
 
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
 
@@ -34,6 +34,11 @@ static int valid_secret(const char *value, char *why, size_t why_size) {
 #define S struct kw_meta_settings
 #define INT(name, field, flags, value, min, max, unit, help)                                                           \
     { name, KW_CONFIG_INT, flags, KW_CONFIG_NUMBER_AT(S, field), value, min, max, NULL, NULL, unit, help, NULL, NULL }
+#define QUOTA(name, field, value, max, help)                                                                           \
+    {                                                                                                                  \
+        name, KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, field), value, QUOTA_MIN, max, NULL, NULL,    \
+            "bytes", help, NULL, NULL                                                                                  \
+    }
 #define TEXT(name, type, field, flags, value, help, validate, apply)                                                   \
     { name, type, flags, KW_CONFIG_TEXT_AT(S, field), value, 0, 0, NULL, NULL, NULL, help, validate, apply }
 
@@ -54,6 +59,9 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     INT("election-timeout", election_timeout_ms, 0, "300", 50, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. Must be at least twice the heartbeat interval"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
+    QUOTA("lock-quota", lock_quota, "200mb", KW_LOCK_QUOTA_MAX, "Maximum storage for the locks and sessions of LOCK and SESSION. At the limit, new ones are rejected. The leader's value applies"),
+    QUOTA("lock-prefix-quota", prefix_quota, "96mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for all keys on the lock prefix. At the limit, commands that store more are rejected. The leader's value applies"),
+    QUOTA("lock-prefix-user-quota", prefix_user_quota, "32mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies"),
     {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_apply_maxclients},
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),

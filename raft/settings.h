@@ -15,6 +15,9 @@
 #include "cluster/status/settings.h"
 #include "raft/store/address.h"
 
+/* The largest quotas, in bytes, with which a backup still fits (raft/api/quota.c). */
+enum { KW_LOCK_QUOTA_MAX = 200 * 1024 * 1024, KW_PREFIX_QUOTA_MAX = 96 * 1024 * 1024 };
+
 struct kw_meta_settings {
     long long id;
     char *bind;
@@ -33,6 +36,7 @@ struct kw_meta_settings {
     long long disk_timeout_ms;
     long long snapshot_entries;
     long long maxclients;
+    long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
     bool failover, keep_lost;
     long long down_after_ms;
     struct kw_pace_limits move;

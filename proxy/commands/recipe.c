@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "cluster/acl/user.h"
 #include "lua/scripts.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
@@ -19,7 +20,7 @@
 #include "proxy/thread/worker.h"
 #include "raft/state/recipe/recipe.h"
 
-enum { HEAD = 3 /* KEYWAY RECIPE and the database */ };
+enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
 
 static bool is_ours(const struct kw_session *session, const struct kw_arg *key) {
     const char *prefix = session->worker->server->lock_prefix;
@@ -78,16 +79,22 @@ static void send_words(struct kw_command_call *call) {
     struct kw_str text = {0};
     char database[8];
     int len = snprintf(database, sizeof(database), "%u", call->session->pipeline.database);
-    struct kw_arg *words = kw_calloc(HEAD + call->argc, sizeof(*words));
-    words[0] = (struct kw_arg){"KEYWAY", 6};
-    words[1] = (struct kw_arg){"RECIPE", 6};
-    words[2] = (struct kw_arg){database, (size_t)len};
-    memcpy(words + HEAD, call->argv, call->argc * sizeof(*words));
-    if (find_text(call->session, call->cmd, call->argv, &text)) {
-        words[HEAD] = (struct kw_arg){"EVAL", 4};
-        words[HEAD + 1] = (struct kw_arg){text.data, text.len};
+    const char *user = call->session->user->name;
+    struct kw_arg *words = kw_calloc(HEAD_MAX + call->argc, sizeof(*words));
+    size_t head = 0;
+    words[head++] = (struct kw_arg){"KEYWAY", 6};
+    words[head++] = (struct kw_arg){"RECIPE", 6};
+    if (strcmp(user, "default") != 0) {
+        words[head++] = (struct kw_arg){"USER", 4};
+        words[head++] = (struct kw_arg){user, strlen(user)};
     }
-    kw_lock_ask(call, words, HEAD + call->argc, may_take(call->cmd));
+    words[head++] = (struct kw_arg){database, (size_t)len};
+    memcpy(words + head, call->argv, call->argc * sizeof(*words));
+    if (find_text(call->session, call->cmd, call->argv, &text)) {
+        words[head] = (struct kw_arg){"EVAL", 4};
+        words[head + 1] = (struct kw_arg){text.data, text.len};
+    }
+    kw_lock_ask(call, words, head + call->argc, may_take(call->cmd));
     kw_free(words);
     kw_str_deinit(&text);
 }

@@ -150,7 +150,9 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     uv_timer_init(loop, &api->tick);
     uv_timer_init(loop, &api->heartbeat);
     api->flush.data = api->awake.data = api->tick.data = api->heartbeat.data = api;
-    api->open_handles = 4;
+    kw_scheduler_init(&api->scheduler, loop);
+    api->scheduler.idle.data = api;
+    api->open_handles = 5;
     *out = api;
     int err = open_port(api, options->settings->port, on_plain_connection, why, why_size);
     return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
@@ -181,6 +183,7 @@ static void free_when_last(struct kw_api *api) {
     kw_api_proxies_deinit(api);
     kw_api_scripts_deinit(api);
     kw_api_counts_deinit(api);
+    kw_scheduler_deinit(&api->scheduler);
     kw_str_deinit(&api->scratch);
     kw_pool_free(api->pool);
     kw_free(api->argv);
@@ -219,6 +222,7 @@ void kw_api_stop_serving(struct kw_api *api) {
     api->failover = NULL;
     api->leases = NULL;
     api->moves = NULL;
+    kw_scheduler_drain(&api->scheduler);
     for (struct kw_api_session *session = api->sessions; session; session = session->next) {
         kw_api_read_stop(session);
     }
@@ -234,6 +238,7 @@ void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx) {
     while (api->sessions) kw_api_close_session(api->sessions);
     uv_close((uv_handle_t *)&api->flush, on_handle_closed);
     uv_close((uv_handle_t *)&api->awake, on_handle_closed);
+    uv_close((uv_handle_t *)&api->scheduler.idle, on_handle_closed);
     uv_close((uv_handle_t *)&api->tick, on_handle_closed);
     uv_close((uv_handle_t *)&api->heartbeat, on_handle_closed);
 }

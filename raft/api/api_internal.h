@@ -21,6 +21,7 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "raft/api/api.h"
+#include "raft/api/scheduler.h"
 
 enum {
     KW_API_READ_SIZE = 64 * 1024,
@@ -221,6 +222,8 @@ struct kw_api {
     bool leading;
     /* recipe.c: the state's clock stood at the one when this node's was at the other; 0: not known */
     uint64_t recipe_stood_ms, recipe_since_ms;
+    struct kw_scheduler scheduler; /* of commands on the lock prefix */
+    size_t lock_bytes_reserved;    /* by lock requests that are not applied yet (quota.h) */
     /* keyway_scripts.c */
     struct kw_table script_uses;
     struct kw_api_flush *flushes; /* own; list */

@@ -89,7 +89,7 @@ static const struct kw_api_row rows[] = {
     {"keyway|proxy|reports", 3, LOCAL, 0, kw_api_proxy_reports, "", "Return the latest report from each proxy and request new reports."},
     {"keyway|put", -5, WRITE, 0, kw_api_put, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
     {"keyway|rebalance", -2, WRITE, 0, kw_api_rebalance, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
-    {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "<database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
+    {"keyway|recipe", -4, WRITE, 0, kw_api_recipe, "[USER <name>] <database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
     {"keyway|reshard", -7, WRITE, 0, kw_api_reshard, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
     {"keyway|restore", 3, WRITE, 0, kw_api_restore, "<bytes>", "Restore a backup into a new, empty metadata service."},
     {"keyway|resume", 3, WRITE, 0, kw_api_go_on, "move", "Resume a paused slot migration."},

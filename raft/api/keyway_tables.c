@@ -10,6 +10,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/quota.h"
 
 enum {
     SCAN_COUNT = 10,
@@ -130,7 +131,7 @@ static bool read_put(struct kw_api_call *call, const struct kw_arg *args, size_t
         !kw_api_table_fits(call->out, &table, key, value))
         return false;
     *record = kw_api_record(KW_RECORD_PUT, &table, key, value, expect);
-    return true;
+    return kw_quota_admit_script(call->api, record, call->out);
 }
 
 /* table key [EXPECT version]. False after an error was written. */

@@ -17,11 +17,13 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/quota.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"
 
 /* A request under way. */
 struct lock_call {
+    size_t reserved;     /* bytes of 'lock-quota', while its record is in flight */
     struct kw_str value; /* of its record; owner and names are read from here */
     unsigned char id[KW_REQUEST_ID_SIZE];
     bool has_id;
@@ -186,6 +188,7 @@ static void answer_count(struct kw_api_pending *pending, uint64_t version) {
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
+    pending->api->lock_bytes_reserved -= ((struct lock_call *)pending->own)->reserved;
     if (code) {
         kw_api_lock_outcome(pending->api, &pending->reply, code);
     } else if (result->code) {
@@ -206,8 +209,22 @@ static bool tracks_attempts(const struct kw_api *api) {
     return kw_meta_state_level(kw_api_state(api)) >= KW_LOCK_ATTEMPT_LEVEL;
 }
 
+/* Returns false after writing an error. A repeated request stores nothing, and must get its first reply. */
+static bool reserve_quota(struct kw_api_pending *pending) {
+    struct lock_call *lock = pending->own;
+    struct kw_lock_request request;
+    lock->reserved = 0;
+    if (lock->has_id && kw_meta_state_knows(kw_api_state(pending->api), lock->id)) return true;
+    read_back(lock, &request);
+    return kw_quota_reserve_locks(pending->api, &request, &lock->reserved, &pending->reply);
+}
+
 static void submit(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->own;
+    if (!reserve_quota(pending)) {
+        kw_api_pending_done(pending);
+        return;
+    }
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
     /* Older format levels have no CHECK record. A NOP orders the read after the connection's earlier writes. */

@@ -6,6 +6,8 @@
  *
  * A proxy repeats a request under its id until it has an answer. When its client has left, what was taken for it is
  * given back. Messages that a script has published go to the Redis nodes from here.
+ *
+ * Every trial run and submission waits for its turn in the scheduler (scheduler.h).
  */
 #include <string.h>
 
@@ -22,6 +24,8 @@ struct recipe_call {
     struct kw_str value; /* of its record */
     unsigned char id[KW_REQUEST_ID_SIZE];
     bool has_id;
+    bool pipelined; /* it follows unanswered requests of its connection, so a trial run could miss their writes */
+    struct kw_job job;
 };
 
 /* Of one call at a time: it is large. */
@@ -31,6 +35,12 @@ static void recipe_call_free(void *own) {
     struct recipe_call *call = own;
     kw_str_deinit(&call->value);
     kw_free(call);
+}
+
+static void finish(struct kw_api_pending *pending) {
+    struct recipe_call *call = pending->own;
+    kw_job_finish(&call->job);
+    kw_api_pending_done(pending);
 }
 
 /* ---- time ---- */
@@ -90,11 +100,18 @@ static void append_reply(struct kw_str *out, const struct kw_arg *reply, int res
     }
 }
 
+static void submit(struct kw_api_pending *pending);
+
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     struct recipe_call *call = pending->own;
     struct kw_recipe_answer answer;
     struct kw_api *api = pending->api;
+    if (!code && result->code == KW_ELIMIT) { /* its log entry reached the work limit first */
+        submit(pending);
+        return;
+    }
+    if (!code) kw_job_charge(&call->job, result->work);
     if (code) {
         kw_api_lock_outcome(api, &pending->reply, code);
     } else if (result->code) {
@@ -108,7 +125,7 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
         bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_RECIPE_CONFIRM_LEVEL;
         if (left && safe && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
     }
-    kw_api_pending_done(pending);
+    finish(pending);
 }
 
 /* ---- on the way ---- */
@@ -117,49 +134,94 @@ static void submit(struct kw_api_pending *pending) {
     struct recipe_call *call = pending->own;
     struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
     if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
-    int err = kw_replica_submit(pending->api->replica, &record, on_submitted, pending);
+    struct kw_replica *replica = pending->api->replica;
+    int err = replica ? kw_replica_submit(replica, &record, on_submitted, pending) : KW_ENOTLEADER;
     if (err) on_submitted(pending, err, NULL);
 }
 
-/* Whether the request, which is the present one, is answered without the log. Who repeats one wants its first answer.
- */
-static bool is_idle(struct kw_api *api, const struct recipe_call *call, struct kw_str *out) {
+/* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
+static bool is_idle(struct kw_api *api, struct recipe_call *call, struct kw_str *out) {
+    uint64_t work;
+    if (!api->replica || kw_replica_role(api->replica) != KW_ROLE_LEADER) return false;
     const struct kw_meta_state *state = kw_api_state(api);
     if (call->has_id && kw_meta_state_knows(state, call->id)) return false;
+    bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
+    KW_ASSERT(ok);
     request.now_ms = now_ms(api);
-    return kw_recipe_look(state, &request, out);
+    bool idle = kw_recipe_look(state, &request, out, &work);
+    kw_job_charge(&call->job, work);
+    return idle;
 }
 
-/* The state is current: is there still nothing to do? */
+/* Repeats the trial run on a state that is known to be current. */
+static void run_confirmed(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct kw_str reply = {0};
+    if (kw_api_pending_is_abandoned(pending)) {
+        finish(pending);
+    } else if (is_idle(pending->api, pending->own, &reply)) {
+        append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
+        finish(pending);
+    } else {
+        submit(pending);
+    }
+    kw_str_deinit(&reply);
+}
+
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     struct recipe_call *call = pending->own;
-    struct kw_str reply = {0};
     (void)result;
-    if (code || !pending->api->replica) {
+    if (code) {
         kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
-    } else if (!kw_api_pending_is_abandoned(pending)) {
-        bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
-        KW_ASSERT(ok);
-        bool idle = is_idle(pending->api, call, &reply);
-        if (idle) append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
-        kw_str_deinit(&reply);
-        if (!idle) {
-            submit(pending);
-            return;
-        }
+        finish(pending);
+        return;
     }
-    kw_api_pending_done(pending);
+    call->job.run = run_confirmed;
+    kw_job_resume(&call->job);
+}
+
+static void run_first(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    struct kw_str reply = {0};
+    bool idle = !call->pipelined && is_idle(pending->api, call, &reply);
+    kw_str_deinit(&reply);
+    if (!idle) {
+        submit(pending);
+        return;
+    }
+    int err = kw_replica_read(pending->api->replica, on_confirmed, pending);
+    if (err) on_confirmed(pending, err, NULL);
+}
+
+/* Removes USER and its value from the arguments. Returns the name, which is never empty. */
+static struct kw_arg take_user(struct kw_api_call *call) {
+    struct kw_arg user = {"default", 7};
+    if (call->arg_count < 4 || !kw_arg_is(&call->args[0], "user")) return user;
+    if (call->args[1].len > 0) user = call->args[1];
+    if (user.len > KW_RECIPE_USER_MAX) user.len = KW_RECIPE_USER_MAX;
+    call->args += 2;
+    call->arg_count -= 2;
+    return user;
+}
+
+static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
+    const struct kw_meta_settings *settings = api->options.settings;
+    if (kw_replica_level(api->replica) < KW_RECIPE_LIMITS_LEVEL) return;
+    request.user = *user;
+    request.quota = (struct kw_recipe_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
 }
 
 /* Reads the words to the present request. False after an error was written. */
-static bool read_request(struct kw_api_call *call, struct kw_str *value) {
+static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
     uint64_t db;
     if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES) {
         kw_str_resp_error(call->out, "ERR DB index is out of range");
         return false;
     }
     request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
+    set_quota(call->api, user);
     size_t count = call->arg_count - 1;
     if (count <= KW_RECIPE_WORDS_MAX) {
         memcpy(request.words, call->args + 1, count * sizeof(*request.words));
@@ -172,10 +234,11 @@ static bool read_request(struct kw_api_call *call, struct kw_str *value) {
     return false;
 }
 
-/* KEYWAY RECIPE database word [word ...] */
+/* KEYWAY RECIPE [USER name] database word [word ...] */
 void kw_api_recipe(struct kw_api_call *call) {
-    struct kw_str value = {0}, reply = {0};
-    if (!read_request(call, &value)) {
+    struct kw_str value = {0};
+    const struct kw_arg user = take_user(call);
+    if (!read_request(call, &user, &value)) {
         kw_str_deinit(&value);
         return;
     }
@@ -183,15 +246,13 @@ void kw_api_recipe(struct kw_api_call *call) {
     own->value = value;
     own->has_id = call->has_id;
     memcpy(own->id, call->request_id, sizeof(own->id));
-    bool idle = !call->session->head && is_idle(call->api, own, &reply);
-    kw_str_deinit(&reply);
+    own->pipelined = call->session->head != NULL;
     struct kw_api_pending *pending = kw_api_later(call);
     pending->own = own;
     pending->free_own = recipe_call_free;
-    if (!idle) {
-        submit(pending);
-        return;
-    }
-    int err = kw_replica_read(call->api->replica, on_confirmed, pending);
-    if (err) on_confirmed(pending, err, NULL);
+    own->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
+    if (kw_job_add(&call->api->scheduler, &own->job, &user)) return;
+    kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
+                                       "were made. Try again later");
+    finish(pending);
 }

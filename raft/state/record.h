@@ -33,7 +33,7 @@ enum {
     X(SESSIONS, "sessions", 128, 4096, 10000000, 1)          /* leases */                                              \
     X(LOCKS, "locks", 1024, 4096, 10000000, 1)               /* name -> its holders and queue (lock.h) */              \
     X(CLAIMS, "claims", 8, 1024, 20000000, 3)                /* what one owner has at one lock */                      \
-    X(RECIPE_KEYS, "recipe-keys", 1025, 65545, 2000000, 4)   /* what lock libraries write (recipe/recipe.h) */         \
+    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* what lock libraries write (recipe/recipe.h) */         \
     X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
     X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
     X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */

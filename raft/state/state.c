@@ -21,12 +21,14 @@
 
 void kw_meta_state_init(struct kw_meta_state *state) {
     *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_ptable_new(), .level = 1};
+    state->recipe_usage = kw_ptable_new();
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_ptable_new();
 }
 
 void kw_meta_state_deinit(struct kw_meta_state *state) {
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_ptable_free(state->tables[i]);
     kw_ptable_free(state->parts);
+    kw_ptable_free(state->recipe_usage);
     kw_requests_deinit(&state->requests);
     kw_map_unref(state->map);
     kw_str_deinit(&state->scratch);
@@ -259,6 +261,7 @@ static void write_lock(struct kw_meta_state *state, const struct kw_record *reco
 
 static void write_recipe(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     kw_recipe_apply(state, record, result);
+    state->entry_work += result->work;
     note_write(state, true);
 }
 
@@ -325,6 +328,10 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
         if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) repeat_lock(state, record, result);
         return;
     }
+    if (record->type == KW_RECORD_RECIPE && kw_recipe_must_wait(state, record)) {
+        result->code = KW_ELIMIT;
+        return;
+    }
     result->code = check_record(state, record);
     if (result->code == 0 && action->judge) action->judge(state, record, 1, result);
     if (result->code == 0) action->write(state, record, result);
@@ -357,6 +364,7 @@ int kw_meta_state_apply(struct kw_meta_state *state, uint64_t index, const void 
     kw_entry_open(&reader, entry, len);
     state->index = index;
     state->entry_ms = reader.time_ms;
+    state->entry_work = 0;
     for (unsigned nth = 0; kw_entry_next(&reader, &record) > 0; nth++) {
         apply_record(state, &record, &result);
         if (fn) fn(ctx, nth, &result);

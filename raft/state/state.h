@@ -27,6 +27,8 @@ struct kw_meta_result {
                          writes have the same. Of a GROUP: that of its last record; where it was refused, which of its
                          records would have had this code, from 0: the first one */
     bool known;       /* the answer that this request id got before */
+    uint64_t work;    /* RECIPE: the work units that it used. Its code is KW_ELIMIT if earlier records used up the work
+                         limit of the entry: it was skipped, its id is not remembered, and it can be submitted again */
 };
 
 /* One call a record, in order, from within kw_meta_state_apply. */

@@ -204,6 +204,7 @@ static int load_all(struct loading *l, size_t len) {
     if (rc == 0 && !kw_meta_parts_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid backup parts");
     if (rc == 0 && !kw_lock_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid lock state");
     if (rc == 0 && !kw_recipe_state_valid(l->state)) rc = refuse(l, KW_EPROTOCOL, "invalid keys under the lock prefix");
+    if (rc == 0) kw_recipe_usage_rebuild(l->state);
     if (rc == 0) rc = load_requests(l);
     if (rc == 0 && kw_reader_left(&l->reader) > 0) rc = refuse(l, KW_EPROTOCOL, "unexpected trailing data");
     return rc;

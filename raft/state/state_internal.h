@@ -29,10 +29,12 @@ struct kw_meta_state {
     /* Not replicated. */
     kw_lock_event_fn *listener; /* NULL: none */
     void *listener_ctx;
+    struct kw_ptable *recipe_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
+    uint64_t entry_work;            /* work units that the current entry has used */
     uint64_t entry_ms;     /* the leader's wall clock, as stored in the entry being applied */
-    uint64_t lock_op;      /* the request being applied, for the listener */
-    struct kw_str scratch; /* a value that is being written */
-    struct kw_str stirred; /* locks that a claim has left (lock_queue.c); empty between requests */
+    uint64_t lock_op;               /* the request being applied, for the listener */
+    struct kw_str scratch;          /* a value that is being written */
+    struct kw_str stirred;          /* locks that a claim has left (lock_queue.c); empty between requests */
 };
 
 void kw_meta_state_init(struct kw_meta_state *state);
@@ -70,5 +72,9 @@ bool kw_lock_state_valid(const struct kw_meta_state *state);
 /* recipe/apply.c: what a RECIPE record does, and whether what a snapshot has of them can have come about. */
 void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 bool kw_recipe_state_valid(const struct kw_meta_state *state);
+/* Returns true if a RECIPE record must be skipped because the current entry has reached its work limit. */
+bool kw_recipe_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
+/* Fills the empty `recipe_usage` of a state that was just loaded and validated. */
+void kw_recipe_usage_rebuild(struct kw_meta_state *state);
 
 #endif

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "raft/store/replica_internal.h"
 
@@ -17,7 +18,7 @@ static void on_result(void *ctx, unsigned nth, const struct kw_meta_result *resu
     if (batch && nth < batch->count) batch->waiters[nth].result = *result;
 }
 
-enum { ADVICE_SIZE = 128 };
+enum { ADVICE_SIZE = 128, REPLAY_MAX_US = 2000000 };
 
 static const char damaged[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
 
@@ -31,6 +32,12 @@ static void stop_at(struct kw_replica *replica, uint64_t index, int code, const 
                     advice);
 }
 
+/* A restart applies all entries since the last snapshot at once. If they were expensive, take the next one early. */
+static void limit_replay(struct kw_replica *replica, uint64_t apply_us) {
+    replica->replay_us += apply_us;
+    if (replica->replay_us > REPLAY_MAX_US) raft_set_snapshot_threshold(&replica->raft, 1);
+}
+
 /* libraft advances last_applied when this has returned. A failure is not told to libraft, which would go on all the
  * same: from then on nothing is applied. */
 static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, void **result) {
@@ -40,7 +47,9 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
     uint64_t index = replica->raft.last_applied + 1;
     struct kw_batch *batch = kw_replica_batch_at(replica, index);
     replica->own = batch != NULL;
+    uint64_t start_us = kw_clock_us();
     int code = kw_meta_state_apply(replica->state, index, buffer->base, buffer->len, on_result, batch);
+    limit_replay(replica, kw_clock_us() - start_us);
     if (code) {
         stop_at(replica, index, code, buffer);
         return 0;
@@ -56,6 +65,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     if (replica->failed || replica->image) return RAFT_BUSY;
     replica->image = kw_meta_state_freeze(replica->state);
     raft_set_snapshot_threshold(&replica->raft, replica->options.snapshot_entries);
+    replica->replay_us = 0;
     size_t count = 0;
     const struct kw_piece *pieces = kw_meta_image_pieces(replica->image, &count);
     _Static_assert(sizeof(struct kw_piece) == sizeof(struct raft_buffer) &&

@@ -187,6 +187,7 @@ struct kw_replica {
     int64_t append_us; /* smoothed */
     uint64_t disk_free;
     uint64_t turn_start_us, turn_idle_us, turn_cpu_us, turn_longest_us, turn_longest_cpu_us;
+    uint64_t replay_us; /* time spent applying the entries since the last snapshot */
     uint64_t submitted, rejected, entries, reads_total, barriers, rounds_total, snapshots, elections;
     struct kw_histogram commit_times;
 };

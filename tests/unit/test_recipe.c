@@ -110,7 +110,8 @@ static unsigned take_back(struct kw_meta_state *meta, uint64_t id) {
 static bool is_idle(struct kw_meta_state *meta, const char *words) {
     struct kw_str out = {0};
     words_of(words);
-    bool idle = kw_recipe_look(meta, &request, &out);
+    uint64_t work;
+    bool idle = kw_recipe_look(meta, &request, &out, &work);
     assert_int_equal(idle, out.len > 0);
     kw_str_deinit(&out);
     return idle;

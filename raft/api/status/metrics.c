@@ -3,6 +3,7 @@
 
 #include "base/resp_cursor.h"
 #include "cluster/moves/operation.h"
+#include "raft/api/quota.h"
 #include "raft/api/status/status.h"
 
 static uint64_t records(const struct kw_api *api, enum kw_meta_table table) {
@@ -80,6 +81,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                      "Time from submitting the first record of a log entry until a majority has it on disk.");
     kw_expose_histogram(e, &facts.commit_times);

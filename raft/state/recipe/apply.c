@@ -20,8 +20,6 @@ enum {
     ANSWER_HEADER = 21,
 };
 
-#define ANSWER_BYTES_MAX (UINT64_C(64) << 20)
-
 static const char head_key[] = "h";
 
 #define AT(member) offsetof(struct kw_recipe_head, member)
@@ -65,6 +63,12 @@ bool kw_recipe_needs_time(const struct kw_meta_state *state) {
     return head.mortal > 0;
 }
 
+uint64_t kw_recipe_stored_bytes(const struct kw_meta_state *state) {
+    struct kw_recipe_head head;
+    head_read(state, &head);
+    return kw_recipe_total_bytes(state, &head);
+}
+
 bool kw_recipe_has_table(unsigned table) {
     return table == KW_META_RECIPE_KEYS || table == KW_META_RECIPE_SCRIPTS || table == KW_META_RECIPE_ANSWERS;
 }
@@ -72,6 +76,8 @@ bool kw_recipe_has_table(unsigned table) {
 void kw_recipe_open(struct kw_recipe_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
                     const struct kw_recipe_request *request) {
     *run = (struct kw_recipe_run){.state = state, .to = to, .db = request->db};
+    run->metered = state->level >= KW_RECIPE_LIMITS_LEVEL;
+    if (run->metered) run->user = request->user;
     head_read(state, &run->head);
     if (run->head.clock_ms < request->now_ms) run->head.clock_ms = request->now_ms;
     run->now_ms = run->head.clock_ms;
@@ -137,7 +143,7 @@ static uint64_t answer_keep(struct kw_recipe_run *run, const struct kw_str *repl
     kw_put64(key, ++head->last);
     kw_ptable_put(run->to->tables[KW_META_RECIPE_ANSWERS], key, sizeof(key), bytes->data, bytes->len, run->to->clock);
     head->answer_bytes += bytes->len;
-    while (head->last - head->first >= KW_RECIPE_ANSWERS_MAX || head->answer_bytes > ANSWER_BYTES_MAX)
+    while (head->last - head->first >= KW_RECIPE_ANSWERS_MAX || head->answer_bytes > KW_RECIPE_ANSWER_BYTES_MAX)
         answer_drop(run, head->first++);
     return head->last;
 }
@@ -147,7 +153,9 @@ static uint64_t answer_keep(struct kw_recipe_run *run, const struct kw_str *repl
 static void carry_out(struct kw_recipe_run *run, const struct kw_recipe_request *request,
                       struct kw_meta_result *result) {
     struct kw_str reply = {0};
+    const struct kw_recipe_usage usage = kw_recipe_usage_of(run);
     kw_recipe_perform(run, request->words, request->count, &reply);
+    kw_recipe_quota_check(run, &usage, &request->quota);
     if (run->refusal.len > 0) {
         const struct kw_arg before = {run->before.data, run->before.len};
         kw_recipe_put_back(run, &before, 0);
@@ -184,12 +192,20 @@ void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record
     if (request.op == KW_RECIPE_TAKE_BACK) take_back(&run, &request, result);
     kw_recipe_clean(&run, request.op == KW_RECIPE_TICK ? CLEAN_MANY : CLEAN_SOME);
     head_write(state, &run.head);
+    result->work = run.work;
     kw_recipe_close(&run);
 }
 
-bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_request *request, struct kw_str *out) {
+bool kw_recipe_must_wait(const struct kw_meta_state *state, const struct kw_record *record) {
+    if (state->level < KW_RECIPE_LIMITS_LEVEL || state->entry_work < KW_RECIPE_BATCH_WORK) return false;
+    return record->value_len > 0 && *(const unsigned char *)record->value == KW_RECIPE_RUN;
+}
+
+bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_request *request, struct kw_str *out,
+                    uint64_t *work) {
     struct kw_recipe_run run;
     size_t start = out->len;
+    *work = 0;
     if (state->level < KW_RECIPE_LEVEL || request->op != KW_RECIPE_RUN) return false;
     kw_recipe_open(&run, state, NULL, request);
     kw_recipe_perform(&run, request->words, request->count, out);
@@ -200,6 +216,7 @@ bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_re
         out->len = start;
     }
     bool idle = run.refusal.len > 0 || !run.changes;
+    *work = run.work;
     kw_recipe_close(&run);
     return idle;
 }

@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "raft/state/recipe/recipe_internal.h"
 
-enum { SECOND = 1000 };
+enum { SECOND = 1000, COMMAND_WORK = 2000, WORD_WORK = 100 };
 
 const char kw_recipe_no_integer[] = "ERR value is not an integer or out of range";
 const char kw_recipe_overflow[] = "ERR increment or decrement would overflow";
@@ -319,6 +319,9 @@ static void refuse(struct kw_recipe_run *run, const struct kw_arg *word) {
 
 void kw_recipe_perform(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
     const struct row *row = find_row(run, &words[0]);
+    size_t work = COMMAND_WORK;
+    for (unsigned i = 0; i < count; i++) work += WORD_WORK + words[i].len;
+    if (!kw_recipe_charge(run, work)) return;
     if (!row)
         refuse(run, &words[0]);
     else if (arity_holds(row->arity, count))

@@ -28,6 +28,7 @@ static const char *push_value(lua_State *lua, const char *at) {
     size_t len = (size_t)(end - text);
     long number = *at == '*' || *at == '$' ? strtol(text, NULL, 10) : 0;
     luaL_checkstack(lua, 4, "reply is nested too deeply");
+    kw_recipe_script_charge(lua, kw_recipe_access_work(lua));
     switch (*at) {
     case '-': kw_recipe_push_error(lua, at, len + 1); break;
     case ':': lua_pushnumber(lua, (lua_Number)strtoll(text, NULL, 10)); break;
@@ -68,6 +69,7 @@ static long long to_integer(double number) {
 
 /* {err = text} and {ok = text}. False: it is neither. */
 static bool write_marked(lua_State *lua, struct kw_str *out) {
+    kw_recipe_script_charge(lua, 2 * kw_recipe_access_work(lua));
     lua_pushliteral(lua, "err");
     lua_rawget(lua, -2);
     bool failed = lua_type(lua, -1) == LUA_TSTRING, ok = false;
@@ -95,6 +97,7 @@ static bool write_table(lua_State *lua, struct kw_str *out, int depth) {
     int count = 0;
     bool ok = true;
     for (bool more = true; more; count += more) {
+        kw_recipe_script_charge(lua, 2 * kw_recipe_access_work(lua));
         lua_rawgeti(lua, -1, count + 1);
         more = !lua_isnil(lua, -1);
         lua_pop(lua, 1);
@@ -132,5 +135,8 @@ static bool write_value(lua_State *lua, struct kw_str *out, int depth) {
 }
 
 bool kw_recipe_write_reply(struct lua_State *lua, struct kw_str *out) {
-    return write_value(lua, out, 0);
+    size_t start = out->len;
+    bool ok = write_value(lua, out, 0);
+    kw_recipe_script_of(lua)->run->work += out->len - start; /* counts toward the limit of the log entry */
+    return ok;
 }

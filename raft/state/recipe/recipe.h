@@ -35,6 +35,18 @@ enum {
     KW_RECIPE_ANSWERS_MAX = 65536,    /* that are remembered */
     KW_RECIPE_SCRIPTS_MAX = 512,      /* texts; those that were not used for long leave */
     KW_RECIPE_DATABASES = 16,
+    KW_RECIPE_LIMITS_LEVEL = 6,     /* the format level from which work is metered and quotas apply */
+    KW_RECIPE_WORK_MAX = 4000000,   /* work units of one command (meter.c) */
+    KW_RECIPE_BATCH_WORK = 2000000, /* work units after which a log entry starts no more commands */
+    KW_RECIPE_USER_MAX = 255,       /* bytes of a user name that identify it for quotas */
+    KW_RECIPE_RESERVE_DIVISOR = 8,  /* a command that releases a lock may exceed a quota by this fraction */
+};
+
+#define KW_RECIPE_ANSWER_BYTES_MAX (UINT64_C(64) << 20) /* of all cached replies */
+
+/* Storage on the lock prefix, either used or allowed. */
+struct kw_recipe_usage {
+    uint64_t total_bytes, user_bytes;
 };
 
 /* ---- requests: the value of a RECIPE record ---- */
@@ -53,6 +65,9 @@ struct kw_recipe_request {
     unsigned char id[KW_REQUEST_ID_SIZE];
     unsigned count;
     struct kw_arg words[KW_RECIPE_WORDS_MAX];
+    /* RUN, from KW_RECIPE_LIMITS_LEVEL: the ACL user to charge (borrowed), and the quotas. Empty: no quota applies. */
+    struct kw_arg user;
+    struct kw_recipe_usage quota;
 };
 
 /* Appends the value of the record. */
@@ -62,9 +77,16 @@ bool kw_recipe_request_read(struct kw_recipe_request *request, const void *bytes
 
 /*
  * Whether the command would change nothing now, such as the poll for a lock that is taken. Its reply is appended to
- * `out` then, and need not go through the log; the caller makes sure that the state is current.
+ * `out` then, and need not go through the log; the caller makes sure that the state is current. In either case,
+ * `work` is set to the work units that this trial run used.
  */
-bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_request *request, struct kw_str *out);
+bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_request *request, struct kw_str *out,
+                    uint64_t *work);
+
+/* Returns the bytes that count against the total quota. */
+uint64_t kw_recipe_stored_bytes(const struct kw_meta_state *state);
+/* Returns the bytes of the user who stores the most, or 0. `user` is borrowed until the next change. */
+uint64_t kw_recipe_largest_user(const struct kw_meta_state *state, struct kw_arg *user);
 
 /* ---- answers ---- */
 

@@ -8,6 +8,8 @@
  *   sets.c       commands about hashes and sorted sets
  *   script.c     EVAL and EVALSHA: a script's life, its budget, its text
  *   sandbox.c    what a script finds there
+ *   meter.c      the work limit of commands and scripts
+ *   quota.c      storage quotas
  *   convert.c    values of Lua as replies, and back
  *   apply.c      what a record does; answers, taking back, cleaning up
  */
@@ -37,6 +39,9 @@ struct kw_recipe_run {
     uint64_t now_ms;
     uint64_t version; /* of all that it writes; 0: nothing yet */
     unsigned db;
+    struct kw_arg user;     /* borrowed from the request */
+    uint64_t work;          /* units used so far */
+    bool metered;           /* KW_RECIPE_WORK_MAX applies */
     bool scripted;          /* the command comes from a script */
     bool blind;             /* the reply does not depend on the value of a key, so it cannot confirm a grant */
     bool changes;           /* it has written, or would have */
@@ -60,6 +65,7 @@ struct kw_recipe_value {
     unsigned type;         /* enum kw_recipe_type */
     uint64_t deadline_ms;  /* it is over when the clock is beyond; 0: never */
     struct kw_arg content; /* borrowed until the next change */
+    struct kw_arg owner;   /* the user who is charged for it, or empty; ignored by kw_recipe_put */
 };
 
 /* What `lock-prefix` says; borrowed. */
@@ -125,15 +131,39 @@ struct kw_recipe_script {
     unsigned key_count, arg_count;
     struct kw_str *out;
     char sha1[41];
-    long steps;          /* left */
-    size_t used, total;  /* bytes that it has; bytes that it ever asked for */
-    bool over;           /* it is being stopped */
-    struct kw_str reply; /* of its last command */
+    long steps;           /* left; used only below KW_RECIPE_LIMITS_LEVEL */
+    size_t sandbox_bytes; /* the part of `used` that the sandbox and the compiled script need */
+    size_t constant_work; /* surcharge per instruction for the script's constants */
+    size_t used, total;   /* bytes that it has; bytes that it ever asked for */
+    bool over;            /* it is being stopped */
+    struct kw_str reply;  /* of its last command */
 };
 /* The script that runs in this state. */
 struct kw_recipe_script *kw_recipe_script_of(struct lua_State *lua);
 /* Takes steps away, or ends the script where there is no more to do: then it does not return. */
 void kw_recipe_script_spend(struct lua_State *lua, long steps);
+
+/* ---- meter.c */
+/* Adds work units to the command, and refuses it if it exceeds the limit. Returns false if the caller should stop. */
+bool kw_recipe_charge(struct kw_recipe_run *run, uint64_t work);
+/* The same from inside a script. Raises a Lua error that pcall cannot catch if the script must stop. */
+void kw_recipe_script_charge(struct lua_State *lua, double work);
+/* Returns the work units for one table access or new string at the script's current heap size. */
+double kw_recipe_access_work(struct lua_State *lua);
+/* Charges in advance for compiling a script. Can raise a Lua error. */
+void kw_recipe_charge_source(struct lua_State *lua, const struct kw_arg *source);
+/* Installs the hook for a compiled script. `argument_bytes` is the heap that KEYS and ARGV use. */
+void kw_recipe_meter_start(struct lua_State *lua, size_t argument_bytes);
+
+/* ---- quota.c */
+/* Adds a record of the key table to a user's usage, or subtracts it. Does nothing for an empty user. */
+void kw_recipe_usage_update(struct kw_meta_state *state, const struct kw_arg *user, size_t record_bytes, bool add);
+uint64_t kw_recipe_total_bytes(const struct kw_meta_state *state, const struct kw_recipe_head *head);
+/* Returns the current usage, in total and of the command's user. */
+struct kw_recipe_usage kw_recipe_usage_of(const struct kw_recipe_run *run);
+/* Refuses a finished command if it raised the usage from `before` to above a quota. */
+void kw_recipe_quota_check(struct kw_recipe_run *run, const struct kw_recipe_usage *before,
+                           const struct kw_recipe_usage *quota);
 
 /* ---- sandbox.c */
 /* Pushes a table of all names that a script finds. */

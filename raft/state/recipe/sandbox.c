@@ -6,8 +6,10 @@
  * Where C leaves it to the machine what a number too large for an integer becomes, the number is refused.
  */
 #include <lauxlib.h>
+#include <limits.h>
 #include <lua.h>
 #include <lualib.h>
+#include <math.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -15,30 +17,115 @@
 #include "base/digest.h"
 #include "raft/state/recipe/recipe_internal.h"
 
-enum { CALL_STEPS = 100 /* a word of a command, in the budget of its script */ };
+enum {
+    CALL_STEPS = 100,    /* a word of a command, in the budget of its script */
+    BYTE_WORK = 4,       /* work units (meter.c) to process one byte */
+    NUMBER_WORK = 1000,  /* to convert a number to text */
+    FORMAT_WORK = 20000, /* for one conversion of string.format, which can print 400 digits */
+    ERROR_WORK = 1000,   /* to raise and catch an error */
+};
+
+/* ---- cost rules ---- */
+
+/* Returns an upper bound on the work units of a call, from its arguments and before it runs. */
+typedef double cost_rule(lua_State *lua);
+
+/* For functions whose work is covered by the charge for any call. */
+static double cost_constant(lua_State *lua) {
+    (void)lua;
+    return 0;
+}
+
+static double string_length(lua_State *lua, int index) {
+    if (lua_type(lua, index) == LUA_TNUMBER) return 32;
+    return lua_type(lua, index) == LUA_TSTRING ? (double)lua_objlen(lua, index) : 0;
+}
+
+static double table_length(lua_State *lua) {
+    return lua_istable(lua, 1) ? (double)lua_objlen(lua, 1) : 0;
+}
+
+/* Returns an integer argument, or NaN, which no budget covers, if it does not fit in an int. */
+static double int_argument(lua_State *lua, int index, double absent) {
+    double number = lua_isnoneornil(lua, index) ? absent : lua_tonumber(lua, index);
+    return fabs(number) < INT_MAX ? (double)(int)number : (double)NAN;
+}
+
+/* For functions that read each argument once. */
+static double cost_bytes(lua_State *lua) {
+    double bytes = 0;
+    for (int i = lua_gettop(lua); i > 0; i--) bytes += string_length(lua, i);
+    return bytes * BYTE_WORK + kw_recipe_access_work(lua);
+}
+
+static double cost_format(lua_State *lua) {
+    return cost_bytes(lua) + (double)(lua_gettop(lua) - 1) * FORMAT_WORK;
+}
+
+static double cost_rep(lua_State *lua) {
+    return (string_length(lua, 1) + 4) * BYTE_WORK * int_argument(lua, 2, 0);
+}
+
+/* The number of elements between the optional arguments at `index` and `index + 1`. */
+static double range_length(lua_State *lua, int index) {
+    return int_argument(lua, index + 1, table_length(lua)) - int_argument(lua, index, 1) + 1;
+}
+
+static double cost_unpack(lua_State *lua) {
+    return range_length(lua, 2) * kw_recipe_access_work(lua);
+}
+
+/* Reads the elements to add up their lengths, but only while the total is affordable. */
+static double cost_concat(lua_State *lua) {
+    double first = int_argument(lua, 3, 1), count = range_length(lua, 3);
+    double work = count * (2 * kw_recipe_access_work(lua) + NUMBER_WORK + string_length(lua, 2) * BYTE_WORK);
+    if (!lua_istable(lua, 1)) return 0;
+    for (int i = 0; work <= KW_RECIPE_WORK_MAX && i < count; i++) {
+        lua_rawgeti(lua, 1, (int)(first + i));
+        work += string_length(lua, -1) * BYTE_WORK;
+        lua_pop(lua, 1);
+    }
+    return work;
+}
+
+/* Moves every index from the position to the end of the table, even if the position is negative. */
+static double cost_shift(lua_State *lua) {
+    double length = table_length(lua);
+    return (length - int_argument(lua, 2, length) + 1) * 2 * kw_recipe_access_work(lua);
+}
+
+static double cost_insert(lua_State *lua) {
+    return lua_gettop(lua) > 2 ? cost_shift(lua) : 0;
+}
 
 /* ---- Lua's own functions ---- */
 
+/* Scripts can call only the functions in this table, and each one needs a cost rule. */
 static const struct borrowed {
     const char *library; /* NULL: a global name */
     const char *name;
     double least_beyond; /* the first number that is too large; 0: any will do */
+    cost_rule *cost;
 } borrowed[] = {
-    {NULL, "assert", 0},     {NULL, "error", 1e9},     {NULL, "ipairs", 0},        {NULL, "select", 1e9},
-    {NULL, "tonumber", 0},   {NULL, "type", 0},        {NULL, "unpack", 1e9},      {"math", "abs", 0},
-    {"math", "ceil", 0},     {"math", "floor", 0},     {"math", "max", 0},         {"math", "min", 0},
-    {"string", "byte", 1e9}, {"string", "char", 1e9},  {"string", "format", 9e18}, {"string", "len", 0},
-    {"string", "lower", 0},  {"string", "rep", 1e9},   {"string", "reverse", 0},   {"string", "sub", 1e9},
-    {"string", "upper", 0},  {"table", "concat", 1e9}, {"table", "insert", 0},     {"table", "remove", 1e9},
+    {NULL, "assert", 0, cost_constant},    {NULL, "error", 1e9, cost_bytes},    {NULL, "ipairs", 0, cost_constant},
+    {NULL, "select", 1e9, cost_constant},  {NULL, "tonumber", 0, cost_bytes},   {NULL, "type", 0, cost_constant},
+    {NULL, "unpack", 1e9, cost_unpack},    {"math", "abs", 0, cost_bytes},      {"math", "ceil", 0, cost_bytes},
+    {"math", "floor", 0, cost_bytes},      {"math", "max", 0, cost_bytes},      {"math", "min", 0, cost_bytes},
+    {"string", "byte", 1e9, cost_bytes},   {"string", "char", 1e9, cost_bytes}, {"string", "format", 9e18, cost_format},
+    {"string", "len", 0, cost_constant},   {"string", "lower", 0, cost_bytes},  {"string", "rep", 1e9, cost_rep},
+    {"string", "reverse", 0, cost_bytes},  {"string", "sub", 1e9, cost_bytes},  {"string", "upper", 0, cost_bytes},
+    {"table", "concat", 1e9, cost_concat}, {"table", "insert", 0, cost_insert}, {"table", "remove", 1e9, cost_shift},
 };
 
 /* The function runs in the frame of this one, so that its errors name the script's line. */
 static int guarded(lua_State *lua) {
-    double beyond = lua_tonumber(lua, lua_upvalueindex(2));
-    for (int i = 1; i <= lua_gettop(lua); i++) {
+    const struct borrowed *row = &borrowed[lua_tointeger(lua, lua_upvalueindex(2))];
+    double beyond = row->least_beyond;
+    for (int i = 1; beyond > 0 && i <= lua_gettop(lua); i++) {
         double number = lua_type(lua, i) == LUA_TNUMBER ? lua_tonumber(lua, i) : 0;
         if (!(number > -beyond && number < beyond)) return luaL_argerror(lua, i, "number out of range");
     }
+    kw_recipe_script_charge(lua, row->cost(lua));
     return lua_tocfunction(lua, lua_upvalueindex(1))(lua);
 }
 
@@ -53,8 +140,9 @@ static void borrow(lua_State *lua, const struct borrowed *row) {
     lua_pushvalue(lua, LUA_GLOBALSINDEX);
     if (row->library) lua_getfield(lua, -1, row->library);
     lua_getfield(lua, -1, row->name);
-    if (row->least_beyond > 0) {
-        lua_pushnumber(lua, row->least_beyond);
+    KW_ASSERT(row->cost);
+    if (row->least_beyond > 0 || (row->cost != cost_constant && kw_recipe_script_of(lua)->run->metered)) {
+        lua_pushinteger(lua, row - borrowed);
         lua_pushcclosure(lua, guarded, 2);
     }
     lua_replace(lua, row->library ? -3 : -2);
@@ -65,6 +153,7 @@ static void borrow(lua_State *lua, const struct borrowed *row) {
 /* Instead of Lua's own, which shows addresses. */
 static int to_string(lua_State *lua) {
     luaL_checkany(lua, 1);
+    kw_recipe_script_charge(lua, NUMBER_WORK);
     const char *text = lua_tostring(lua, 1);
     size_t len = text ? lua_objlen(lua, 1) : 0;
     if (lua_isboolean(lua, 1)) text = lua_toboolean(lua, 1) ? "true" : "false";
@@ -77,6 +166,7 @@ static int to_string(lua_State *lua) {
 static int protected_call(lua_State *lua) {
     luaL_checkany(lua, 1);
     bool ok = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0) == 0;
+    kw_recipe_script_charge(lua, ok ? 0 : ERROR_WORK + kw_recipe_access_work(lua));
     kw_recipe_script_spend(lua, 0);
     if (!ok && lua_istable(lua, -1)) {
         lua_getfield(lua, -1, "err");
@@ -98,6 +188,7 @@ static struct kw_arg *read_words(lua_State *lua, int count) {
     struct kw_arg *words = lua_newuserdata(lua, sizeof(*words) * (size_t)count);
     for (int i = 1; i <= count; i++) {
         if (lua_type(lua, i) == LUA_TNUMBER) {
+            kw_recipe_script_charge(lua, NUMBER_WORK + kw_recipe_access_work(lua));
             snprintf(text, sizeof(text), "%.17g", lua_tonumber(lua, i));
             lua_pushstring(lua, text);
             lua_replace(lua, i);
@@ -166,6 +257,7 @@ static int redis_sha1hex(lua_State *lua) {
     char sha1[KW_SHA1_HEX + 1];
     size_t len;
     const char *text = luaL_checklstring(lua, 1, &len);
+    kw_recipe_script_charge(lua, NUMBER_WORK + cost_bytes(lua));
     kw_sha1_hex(text, len, sha1);
     lua_pushstring(lua, sha1);
     return 1;

@@ -5,8 +5,9 @@
  * The happy path: the text is compiled, the function runs in the sandbox (sandbox.c), and what it returns becomes the
  * reply (convert.c).
  *
- * A script has a budget of steps and of memory. When it is used up, when a command is refused, and when a look comes to
- * the first change, the script ends: a hook raises an error at each further instruction, which no pcall can hold.
+ * A script has a budget of work (meter.c) and of memory. When it is used up, when a command is refused, and when a look
+ * comes to the first change, the script ends: a hook raises an error at each further instruction, which no pcall can
+ * hold.
  */
 #include <lauxlib.h>
 #include <lua.h>
@@ -19,7 +20,8 @@
 #include "raft/state/recipe/recipe_internal.h"
 
 enum {
-    STEPS_MAX = 50000, /* instructions; a millisecond or so */
+    STEPS_MAX = 50000,     /* instructions; the only limit on work below KW_RECIPE_LIMITS_LEVEL */
+    ALLOCATION_WORK = 100, /* work units, including the garbage collection that follows */
     HOOK_STEPS = 100,
     BLOCK_MAX = 256 * 1024, /* bytes of one string or table */
     USED_MAX = 1024 * 1024,
@@ -39,6 +41,7 @@ static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     size_t more = size > old_size ? size - old_size : 0;
     if (more > 0 && (size > BLOCK_MAX || script->used + more > USED_MAX || script->total + size > TOTAL_MAX))
         return NULL;
+    script->run->work += ALLOCATION_WORK + size / 2; /* checked before the next instruction */
     script->used += size - old_size;
     script->total += more > 0 ? size : 0;
     return kw_realloc(old, size);
@@ -58,7 +61,7 @@ static void on_steps(lua_State *lua, lua_Debug *at) {
 void kw_recipe_script_spend(struct lua_State *lua, long steps) {
     struct kw_recipe_script *script = kw_recipe_script_of(lua);
     struct kw_recipe_run *run = script->run;
-    script->steps -= steps;
+    if (!run->metered) script->steps -= steps;
     if (script->steps < 0)
         kw_recipe_refuse(run, "ERR a script on the lock prefix exceeded the execution limit and was aborted");
     script->over = script->over || run->refusal.len > 0 || (!run->to && run->changes);
@@ -125,6 +128,7 @@ static const char *read_text(lua_State *lua, void *ctx, size_t *len) {
  */
 static bool compile(lua_State *lua, struct kw_recipe_script *script, int env) {
     struct kw_arg text = without_shebang(&script->text);
+    kw_recipe_charge_source(lua, &text);
     bool compiled_before = text.len > 0 && text.data[0] == LUA_SIGNATURE[0]; /* bytes that could do anything */
     if (compiled_before || lua_load(lua, read_text, &text, "@user_script") != 0) {
         const char *why = compiled_before ? "the script is not source text" : lua_tostring(lua, -1);
@@ -168,6 +172,7 @@ static int on_error(lua_State *lua) {
 static void push_words(lua_State *lua, const struct kw_arg *words, unsigned count) {
     lua_createtable(lua, (int)count, 0);
     for (unsigned i = 0; i < count; i++) {
+        kw_recipe_script_charge(lua, 4.0 * i); /* the words can collide in Lua's string table */
         lua_pushlstring(lua, words[i].data, words[i].len);
         lua_rawseti(lua, -2, (int)i + 1);
     }
@@ -179,15 +184,18 @@ static int live(lua_State *lua) {
     struct kw_recipe_script *script = lua_touserdata(lua, SCRIPT);
     lua_newtable(lua);
     kw_recipe_sandbox_push(lua);
+    size_t before = script->total;
     push_words(lua, script->keys, script->key_count);
     lua_setfield(lua, NAMES, "KEYS");
     push_words(lua, script->args, script->arg_count);
     lua_setfield(lua, NAMES, "ARGV");
+    size_t argument_bytes = script->total - before;
     lua_pushcfunction(lua, on_error);
     lua_sethook(lua, on_steps, LUA_MASKCOUNT, HOOK_STEPS);
     if (!compile(lua, script, ENV)) return 0;
     remember_text(script);
     kw_recipe_sandbox_lock(lua, ENV, NAMES);
+    if (script->run->metered) kw_recipe_meter_start(lua, argument_bytes);
     int failed = lua_pcall(lua, 0, 1, HANDLER);
     if (failed == LUA_ERRRUN) {
         kw_str_resp_error(script->out, "%s", lua_tostring(lua, -1));

@@ -8,6 +8,8 @@
 #include "base/base.h"
 #include "raft/state/recipe/recipe_internal.h"
 
+enum { ELEMENT_REPLY_WORK = 100, SCORE_REPLY_WORK = 2000 }; /* work units (meter.c) */
+
 /* Writes what is in `run->edit` as the key's content; a key without elements is deleted. */
 static void put_edited(struct kw_recipe_run *run, const struct kw_arg *name, struct kw_recipe_value *value) {
     value->content = (struct kw_arg){run->edit.data, run->edit.len};
@@ -245,6 +247,7 @@ void kw_recipe_zrevrange(struct kw_recipe_run *run, const struct kw_arg *words, 
     if (last < 0) last += there;
     if (last >= there) last = there - 1;
     long long shown = first <= last ? last - first + 1 : 0;
+    if (!kw_recipe_charge(run, (uint64_t)shown * (scores ? SCORE_REPLY_WORK : ELEMENT_REPLY_WORK))) shown = 0;
     kw_str_resp_array(out, (size_t)shown * (scores ? 2 : 1));
     if (shown > 0) write_backwards(&value.content, (size_t)there, (size_t)first, (size_t)last, scores, out);
 }

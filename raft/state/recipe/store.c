@@ -1,6 +1,7 @@
 /*
  * Keys as records of their table: u8 database, name -> u8 type, u64 deadline, content. The version of a record is that
- * of the command that wrote it.
+ * of the command that wrote it. If the type has the OWNED bit, u8 length and the name of the user who is charged for
+ * the key (quota.c) come before the content.
  *
  * A key that is over is not seen any more. Who meets it removes it, which is a change: so after a change of leaders it
  * cannot be there again. Those that nobody meets are removed little by little (kw_recipe_clean).
@@ -19,7 +20,11 @@
 enum {
     KEY_MAX = 1 + KW_RECIPE_NAME_MAX,
     HEADER = 9,
-    PROVISIONAL = 0x80, /* in the type byte: only the command that wrote the key knows of its value */
+    PROVISIONAL = 0x40, /* in the type byte: only the command that wrote the key knows of its value */
+    OWNED = 0x80,
+    READ_WORK = 400, /* work units (meter.c) */
+    WRITE_WORK = 1000,
+    ELEMENT_BYTE_WORK = 2, /* commands scan or rebuild an entire hash or sorted set */
     NOTE_HEADER = 14,
     NOTE_SIZE = 4,
     NOTES_MAX = 1024 * 1024, /* bytes of keys that one command changes */
@@ -58,7 +63,9 @@ struct kw_arg kw_recipe_prefixes(const struct kw_recipe_run *run) {
 
 static bool is_served(struct kw_recipe_run *run, const struct kw_arg *name) {
     struct kw_arg prefixes = kw_recipe_prefixes(run);
-    if (name->len <= KW_RECIPE_NAME_MAX && kw_recipe_name_matches(&prefixes, name)) return true;
+    bool fits = name->len <= KW_RECIPE_NAME_MAX;
+    if (fits && !kw_recipe_charge(run, READ_WORK + name->len * (8 + prefixes.len / 2))) return false;
+    if (fits && kw_recipe_name_matches(&prefixes, name)) return true;
     kw_recipe_refuse(
         run, "ERR '%.*s' is not on the lock prefix '%.*s'. Either all keys of a command or none must match the prefix",
         shown(name), name->data, shown(&prefixes), prefixes.data);
@@ -76,38 +83,66 @@ static void make_key(const struct kw_recipe_run *run, const struct kw_arg *name,
 static bool decode(struct kw_recipe_value *value, const struct kw_ptable_item *item) {
     const char *bytes = item->value;
     if (item->value_len < HEADER) return false;
-    *value = (struct kw_recipe_value){(unsigned char)bytes[0] & ~(unsigned)PROVISIONAL,
-                                      kw_get64(bytes + 1),
-                                      {bytes + HEADER, item->value_len - HEADER}};
+    unsigned type = (unsigned char)bytes[0];
+    size_t at = HEADER;
+    *value = (struct kw_recipe_value){.type = type & ~(unsigned)(OWNED | PROVISIONAL), .deadline_ms = kw_get64(bytes + 1)};
+    if (type & OWNED) {
+        size_t len = item->value_len > at ? (unsigned char)bytes[at] : 0;
+        if (len == 0 || item->value_len - at <= len) return false;
+        value->owner = (struct kw_arg){bytes + at + 1, len};
+        at += 1 + len;
+    }
+    value->content = (struct kw_arg){bytes + at, item->value_len - at};
     return true;
+}
+
+static void encode(struct kw_str *out, const struct kw_recipe_value *value, const struct kw_arg *owner) {
+    kw_str_clear(out);
+    kw_str_append_number(out, 1, value->type | (owner->len > 0 ? OWNED : 0));
+    kw_str_append_number(out, 8, value->deadline_ms);
+    if (owner->len > 0) {
+        kw_str_append_number(out, 1, owner->len);
+        kw_str_append(out, owner->data, owner->len);
+    }
+    kw_str_append(out, value->content.data, value->content.len);
 }
 
 static bool find(const struct kw_recipe_run *run, const struct key *key, struct kw_ptable_item *item) {
     return kw_ptable_get(run->state->tables[KW_META_RECIPE_KEYS], key->data, key->len, item);
 }
 
-/* Counts a record in the head, or out of it. */
-static void account(struct kw_recipe_head *head, const struct kw_ptable_item *item, bool in) {
+/* A key keeps its owner unless it grows, so that renewing or releasing a lock never adds to a user's usage. */
+static struct kw_arg next_owner(const struct kw_recipe_run *run, const struct key *key, size_t content_len) {
+    struct kw_ptable_item item;
+    struct kw_recipe_value old;
+    bool keeps = find(run, key, &item) && decode(&old, &item) && content_len <= old.content.len;
+    return keeps ? old.owner : run->user;
+}
+
+/* Adds a record to the totals in `head`, or subtracts it. Unless `state` is NULL, also updates its owner's usage. */
+static void account(struct kw_meta_state *state, struct kw_recipe_head *head, const struct kw_ptable_item *item,
+                    bool in) {
     struct kw_recipe_value value;
     bool ok = decode(&value, item);
     KW_ASSERT(ok);
     uint64_t bytes = item->key_len + item->value_len, mortal = value.deadline_ms != 0;
     head->key_bytes = in ? head->key_bytes + bytes : head->key_bytes - bytes;
     head->mortal = in ? head->mortal + mortal : head->mortal - mortal;
+    if (state) kw_recipe_usage_update(state, &value.owner, bytes, in);
 }
 
 static bool erase(struct kw_recipe_run *run, const struct key *key) {
     struct kw_ptable_item item;
     if (!find(run, key, &item)) return false;
-    account(&run->head, &item, false);
+    account(run->to, &run->head, &item, false);
     return kw_ptable_delete(run->to->tables[KW_META_RECIPE_KEYS], key->data, key->len);
 }
 
 static void write(struct kw_recipe_run *run, const struct key *key, const void *bytes, size_t len, uint64_t version) {
     struct kw_ptable_item item = {key->data, key->len, bytes, len, version};
     struct kw_ptable_item old;
-    if (find(run, key, &old)) account(&run->head, &old, false);
-    account(&run->head, &item, true);
+    if (find(run, key, &old)) account(run->to, &run->head, &old, false);
+    account(run->to, &run->head, &item, true);
     kw_ptable_put(run->to->tables[KW_META_RECIPE_KEYS], key->data, key->len, bytes, len, version);
 }
 
@@ -215,6 +250,8 @@ bool kw_recipe_get(struct kw_recipe_run *run, const struct kw_arg *name, struct 
     confirm(run, &key, &item);
     bool ok = decode(value, &item);
     KW_ASSERT(ok);
+    size_t len = value->content.len;
+    kw_recipe_charge(run, value->type == KW_RECIPE_STRING ? len / 2 : len * ELEMENT_BYTE_WORK);
     if (value->deadline_ms == 0 || run->now_ms <= value->deadline_ms) return true;
     run->changes = true;
     if (run->to) {
@@ -230,17 +267,18 @@ void kw_recipe_put(struct kw_recipe_run *run, const struct kw_arg *name, const s
     if (!is_served(run, name)) return;
     if (value->content.len > KW_RECIPE_VALUE_MAX)
         kw_recipe_refuse(run, "ERR a value on the lock prefix is limited to %d bytes", KW_RECIPE_VALUE_MAX);
+    kw_recipe_charge(run, WRITE_WORK + value->content.len);
     run->changes = true;
     if (!run->to || run->refusal.len > 0) return;
     make_key(run, name, &key);
     note(run, &key);
     struct kw_str *bytes = &run->to->scratch;
-    kw_str_clear(bytes);
-    kw_str_append_number(bytes, 1, value->type);
-    kw_str_append_number(bytes, 8, value->deadline_ms);
-    kw_str_append(bytes, value->content.data, value->content.len);
+    const struct kw_arg owner = next_owner(run, &key, value->content.len);
+    encode(bytes, value, &owner);
     size_t count = kw_ptable_count(run->to->tables[KW_META_RECIPE_KEYS]);
-    if (count >= kw_meta_tables[KW_META_RECIPE_KEYS].count_max || run->head.key_bytes + bytes->len > KEY_BYTES_MAX)
+    bool full =
+        count >= kw_meta_tables[KW_META_RECIPE_KEYS].count_max || run->head.key_bytes + bytes->len > KEY_BYTES_MAX;
+    if (full && run->user.len == 0) /* otherwise the quotas apply, which allow renewals */
         kw_recipe_refuse(run, "OOM the storage limit for the lock prefix has been reached");
     else
         write(run, &key, bytes->data, bytes->len, run->version);
@@ -250,6 +288,7 @@ bool kw_recipe_delete(struct kw_recipe_run *run, const struct kw_arg *name) {
     struct kw_recipe_value value;
     struct key key;
     if (!kw_recipe_get(run, name, &value)) return false;
+    kw_recipe_charge(run, WRITE_WORK);
     run->changes = true;
     if (!run->to) return true;
     make_key(run, name, &key);
@@ -292,9 +331,16 @@ bool kw_recipe_keys_valid(const struct kw_meta_state *state, uint64_t *bytes, ui
     struct kw_ptable_item item;
     for (uint64_t cursor = 0; kw_ptable_next(state->tables[KW_META_RECIPE_KEYS], &cursor, &item);) {
         if (!decode(&value, &item) || !is_possible(&item, &value)) return false;
-        account(&sum, &item, true);
+        account(NULL, &sum, &item, true);
     }
     *bytes = sum.key_bytes;
     *mortal = sum.mortal;
     return true;
+}
+
+void kw_recipe_usage_rebuild(struct kw_meta_state *state) {
+    struct kw_recipe_head sum = {0};
+    struct kw_ptable_item item;
+    for (uint64_t cursor = 0; kw_ptable_next(state->tables[KW_META_RECIPE_KEYS], &cursor, &item);)
+        account(state, &sum, &item, true);
 }

@@ -220,3 +220,24 @@ class Commands(RecipeTest):
         for count in counts:
             self.assertEqual((count["taken"], count["together"], count["thrown"]), (30, 0, 0), count)
             self.assertTrue(count["expired"] >= 1000 or count["library"] == "rq", count)
+
+
+class RestrictedUser(RecipeTest):
+    """The proxy prepends its ACL checks to the scripts of a restricted user, and they share the script's budget."""
+
+    def test_libraries_stay_within_the_budget(self):
+        harness.ensure_node_packages()
+        self.c.ok("ACL", "SETUSER", "default", "-flushall")
+        ports = [str(proxy.port) for proxy in self.proxies]
+        for nth in range(2):
+            c = self.client(nth)
+            wait_until(lambda c=c: c("ACL", "DRYRUN", "default", "flushall") != b"OK", what="the rule to reach the proxy")
+        program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
+        with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
+            running = [harness.spawn([*RUN_BY[kind], program + kind, *ports, "2"], log, log, env=os.environ) for kind in RUN_BY]
+            statuses = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
+            log.seek(0)
+            lines = log.read().decode().splitlines()
+        self.assertEqual(statuses, [0] * len(running), lines)
+        for count in map(json.loads, lines):
+            self.assertEqual((count["taken"], count["together"], count["thrown"]), (10, 0, 0), count)

@@ -1,0 +1,252 @@
+/*
+ * The work limit and the storage quotas of the lock prefix. Without the limit, each expensive script still ends well
+ * within a second. Set KEYWAY_TEST_VERBOSE to print the CPU time of each one, at format levels 5 and 6.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "raft/state/bytes.h"
+#include "raft/state/recipe/recipe.h"
+#include "tests/unit/next_record.h"
+
+enum { USER_QUOTA = 8000, TOTAL_QUOTA = 20000, BATCH = 8 };
+
+static struct kw_recipe_request request;
+static struct kw_str value, reply;
+
+static struct kw_meta_state *new_state(unsigned level) {
+    struct kw_meta_state *meta = kw_meta_state_new();
+    unsigned char bytes[KW_LEVEL_VALUE];
+    struct kw_record record = kw_record_level(bytes, level);
+    assert_int_equal(next(meta, &record).code, 0);
+    record = (struct kw_record){.type = KW_RECORD_PUT,
+                                .table = KW_META_CONFIG,
+                                .expect = KW_EXPECT_ANY,
+                                .key = KW_RECIPE_PREFIX_SETTING,
+                                .key_len = strlen(KW_RECIPE_PREFIX_SETTING),
+                                .value = "k",
+                                .value_len = 1};
+    assert_int_equal(next(meta, &record).code, 0);
+    request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = 1000, .quota = {TOTAL_QUOTA, USER_QUOTA}};
+    return meta;
+}
+
+/* `words` ends with NULL. An empty user has no quota. */
+static struct kw_record record_of(const char *user, const char *const *words) {
+    request.user = (struct kw_arg){user, strlen(user)};
+    for (request.count = 0; *words; words++) request.words[request.count++] = (struct kw_arg){*words, strlen(*words)};
+    kw_str_clear(&value);
+    kw_recipe_request_write(&value, &request);
+    return (struct kw_record){.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
+}
+
+static const char *run_words(struct kw_meta_state *meta, const char *user, const char *const *words) {
+    struct kw_recipe_answer answer;
+    struct kw_record record = record_of(user, words);
+    assert_true(kw_recipe_answer(meta, next(meta, &record).version, &answer));
+    kw_str_clear(&reply);
+    kw_str_append(&reply, answer.reply.data, answer.reply.len);
+    return reply.data;
+}
+
+#define RUN(meta, user, ...) run_words(meta, user, (const char *const[]){__VA_ARGS__, NULL})
+
+/* ---- work ---- */
+
+#define BIG(byte) "local s = ('" byte "'):rep(100):rep(400) "
+#define LIST      "local t = {('x'):rep(1000):byte(1, -1)} "
+
+static const char *const expensive[] = {
+    "for i = 1, 20 do string.rep('', 1e6) end",
+    "for i = 1, 20 do string.rep('', '1e6') end",
+    "for i = 1, 20 do pcall(pcall, string.rep, '', 1e6) end",
+    "table.insert({}, -1e6, 1)",
+    BIG("x") "for i = 1, 2000 do redis.sha1hex(s) end",
+    BIG("x") "for i = 1, 300 do s:upper() end",
+    BIG("x") "for i = 1, 5000 do local c = s .. s end",
+    BIG("x") "for i = 1, 2000 do redis.call('set', 'k', s) end",
+    BIG("\\0") "for i = 1, 200 do local c = s < s end",
+    BIG("1") "for i = 1, 2000 do local c = s + 1 end",
+    BIG("1") "for i = 1, 2000 do tonumber(s) end",
+    LIST "for i = 1, 200 do table.concat(t) end",
+    LIST "for i = 1, 5000 do unpack(t) end",
+    LIST "for i = 1, 2000 do table.insert(t, 1, 0) table.remove(t, 1) end",
+    LIST "local function f(...) for i = 1, 5000 do select('#', ...) end end f(unpack(t))",
+    "for i = 1, 5000 do local c = i + 0.1 .. i + 0.2 .. i + 0.3 end",
+    "for i = 1, 5000 do string.format('%.99f', 1 / 3) end",
+    "for i = 1, 5000 do pcall(error, 'x') end",
+    "for i = 1, 5000 do pcall(function() return i .. {} end) end",
+    "for i = 1, 5000 do local t = {{}, {}} end",
+    "for i = 1, 100000 do end",
+    "for i = 1, 100 do redis.call('zrevrange', 'k:set', 0, -1, 'withscores') end",
+    "for i = 1, 100 do redis.call('zadd', 'k:set', i, 'a') end",
+    "local t = {} for i = 1, 15 do t = {t, t} end return t",
+};
+
+static void fill_sorted_set(struct kw_meta_state *meta) {
+    char member[16];
+    for (unsigned i = 0; i < 1000; i++) {
+        snprintf(member, sizeof(member), "%u", i);
+        assert_string_equal(RUN(meta, "", "zadd", "k:set", "0.1", member), ":1\r\n");
+    }
+}
+
+/* The least CPU time of a few runs, which excludes cold caches. */
+static uint64_t cpu_us(struct kw_meta_state *meta, const char *script) {
+    uint64_t least = UINT64_MAX;
+    for (unsigned i = 0; i < 3; i++) {
+        uint64_t start = kw_clock_thread_us();
+        RUN(meta, "", "eval", script, "0");
+        uint64_t used = kw_clock_thread_us() - start;
+        if (used < least) least = used;
+    }
+    return least;
+}
+
+/* The bound is relative to an empty script, about 50 us, so that it also holds on slow hosts and under sanitizers. */
+static void expensive_scripts_are_aborted_early(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL), *old = new_state(KW_RECIPE_LIMITS_LEVEL - 1);
+    fill_sorted_set(meta);
+    fill_sorted_set(old);
+    uint64_t bound_us = 400 * cpu_us(meta, "return 1");
+    for (size_t i = 0; i < KW_ARRAY_LEN(expensive); i++) {
+        unsigned long long before_us = getenv("KEYWAY_TEST_VERBOSE") ? cpu_us(old, expensive[i]) : 0;
+        unsigned long long us = cpu_us(meta, expensive[i]);
+        if (before_us) print_message("%7llu us -> %5llu us: %s\n", before_us, us, expensive[i]);
+        if (!strstr(reply.data, "execution limit")) fail_msg("%s: %.100s", expensive[i], reply.data);
+        if (us > bound_us) fail_msg("%s took %llu us", expensive[i], us);
+    }
+    assert_string_equal(RUN(meta, "", "exists", "k"), ":0\r\n");
+    kw_meta_state_free(meta);
+    kw_meta_state_free(old);
+}
+
+static void compilation_is_charged(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_str script = {0};
+    kw_str_append_text(&script, "-- a comment also ends at a carriage return\rreturn ARGV");
+    for (unsigned i = 0; i < 2000; i++) kw_str_append_text(&script, " or ARGV");
+    assert_non_null(strstr(RUN(meta, "", "eval", script.data, "0"), "execution limit"));
+    kw_str_deinit(&script);
+    kw_meta_state_free(meta);
+}
+
+static void old_logs_keep_their_results(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL - 1);
+    assert_string_equal(RUN(meta, "", "eval", "for i = 1, 40000 do end return #string.rep('', 1e6)", "0"), ":0\r\n");
+    kw_meta_state_free(meta);
+}
+
+static void collect(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+    ((struct kw_meta_result *)ctx)[nth] = *result;
+}
+
+static void an_entry_skips_commands_after_its_limit(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_meta_result results[BATCH];
+    struct kw_str entry = {0};
+    struct kw_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
+    kw_entry_begin(&entry, 0);
+    for (unsigned i = 0; i < BATCH; i++) {
+        kw_put64(record.request_id, i + 1);
+        kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+    }
+    kw_entry_end(&entry, BATCH);
+    assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, collect, results), 0);
+    for (unsigned i = 0; i < BATCH; i++) assert_int_equal(results[i].code, i == 0 ? 0 : KW_ELIMIT);
+    struct kw_meta_result again = next(meta, &record);
+    assert_int_equal(again.code, 0);
+    assert_false(again.known);
+    kw_str_deinit(&entry);
+    kw_meta_state_free(meta);
+}
+
+/* ---- quotas ---- */
+
+/* Sets keys until the user is rejected, and returns how many were stored. */
+static unsigned fill(struct kw_meta_state *meta, const char *user) {
+    char key[32];
+    for (unsigned count = 0;; count++) {
+        assert_true(count < 1000);
+        snprintf(key, sizeof(key), "k:%s:%03u", user, count);
+        if (RUN(meta, user, "set", key, "token", "px", "5000")[0] == '-') return count;
+    }
+}
+
+static void users_have_separate_quotas_within_the_total(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    unsigned count = fill(meta, "ann");
+    assert_non_null(strstr(reply.data, "'lock-prefix-user-quota'"));
+    assert_int_equal(fill(meta, "bob"), count);
+    assert_in_range(fill(meta, "eve"), 1, count - 1);
+    assert_non_null(strstr(reply.data, "'lock-prefix-quota'"));
+    assert_in_range(kw_recipe_stored_bytes(meta), TOTAL_QUOTA - 100, TOTAL_QUOTA);
+    kw_meta_state_free(meta);
+}
+
+static void locks_can_be_renewed_and_released_over_quota(void **state KW_UNUSED) {
+    static const char with_marker[] =
+        "redis.call('del', 'k:ann:001') return redis.call('set', 'k:marker', ('x'):rep(200))";
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    fill(meta, "ann");
+    assert_string_equal(RUN(meta, "ann", "eval", with_marker, "0"), "+OK\r\n");
+    request.quota = (struct kw_recipe_usage){100, 100};
+    assert_string_equal(RUN(meta, "ann", "pexpire", "k:ann:000", "9000"), ":1\r\n");
+    assert_string_equal(RUN(meta, "someone-else", "set", "k:ann:000", "other", "xx"), "+OK\r\n");
+    assert_memory_equal(RUN(meta, "ann", "set", "k:ann:000", "a longer token"), "-OOM ", 5);
+    assert_string_equal(RUN(meta, "ann", "get", "k:ann:000"), "$5\r\nother\r\n");
+    assert_string_equal(RUN(meta, "ann", "del", "k:ann:000"), ":1\r\n");
+    kw_meta_state_free(meta);
+}
+
+static void usage_survives_a_snapshot_and_ends_with_the_keys(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_str bytes = {0};
+    struct kw_arg user;
+    char why[128];
+    size_t count;
+    fill(meta, "ann");
+    uint64_t used = kw_recipe_largest_user(meta, &user);
+    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
+    kw_meta_image_free(image);
+    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_int_equal(kw_recipe_largest_user(meta, &user), used);
+    assert_true(kw_arg_is(&user, "ann"));
+    request.now_ms += 6000;
+    for (unsigned i = 0; i < 100; i++) RUN(meta, "ann", "exists", "k");
+    assert_int_equal(kw_recipe_largest_user(meta, &user), 0);
+    assert_int_equal(kw_recipe_stored_bytes(meta), 0);
+    kw_str_deinit(&bytes);
+    kw_meta_state_free(meta);
+}
+
+static int deinit(void **state KW_UNUSED) {
+    kw_str_deinit(&value);
+    kw_str_deinit(&reply);
+    return 0;
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(expensive_scripts_are_aborted_early),
+        cmocka_unit_test(compilation_is_charged),
+        cmocka_unit_test(old_logs_keep_their_results),
+        cmocka_unit_test(an_entry_skips_commands_after_its_limit),
+        cmocka_unit_test(users_have_separate_quotas_within_the_total),
+        cmocka_unit_test(locks_can_be_renewed_and_released_over_quota),
+        cmocka_unit_test(usage_survives_a_snapshot_and_ends_with_the_keys),
+    };
+    return cmocka_run_group_tests(tests, NULL, deinit);
+}
