@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
@@ -147,6 +148,22 @@ static void old_logs_keep_their_results(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
+/* Reusing the slot of a deleted key depends on the new key's hash, which for a table is its address. */
+static void work_does_not_depend_on_addresses(void **state KW_UNUSED) {
+    static const char script[] = "local t, keys = {}, {} for i = 1, 150 do keys[i] = {} t[keys[i]] = 1 "
+                                 "if i > 3 then t[keys[i - 3]] = nil end end";
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
+    void *padding[BATCH];
+    uint64_t work = next(meta, &record).work;
+    for (unsigned i = 0; i < BATCH; i++) {
+        padding[i] = kw_malloc(64); /* the size of a Lua table */
+        assert_int_equal(next(meta, &record).work, work);
+    }
+    for (unsigned i = 0; i < BATCH; i++) kw_free(padding[i]);
+    kw_meta_state_free(meta);
+}
+
 static void collect(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     ((struct kw_meta_result *)ctx)[nth] = *result;
 }
@@ -243,6 +260,7 @@ int main(void) {
         cmocka_unit_test(expensive_scripts_are_aborted_early),
         cmocka_unit_test(compilation_is_charged),
         cmocka_unit_test(old_logs_keep_their_results),
+        cmocka_unit_test(work_does_not_depend_on_addresses),
         cmocka_unit_test(an_entry_skips_commands_after_its_limit),
         cmocka_unit_test(users_have_separate_quotas_within_the_total),
         cmocka_unit_test(locks_can_be_renewed_and_released_over_quota),

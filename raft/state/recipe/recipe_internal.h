@@ -9,6 +9,7 @@
  *   script.c     EVAL and EVALSHA: a script's life, its budget, its text
  *   sandbox.c    what a script finds there
  *   meter.c      the work limit of commands and scripts
+ *   arena.c      the heap of a script
  *   quota.c      storage quotas
  *   convert.c    values of Lua as replies, and back
  *   apply.c      what a record does; answers, taking back, cleaning up
@@ -132,6 +133,7 @@ struct kw_recipe_script {
     struct kw_str *out;
     char sha1[41];
     long steps;           /* left; used only below KW_RECIPE_LIMITS_LEVEL */
+    size_t arena_bytes;   /* used only from KW_RECIPE_LIMITS_LEVEL */
     size_t sandbox_bytes; /* the part of `used` that the sandbox and the compiled script need */
     size_t constant_work; /* surcharge per instruction for the script's constants */
     size_t used, total;   /* bytes that it has; bytes that it ever asked for */
@@ -154,6 +156,10 @@ double kw_recipe_access_work(struct lua_State *lua);
 void kw_recipe_charge_source(struct lua_State *lua, const struct kw_arg *source);
 /* Installs the hook for a compiled script. `argument_bytes` is the heap that KEYS and ARGV use. */
 void kw_recipe_meter_start(struct lua_State *lua, size_t argument_bytes);
+
+/* ---- arena.c */
+/* Like realloc, for a nonzero size. `used` starts at 0 for each script, which frees all blocks. NULL: it is full. */
+void *kw_recipe_arena_resize(size_t *used, void *old, size_t old_size, size_t size);
 
 /* ---- quota.c */
 /* Adds a record of the key table to a user's usage, or subtracts it. Does nothing for an empty user. */

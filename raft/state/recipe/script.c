@@ -33,9 +33,10 @@ enum {
 
 static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     struct kw_recipe_script *script = ctx;
+    bool metered = script->run->metered;
     if (size == 0) {
         script->used -= old_size;
-        kw_free(old);
+        if (!metered) kw_free(old);
         return NULL;
     }
     size_t more = size > old_size ? size - old_size : 0;
@@ -44,7 +45,7 @@ static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     script->run->work += ALLOCATION_WORK + size / 2; /* checked before the next instruction */
     script->used += size - old_size;
     script->total += more > 0 ? size : 0;
-    return kw_realloc(old, size);
+    return metered ? kw_recipe_arena_resize(&script->arena_bytes, old, old_size, size) : kw_realloc(old, size);
 }
 
 struct kw_recipe_script *kw_recipe_script_of(struct lua_State *lua) {
