@@ -137,7 +137,8 @@ static void send_waits(struct kw_across_engine *engine) {
         engine->batches = batch->next;
         int len =
             snprintf(text, sizeof(text), "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$3\r\n%d\r\n", batch->replicas, WAIT_MS);
-        if (kw_link_send_call(batch->link, text, (size_t)len, &batch->own) == 0) continue;
+        int err = kw_confirm_barrier(batch->link);
+        if (!err && kw_link_send_call(batch->link, text, (size_t)len, &batch->own) == 0) continue;
         kw_link_close(batch->link, "out of memory");
         on_waited(&batch->own, NULL, 0);
     }

@@ -125,6 +125,19 @@ bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) 
 
 /* ---- writes that the node has answered */
 
+bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req) {
+    static const char *const rejections[] = {"-OOM ",  "-NOPERM ",  "-NOAUTH ",   "-NOREPLICAS ", "-MISCONF ",
+                                             "-BUSY ", "-LOADING ", "-NOSCRIPT ", "-EXECABORT ",  "-UNBLOCKED "};
+    char text[16] = "";
+    if (req->reply_type != '-') return true;
+    if (link->streaming == req) return false; /* the node has not even received the whole command */
+    kw_outq_peek(&req->reply, text, sizeof(text) - 1);
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
+        if (strncmp(text, rejections[i], strlen(rejections[i])) == 0) return false;
+    }
+    return true;
+}
+
 void kw_durable_answered(struct kw_link *link, struct kw_request *req) {
     struct kw_confirm *confirm = &link->confirm;
     kw_request_move(req, KW_REQ_REPLICATING);
@@ -132,8 +145,7 @@ void kw_durable_answered(struct kw_link *link, struct kw_request *req) {
     req->active_next = confirm->answered;
     if (confirm->answered) confirm->answered->active_prev = req;
     confirm->answered = req;
-    /* On a link for one client WAIT follows the reply. An error or a redirect needs none, and frees the link at once.
-     */
+    /* On a link for one client WAIT follows the reply. A rejection needs none, and frees the link at once. */
     if (link->kind >= KW_LINK_SHARED_KINDS) kw_confirm_due(link, kw_worker_now_us(link->worker), req->replicas);
 }
 
@@ -149,12 +161,13 @@ static void unlink_answered(struct kw_request *req) {
 
 /* Elements that BLPOP or the like has taken go back, because the client does not get them. */
 static void put_back_taken(struct kw_worker *worker, const struct kw_request *req) {
-    if (kw_blocking_is(req) && kw_abandoned_takes(req) && !worker->stopping) kw_abandoned_return(worker, req);
+    if (req->reply_type == '-' || worker->stopping) return;
+    if (kw_blocking_is(req) && kw_abandoned_takes(req)) kw_abandoned_return(worker, req);
 }
 
 /* The client of a blocking command may have left since its element was taken: see session/delivery.h. */
 static void show_taken(struct kw_request *req) {
-    if (!kw_blocking_is(req)) return;
+    if (!kw_blocking_is(req) || req->reply_type == '-') return;
     for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {
         kw_pipeline_client.blocked_piece(req, seg->chunk, seg->off, seg->len, seg == req->reply.head);
     }
@@ -193,9 +206,10 @@ static void settle(struct kw_link *link, size_t count, const char *doubt) {
 void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, const char *text, size_t len) {
     struct kw_confirm *confirm = &link->confirm;
     char doubt[WHY_SHOWN + 100] = "";
-    /* An error in front of the answer is that to PING: then WAIT may have gone by an older write. */
-    bool told = text[0] == ':' && !(wait->flags & KW_REQF_QUEUE_ERROR);
-    size_t count = told ? kw_digits(text + 1, text + len) : 0;
+    size_t count;
+    enum kw_confirm_result result = kw_confirm_read(link, wait, text, len, &count);
+    if (result == KW_CONFIRM_PENDING) return;
+    bool told = result == KW_CONFIRM_COUNTED;
     confirm->asked_us = 0;
     /* Writes that were answered since WAIT was sent ran before it, too. */
     if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;

@@ -43,6 +43,11 @@ bool kw_durable_refuses(struct kw_worker *worker, const struct kw_request *req);
 /* Replies -NOREPLICAS to a write that was not sent. False: replicas are not the reason. */
 bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req);
 
+/*
+ * Returns true if the node's reply to a durable write must wait for the replicas. That includes most errors: BUSYGROUP
+ * reveals an earlier write, and a script can fail after it has written. Only rejections are independent of the data.
+ */
+bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req);
 /* The node has answered a durable write, which has left pipeline->active: its reply waits for the replicas. */
 void kw_durable_answered(struct kw_link *link, struct kw_request *req);
 /* `text` is the answer to `wait`, the WAIT behind the link's writes. */

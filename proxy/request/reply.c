@@ -141,7 +141,7 @@ static void end_busy(struct kw_link *link, const struct kw_request *req) {
 
 /* The request is through with its link. False: it still waits there for replicas to have what it wrote. */
 static bool leaves_link(struct kw_link *link, struct kw_request *req) {
-    if (req->flags & KW_REQF_DURABLE && req->pipeline && req->reply_type != '-') return false;
+    if (req->flags & KW_REQF_DURABLE && req->pipeline && kw_durable_needs_replicas(link, req)) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) {
         kw_exclusive_finished(link, req);
         kw_upload_forget(req);

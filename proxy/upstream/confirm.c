@@ -2,13 +2,26 @@
 #include "proxy/upstream/confirm.h"
 
 #include <stdio.h>
+#include <string.h>
 
+#include "base/base.h"
+#include "base/str.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
 
 /* WAIT gets what is left of request-timeout, and at least this part of it. */
 enum { LEAST_PART = 10, STUCK_US = 200 * 1000 };
+
+enum {
+    UNREACHABLE_COUNT = 9999, /* a WAIT for this many replicas always blocks, which makes them report their offsets */
+    POLL_GROWTH = 2,
+};
+
+/* The payload is what FUNCTION DUMP returns on Redis 7.0 without functions: the RDB version and a checksum. */
+static const char barrier[] =
+    "*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$10\r\n\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda\r\n";
+static const char info[] = "*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n";
 
 void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas) {
     if (!link->confirm.due_us) link->confirm.due_us = since_us;
@@ -23,21 +36,45 @@ static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
     return (left_us > all_us / LEAST_PART ? left_us : all_us / LEAST_PART) / 1000;
 }
 
+int kw_confirm_barrier(struct kw_link *link) {
+    return kw_link_send_internal(link, barrier, sizeof(barrier) - 1, 0, NULL);
+}
+
+static void put_wait(struct kw_str *out, unsigned replicas, uint64_t wait_ms) {
+    char number[24];
+    kw_str_resp_array(out, 3);
+    kw_str_resp_text(out, "WAIT");
+    snprintf(number, sizeof(number), "%u", replicas);
+    kw_str_resp_text(out, number);
+    snprintf(number, sizeof(number), "%llu", (unsigned long long)wait_ms);
+    kw_str_resp_text(out, number);
+}
+
+/* Queues two commands. The second reply goes to kw_confirm_read. */
+static int send_check(struct kw_link *link, uint64_t now_us) {
+    struct kw_confirm *confirm = &link->confirm;
+    struct kw_str text = {0};
+    struct kw_request *wait;
+    int err = 0;
+    if (confirm->poll_ms) {
+        confirm->offset = 0;
+        err = kw_link_send_internal(link, info, sizeof(info) - 1, KW_REQF_WAIT, NULL);
+        put_wait(&text, UNREACHABLE_COUNT, confirm->poll_ms);
+        kw_str_append_text(&text, info);
+    } else {
+        kw_str_append(&text, barrier, sizeof(barrier) - 1);
+        put_wait(&text, confirm->due, timeout_ms(link, now_us));
+    }
+    if (!err) err = kw_link_send_internal(link, text.data, text.len, KW_REQF_WAIT, &wait);
+    if (!err) wait->skip = 1;
+    kw_str_deinit(&text);
+    return err;
+}
+
 static int ask(struct kw_link *link, uint64_t now_us) {
     struct kw_confirm *confirm = &link->confirm;
-    /*
-     * Redis 7.0 waits for the offset after the connection's last command, as that began. What BLPOP took came later, so
-     * PING stands between them. Newer servers go by the connection's last write.
-     */
-    bool ping = link->kind >= KW_LINK_SHARED_KINDS;
-    char ms[24], text[96];
-    int ms_len = snprintf(ms, sizeof(ms), "%llu", (unsigned long long)timeout_ms(link, now_us));
-    int len = snprintf(text, sizeof(text), "%s*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$%d\r\n%s\r\n",
-                       ping ? "*1\r\n$4\r\nPING\r\n" : "", confirm->due, ms_len, ms);
-    struct kw_request *wait;
-    int err = kw_link_send_internal(link, text, (size_t)len, KW_REQF_WAIT, &wait);
+    int err = send_check(link, now_us);
     if (err) return err;
-    wait->skip = ping;
     confirm->wanted = confirm->due;
     confirm->due = 0;
     confirm->due_us = 0;
@@ -52,6 +89,52 @@ bool kw_confirm_flush(struct kw_link *link) {
     if (ask(link, kw_worker_now_us(link->worker)) == 0) return true;
     kw_link_close(link, "out of memory");
     return false;
+}
+
+/* Reads the number after the next `label` and advances `*at`. Returns false if there is none. */
+static bool next_number(const char **at, const char *end, const char *label, uint64_t *number) {
+    const char *found = memmem(*at, (size_t)(end - *at), label, strlen(label));
+    if (!found) return false;
+    *at = found + strlen(label);
+    *number = kw_digits(*at, end);
+    return *number != SIZE_MAX;
+}
+
+/* Keeps the replies waiting and compares offsets again, with more time for the replicas. */
+static enum kw_confirm_result poll_again(struct kw_link *link) {
+    struct kw_confirm *confirm = &link->confirm;
+    confirm->poll_ms = confirm->poll_ms ? confirm->poll_ms * POLL_GROWTH : 1;
+    confirm->asked_us = 0;
+    kw_confirm_due(link, kw_worker_now_us(link->worker), confirm->wanted);
+    return KW_CONFIRM_PENDING;
+}
+
+/* The first INFO has the offset that the replies depend on, and the second has the replicas' progress. */
+static enum kw_confirm_result read_offsets(struct kw_link *link, const char *text, const char *end, size_t *count) {
+    struct kw_confirm *confirm = &link->confirm;
+    uint64_t offset = 0;
+    if (text[0] == '-') return KW_CONFIRM_FAILED;
+    if (!confirm->offset) {
+        if (!next_number(&text, end, "master_repl_offset:", &offset)) return KW_CONFIRM_FAILED;
+        confirm->offset = offset ? offset : 1;
+        return KW_CONFIRM_PENDING;
+    }
+    while (next_number(&text, end, "state=online,offset=", &offset)) *count += offset >= confirm->offset;
+    uint64_t limit_ms = kw_server_limits(link->worker->server)->request_timeout_us / 1000 / POLL_GROWTH / POLL_GROWTH;
+    if (*count < confirm->wanted && confirm->answered && confirm->poll_ms < limit_ms) return poll_again(link);
+    confirm->poll_ms = 0;
+    return KW_CONFIRM_COUNTED;
+}
+
+enum kw_confirm_result kw_confirm_read(struct kw_link *link, const struct kw_request *wait, const char *text,
+                                       size_t len, size_t *count) {
+    bool first_failed = wait->flags & KW_REQF_QUEUE_ERROR;
+    *count = 0;
+    if (link->confirm.poll_ms) return first_failed ? KW_CONFIRM_FAILED : read_offsets(link, text, text + len, count);
+    if (text[0] != ':') return KW_CONFIRM_FAILED;
+    *count = kw_digits(text + 1, text + len);
+    /* Without the barrier, WAIT's count is only an upper bound. */
+    return first_failed && *count > 0 && link->confirm.answered ? poll_again(link) : KW_CONFIRM_COUNTED;
 }
 
 bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas) {

@@ -3,6 +3,11 @@
  * writes that leave together. Until it is answered the link sends nothing more: what comes meanwhile makes the next
  * batch. Worker's thread.
  *
+ * Since Redis 7.2, WAIT covers only the connection's own last change. A write that changes nothing, such as a retried
+ * SADD, still depends on what other connections wrote. A barrier therefore precedes each WAIT: a replicated command
+ * without any effect, which moves the connection's offset to the end of the replication stream. If the node rejects
+ * the barrier, as it does above maxmemory, the offsets in INFO are compared instead, which is slower.
+ *
  * WAIT holds up whatever stands behind it on its connection. So durable writes have shared links of their own
  * (KW_LINK_DURABLE), and other clients' reads go on while a replica is slow.
  */
@@ -10,6 +15,7 @@
 #define KW_PROXY_UPSTREAM_CONFIRM_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 struct kw_link;
@@ -23,6 +29,8 @@ struct kw_confirm {
     unsigned due;                /* how many replicas the next one asks for: the most that a write before it needs */
     unsigned wanted;             /* ... and the one in flight, or the last one */
     unsigned lacking;            /* by the last answers there are fewer than so many; 0: there were enough */
+    unsigned poll_ms;            /* time that the replicas get in this comparison of offsets; 0: the barrier is used */
+    uint64_t offset;             /* the primary's offset that they must reach; 0: not reported yet */
 };
 
 /* A WAIT is to leave with the next flush. `since_us`: when the first of the writes before it was received. */
@@ -30,6 +38,19 @@ void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas);
 
 /* To be called before a flush while due_us or asked_us is set: queues WAIT. False: nothing may leave now. */
 bool kw_confirm_flush(struct kw_link *link);
+
+/* Queues a barrier for a WAIT that the caller sends itself. Its reply is dropped. Returns 0 or KW_ENOMEM. */
+int kw_confirm_barrier(struct kw_link *link);
+
+enum kw_confirm_result {
+    KW_CONFIRM_COUNTED, /* the number of replicas that have the writes is known */
+    KW_CONFIRM_PENDING, /* another reply will follow */
+    KW_CONFIRM_FAILED,  /* the node did not report its replication status */
+};
+
+/* Interprets `text`, the reply to `wait`, a request with KW_REQF_WAIT. Sets `*count` with KW_CONFIRM_COUNTED. */
+enum kw_confirm_result kw_confirm_read(struct kw_link *link, const struct kw_request *wait, const char *text,
+                                       size_t len, size_t *count);
 
 /*
  * Whether another write on this shared link would wait in vain for so many replicas: fewer had the last ones, or they

@@ -87,14 +87,18 @@ class Acknowledged(Base):
                 self.assertEqual(pushing.read(), 1)
 
     @pytest.mark.core
-    def test_errors_need_no_replica(self):
-        c = self.client()
-        texts = [self.key("text", shard) for shard in (0, 1)]
-        self.assertEqual(c("MSET", texts[0], "text", texts[1], "text"), b"OK")
-        for shard in (0, 1):
-            self.replica(shard).freeze()
-        self.assertError(c("LPUSH", texts[0], 1), "WRONGTYPE")
-        self.assertError(c("EVAL", "return redis.error_reply('NO')", 1, texts[1]), "ERR NO")
+    def test_errors_are_passed_on(self):
+        c, key = self.client(), self.key("text")
+        c.ok("SET", key, "text")
+        self.assertError(c("LPUSH", key, 1), "WRONGTYPE")
+        self.assertError(c("BLPOP", key, 0), "WRONGTYPE")
+        self.assertError(c("EVAL", "return redis.error_reply('NO')", 1, key), "ERR NO")
+
+    def test_a_rejection_needs_no_replica(self):
+        c, key = self.client(), self.key("k")
+        self.confirmed()
+        self.replica(0).freeze()
+        self.assertError(c("EVALSHA", "0" * 40, 1, key), "NOSCRIPT")
 
 
 class Frozen(Base):
