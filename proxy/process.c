@@ -128,7 +128,9 @@ static void settings_changed(struct kw_process *process) {
 }
 
 int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    settings_changed(process);
+    struct kw_process *of = process;
+    settings_changed(of);
+    if (of->server.follow) kw_follow_record_durable(of->server.follow);
     return 0;
 }
 

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/failover/witness.h"
 
 enum {
     SETTLE_MS = 50,        /* between two failovers: until all nodes know the first */
@@ -76,10 +77,20 @@ static const char *unfit(const struct kw_failover_node *node) {
     return NULL;
 }
 
-static bool is_better(const struct kw_node_info *one, const struct kw_node_info *than) {
+static bool is_better(const struct kw_failover_node *primary, const struct kw_node_info *one,
+                      const struct kw_node_info *than) {
+    bool covers = kw_witness_covers(primary, one, than);
+    if (covers != kw_witness_covers(primary, than, one)) return covers;
     if (one->offset != than->offset) return one->offset > than->offset;
     if (one->aof_rewriting != than->aof_rewriting) return than->aof_rewriting;
     return one->priority < than->priority;
+}
+
+/* A planned failover waits for the replica to catch up, and a forced one accepts the loss. */
+static bool needs_quorum(const struct kw_failover_world *world) {
+    const struct kw_failover_op *op = world->op;
+    if (op && op->reason == KW_FAILOVER_FORCED) return false;
+    return world->durable && !(op && op->reason == KW_FAILOVER_PLANNED && op->step == KW_FAILOVER_FENCE);
 }
 
 /*
@@ -108,9 +119,14 @@ static int choose(struct kw_failover_next *next, const struct kw_failover_world 
         if (!fault) fault = unfit(node);
         if (fault) {
             why = fault;
-        } else if (best < 0 || is_better(node->info, world->nodes[best].info)) {
+        } else if (best < 0 || is_better(&world->nodes[primary], node->info, world->nodes[best].info)) {
             best = (int)i;
         }
+    }
+    if (best >= 0 && needs_quorum(world) && !kw_witness_has_quorum(world, primary, (unsigned)best, since_ms)) {
+        why = "a replica that is unreachable, has restarted or cannot be promoted may have durable writes that the "
+              "others lack, and a forced failover would lose them";
+        best = -1;
     }
     if (best < 0) alarm_about(next, primary, why);
     return best;
@@ -195,11 +211,15 @@ static bool fell_with_many(const struct kw_failover_world *world, unsigned prima
     return down > 1 && down * 3 > shards;
 }
 
-/* Shards that cannot be helped do not keep the others waiting. */
+/*
+ * Shards that cannot be helped do not keep the others waiting. With durable writes, a mass failure is not waited out:
+ * after a power failure, the primaries would return without their last writes and overwrite their replicas. A needless
+ * failover, by contrast, loses no durable write.
+ */
 static void begin_any(struct kw_failover_next *next, const struct kw_failover_world *world, enum kw_health health) {
     for (unsigned i = 0; i < world->count; i++) {
         if (!is_primary(world, i) || world->nodes[i].health != health) continue;
-        if (fell_with_many(world, i)) {
+        if (!world->durable && fell_with_many(world, i)) {
             alarm_about(next, i,
                         "more than a third of the primaries appear to be down, so the metadata nodes may be "
                         "partitioned from them");
@@ -210,15 +230,31 @@ static void begin_any(struct kw_failover_next *next, const struct kw_failover_wo
     }
 }
 
-static void detect(struct kw_failover_next *next, const struct kw_failover_world *world) {
+/* A restarted primary that cannot be replaced yet must not serve its incomplete data in the meantime. */
+static void fence_restarted(struct kw_failover_next *next, const struct kw_failover_world *world) {
+    for (unsigned i = 0; i < world->count; i++) {
+        if (!is_down(world, i) || !world->nodes[i].restarted) continue;
+        struct kw_failover_op op = {.reason = KW_FAILOVER_DEAD, .step = KW_FAILOVER_FENCE};
+        memcpy(op.from, world->nodes[i].id, KW_TOPO_ID_LEN);
+        record(next, &op, NULL);
+        return;
+    }
+}
+
+static unsigned count_down(const struct kw_failover_world *world) {
     unsigned down = 0;
     for (unsigned i = 0; i < world->count; i++) down += is_down(world, i);
-    if (down == 0) return;
+    return down;
+}
+
+static void detect(struct kw_failover_next *next, const struct kw_failover_world *world) {
+    if (count_down(world) == 0) return;
     if (world->ended_ms && world->now_ms - world->ended_ms < SETTLE_MS) {
         wait_for(next, SETTLE_MS);
     } else {
         begin_any(next, world, KW_HEALTH_GONE);
         if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM) begin_any(next, world, KW_HEALTH_SILENT);
+        if (next->action == KW_DO_ALARM) fence_restarted(next, world);
     }
 }
 
@@ -279,7 +315,8 @@ static void fence(struct kw_failover_next *next, const struct kw_failover_world 
     if (to >= 0) {
         record(next, world->op, world->nodes[to].id);
     } else if (next->action == KW_DO_ALARM && world->now_ms - progress->since_ms >= GIVE_UP_MS) {
-        next->action = KW_DO_CANCEL;
+        /* A restarted primary stays fenced, unless another shard needs the only failover slot. */
+        if (!old->restarted || count_down(world) > 1) next->action = KW_DO_CANCEL;
     }
 }
 

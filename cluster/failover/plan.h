@@ -26,6 +26,8 @@ struct kw_failover_node {
     const struct kw_node_info *info; /* borrowed; what this process said last; NULL: nothing, or it has ended */
     uint64_t info_ms;                /* when it was asked for that */
     uint64_t asked_ms;               /* since when a question for INFO is under way; 0: none is */
+    const char *history; /* borrowed; a primary's replication ID, from before the restart if any; NULL: not known */
+    bool restarted;      /* a primary whose new process may lack writes that its replicas have */
 };
 
 enum {
@@ -59,6 +61,7 @@ struct kw_failover_world {
     uint64_t highest_epoch;
     const struct kw_failover_node *nodes;
     unsigned count;
+    unsigned durable;                /* the weakest level of "durable" that any proxy has promised; 0: none */
     const struct kw_failover_op *op; /* NULL: none runs */
     bool move_first;                 /* it is planned, and waits for slots that are changing their owner */
     struct kw_failover_progress progress;

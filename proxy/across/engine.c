@@ -15,6 +15,7 @@
 #include "proxy/across/wait.h"
 #include "proxy/across/watched.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/durable.h"
 #include "proxy/request/visit.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
@@ -181,6 +182,7 @@ static bool send_call(struct kw_across_engine *engine, struct call *call) {
     struct kw_worker *worker = engine->worker;
     struct kw_node *node = kw_worker_owner(worker, call->what.slot);
     if (!node || node->failed) return false;
+    if (durable(call) && !kw_durable_is_recorded(worker, durable(call))) return false;
     if (call->what.step == KW_ACROSS_PEEK || call->what.step == KW_ACROSS_CHECK) return send_watched(call, node);
     static const enum kw_link_kind kinds[2][2] = {{KW_LINK_ACROSS, KW_LINK_ACROSS3}, {KW_LINK_SHARED, KW_LINK_SHARED3}};
     const struct run *run = call->run;

@@ -16,6 +16,9 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/trouble.h"
+#include "cluster/failover/witness.h"
+#include "cluster/names/family.h"
+#include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/topology.h"
 #include "lua/across/texts.h"
@@ -54,6 +57,8 @@ struct kw_follow {
     bool asked;                          /* the cluster-wide settings were requested, and there is no reply yet */
     bool ask_again;                      /* they have changed since that request */
     bool followed;                       /* some node was followed before */
+    unsigned durable_sent;               /* the level of "durable" that is being registered; 0: none */
+    bool durable_stale;                  /* its record may have been deleted or lost */
     struct kw_families_follow *families; /* own */
     void (*on_users)(struct kw_keeper *keeper);
     uv_mutex_t lock;
@@ -180,9 +185,53 @@ static void on_move(void *ctx, uint32_t name) {
         uv_timer_start(&follow->moved, on_moved, PUBLISHED_MS, 0);
 }
 
+/* ---- durability ---- */
+
+/* Returns the fewest replicas that confirm any durable write of this proxy, or 0 if no write is durable. */
+static unsigned weakest_durable(const struct kw_follow *follow) {
+    const struct kw_families *families = kw_space_families();
+    unsigned weakest = kw_server_limits(follow->server)->durable;
+    if (weakest) return weakest; /* a family can only raise it */
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
+        if (level && (!weakest || level < weakest)) weakest = level;
+    }
+    return weakest;
+}
+
+static void on_durable_recorded(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_follow *follow = ctx;
+    unsigned level = follow->durable_sent;
+    follow->durable_sent = 0;
+    if (err || (reply[0] == '-' && !kw_meta_is_error(reply, len, "CONFLICT"))) {
+        follow->durable_stale = true; /* retried with the next heartbeat */
+    } else {
+        follow->server->durable_recorded = level;
+    }
+}
+
+void kw_follow_record_durable(struct kw_follow *follow) {
+    unsigned level = weakest_durable(follow);
+    if (!level || follow->durable_sent || follow->closed) return;
+    if (level == follow->server->durable_recorded && !follow->durable_stale) return;
+    char key[KW_DURABLE_KEY_SIZE];
+    snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+    const char *argv[] = {"KEYWAY", "PUT", "families", key, "promised", "EXPECT", "ABSENT"};
+    struct kw_meta_client_ask ask = {.argc = KW_ARRAY_LEN(argv),
+                                     .argv = argv,
+                                     .resp = 2,
+                                     .repeatable = true,
+                                     .fn = on_durable_recorded,
+                                     .ctx = follow};
+    if (kw_meta_client_ask(follow->client, &ask)) return;
+    follow->durable_sent = level;
+    follow->durable_stale = false;
+}
+
 /* ---- families ---- */
 
 static void on_families(void *ctx) {
+    ((struct kw_follow *)ctx)->durable_stale = true;
     kw_families_told(((struct kw_follow *)ctx)->families);
 }
 
@@ -292,10 +341,12 @@ static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     uv_mutex_lock(&follow->lock);
     follow->facts = *facts;
     uv_mutex_unlock(&follow->lock);
+    if (facts->up) kw_follow_record_durable(follow);
 }
 
 static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
+    follow->durable_stale = true;
     on_facts(ctx, facts);
     if (up) {
         /*

@@ -37,6 +37,12 @@ struct kw_follow_options {
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
 int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_follow_options *opts);
 
+/*
+ * Registers this proxy's weakest level of "durable" with the service, unless it is registered already. Durable writes
+ * wait until that has succeeded. Each heartbeat of the service repeats the call. Main thread.
+ */
+void kw_follow_record_durable(struct kw_follow *follow);
+
 /* Sends a command. See kw_meta_client_ask. Main thread. */
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask);
 

@@ -62,7 +62,7 @@ static bool is_short(const struct kw_request *req, const struct kw_node *node) {
 }
 
 bool kw_durable_may_go(const struct kw_request *req, const struct kw_node *node) {
-    return !node->leaving && !is_short(req, node);
+    return !node->leaving && !is_short(req, node) && kw_durable_is_recorded(node->worker, req->replicas);
 }
 
 /* What blocks, or is behind a command that does, is sent again after the failover. */
@@ -112,6 +112,10 @@ bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) 
             worker, req,
             "NOREPLICAS Node %s has %u of the %u replicas that 'durable' requires. The command did not run.",
             node->addr, living_replicas(node), req->replicas);
+    } else if (!kw_durable_is_recorded(worker, req->replicas)) {
+        kw_request_reply_error(worker, req,
+                               "NOREPLICAS This proxy cannot register 'durable' with the metadata service. The command "
+                               "did not run. Start a majority of the metadata nodes.");
     } else if (replicas_are_late(node)) {
         kw_request_reply_error(
             worker, req,

@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "cluster/topology/lease.h"
+#include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
 
 enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300 };
@@ -96,6 +97,7 @@ static void judge_nodes(struct kw_failover *failover, uint64_t now) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
         struct kw_failover_memory *memory = &failover->memories[i];
         enum kw_health health = kw_votes_judge(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
+        if (memory->process.restarted) health = KW_HEALTH_GONE;
         if (health == memory->health) continue;
         memory->health = health;
         memory->health_ms = now;
@@ -119,8 +121,61 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .asked_ms = probe ? probe->asked_ms : 0,
             .info = probe && probe->info_ms && !memory->misled ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
+            .history = memory->process.run_id[0] ? memory->process.history : NULL,
+            .restarted = memory->process.restarted,
         };
     }
+}
+
+static unsigned weakest_durable(const struct kw_failover *failover) {
+    return kw_durability_weakest(kw_replica_state(failover->options.replica));
+}
+
+/* With durable writes, a restarted primary counts as down until it is replaced or accept_restarts() accepts it. */
+static void track_processes(struct kw_failover *failover) {
+    bool compares = weakest_durable(failover) && kw_failover_enabled(failover);
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        struct kw_failover_process *process = &failover->memories[i].process;
+        if (!probe || !failover->memories[i].slots || kw_node_info_is_replica(&probe->info)) {
+            *process = (struct kw_failover_process){0};
+            continue;
+        }
+        process->restarted = compares && process->run_id[0] && strcmp(process->run_id, probe->info.run_id) != 0;
+        if (process->restarted) continue;
+        memcpy(process->run_id, probe->info.run_id, sizeof(process->run_id));
+        memcpy(process->history, probe->info.replid, sizeof(process->history));
+    }
+}
+
+/*
+ * A restarted primary stays once too few replicas have its earlier data to form a quorum. Until then it has too few
+ * replicas of its own to acknowledge a durable write, so the two outcomes exclude each other.
+ */
+static void accept_restarts(struct kw_failover *failover, const struct kw_failover_world *world) {
+    for (unsigned i = 0; i < world->count; i++) {
+        const struct kw_failover_node *node = &world->nodes[i];
+        if (!node->restarted || !node->info || kw_witness_quorum_is_possible(world, i)) continue;
+        failover->memories[i].process = (struct kw_failover_process){0};
+        if (!failover->leads) continue;
+        kw_log(KW_LOG_WARNING,
+               "failover: Primary %s restarted, and too few replicas still have its earlier data to replace it. Any "
+               "writes that it had not saved to disk are lost.",
+               name_of(&failover->map->nodes[i]));
+    }
+}
+
+static void review_restarts(struct kw_failover *failover) {
+    bool any = false;
+    track_processes(failover);
+    for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->memories[i].process.restarted;
+    if (!any || !failover->prober) return;
+    struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
+    struct kw_failover_world world = {
+        .nodes = nodes, .count = failover->map->node_count, .durable = weakest_durable(failover)};
+    fill_nodes(failover, nodes);
+    accept_restarts(failover, &world);
+    kw_free(nodes);
 }
 
 static void act(struct kw_failover *failover, const struct kw_failover_next *next) {
@@ -187,6 +242,7 @@ static void look(struct kw_failover *failover) {
         .highest_epoch = failover->map->highest_epoch,
         .nodes = nodes,
         .count = failover->map->node_count,
+        .durable = weakest_durable(failover),
         .op = failover->op_version ? &failover->op : NULL,
         .move_first =
             failover->op_version && kw_handover_comes_first(kw_replica_state(failover->options.replica), &failover->op),
@@ -241,6 +297,8 @@ static void conclude(struct kw_failover *failover) {
         memcpy(failover->memories[from].successor, failover->op.to, sizeof(failover->op.to));
         count_lost(failover, from, to);
     } else {
+        /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED) failover->memories[from].process.run_id[0] = '\0';
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.",
                failover->cancelled ? failover->cancelled : "another leader canceled it");
     }
@@ -303,6 +361,7 @@ static void compare_sight(struct kw_failover *failover) {
 
 static void on_soon(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
+    review_restarts(failover);
     if (failover->leads) {
         compare_sight(failover);
         kw_failover_tend(failover);
@@ -338,7 +397,8 @@ void kw_failover_update(struct kw_failover *failover) {
         failover->op_version = 0; /* to be taken up anew */
         failover->foreign = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
-            failover->memories[i] = (struct kw_failover_memory){.slots = failover->memories[i].slots};
+            struct kw_failover_memory *memory = &failover->memories[i];
+            *memory = (struct kw_failover_memory){.slots = memory->slots, .process = memory->process};
         }
         if (!leads) kw_lost_keep(failover->lost, NULL);
         if (!leads)

@@ -64,7 +64,10 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     failover->waiters = waiter;
     kw_failover_op_print(&text, &op);
     struct kw_record record = kw_failover_record(failover, KW_RECORD_PUT);
-    record.expect = KW_EXPECT_ABSENT;
+    /* A forced failover replaces a blocked one of the same primary, as long as that has not chosen a replica. */
+    bool blocked =
+        failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
+    if (!force || !blocked) record.expect = KW_EXPECT_ABSENT;
     record.value = text.data;
     record.value_len = text.len;
     int err = kw_replica_submit(failover->options.replica, &record, on_asked, waiter);

@@ -11,10 +11,18 @@
 #include "raft/state/map.h"
 #include "raft/store/replica.h"
 
+/* The process of a primary. Followers track it too, so that a new leader recognizes a restart. */
+struct kw_failover_process {
+    char run_id[KW_RUN_ID_LEN + 1];  /* "": not known, or the node is not a primary */
+    char history[KW_RUN_ID_LEN + 1]; /* the replication ID of that run */
+    bool restarted;                  /* another run has replaced it, and has not been accepted yet */
+};
+
 /* What this leader remembers of a Redis node. */
 struct kw_failover_memory {
     enum kw_health health; /* by the majority */
     uint64_t health_ms, relieved_ms;
+    struct kw_failover_process process;
     unsigned slots;                     /* that it owns by the map */
     char tended[KW_RUN_ID_LEN + 1];     /* the run that has the settings of tend.h */
     uint64_t astray_ms;                 /* since when it does not follow its successor; 0: it does, or has none */

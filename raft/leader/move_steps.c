@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "lua/across/texts.h"
+#include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
 #include "raft/leader/moves_internal.h"
 
@@ -248,6 +249,19 @@ static void on_confirmed(void *ctx, const redisReply *reply) {
     kw_moves_answered(moves, good);
 }
 
+static void on_target_confirmed(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    if (reply && reply->type == REDIS_REPLY_INTEGER && reply->integer < moves->target_replicas) moves->heard = false;
+    on_confirmed(ctx, reply);
+}
+
+/* A failover assumes that durable keys are on as many replicas as promised, so migrated keys must be too. */
+static long long replicas_to_confirm(const struct kw_moves *moves, long long connected) {
+    long long durable = kw_durability_weakest(kw_replica_state(moves->options.replica));
+    if (durable == 0) return 1;
+    return durable < connected ? durable : connected;
+}
+
 /* Since Redis 7.2, WAIT waits for the last write of its own connection only; the keys came by another. */
 static void touch_target(struct kw_moves *moves) {
     struct kw_move_call call = {0};
@@ -267,11 +281,15 @@ static void on_replicas(void *ctx, const redisReply *reply) {
                 end->link && kw_moves_probe(end->moves, end);
     if (good && info.replicas > 0) {
         struct kw_move_call wait = {0};
-        if (end == &end->moves->to) touch_target(end->moves);
+        bool target = end == &end->moves->to;
+        if (target) {
+            end->moves->target_replicas = replicas_to_confirm(end->moves, info.replicas);
+            touch_target(end->moves);
+        }
         kw_move_call_text(&wait, "WAIT");
-        kw_move_call_number(&wait, 1);
+        kw_move_call_number(&wait, target ? end->moves->target_replicas : 1);
         kw_move_call_number(&wait, WAIT_MS);
-        kw_moves_say(end->moves, end, &wait, on_confirmed);
+        kw_moves_say(end->moves, end, &wait, target ? on_target_confirmed : on_confirmed);
     }
     kw_moves_answered(end->moves, good);
 }

@@ -149,11 +149,12 @@ void __real_kw_failover_plan(struct kw_failover_next *next, const struct kw_fail
 void __wrap_kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_world *world);
 void __wrap_kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_world *world) {
     static struct picture picture;
+    picture.world = *world;
+    picture.world.durable = sim.durable;
     if (!left_out) {
-        __real_kw_failover_plan(next, world);
+        __real_kw_failover_plan(next, &picture.world);
         return;
     }
-    picture.world = *world;
     picture.world.nodes = picture.nodes;
     for (unsigned i = 0; i < world->count; i++) {
         picture.nodes[i] = world->nodes[i];
@@ -531,6 +532,60 @@ static const char *live_with_a_snag(uint64_t seed, bool told) {
     return world_end();
 }
 
+static void no_quorum(struct picture *picture) {
+    picture->world.durable = 0;
+}
+
+/* A replica of the dead primary keeps running, freezes for a while, or restarts without its data. */
+static bool disturb_replica(int nth) {
+    unsigned fate = sim_pick(6);
+    if (fate == 0) {
+        node_kill(nth);
+        sim_post(NOBODY, while_ms(), on_restart, nth, false, 0);
+    } else if (fate < 3) {
+        node_freeze(nth);
+        sim_post(NOBODY, while_ms(), on_thaw, nth, 0, 0);
+    }
+    return fate == 0;
+}
+
+/* A primary dies while its replicas lag by different amounts. No confirmed write may be lost. */
+static const char *live_with_durable_writes(uint64_t seed, const struct rule *without) {
+    world_new(seed, without, false);
+    sim.shards = 1 + sim_pick(SHARDS_MAX);
+    sim.durable = 1 + sim_pick(2);
+    world_begin();
+    int primary = sim.primary[0];
+    unsigned emptied = 0;
+    for (int i = 0; i < (int)sim.nodes_count; i++) sim.nodes[i].lag_ms = sim_pick(300);
+    sim_run(400);
+    node_kill(primary);
+    sim.faults = 4;
+    int confirmed = node_confirmed(primary, sim.durable);
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (i != primary && sim.nodes[i].shard == 0) emptied += disturb_replica(i);
+    }
+    sim_run(SNAG_MS);
+    if (sim.primary[0] == primary) {
+        if (!emptied) sim_wrong("no replica is promoted although all of them are witnesses");
+    } else if (!item_in(confirmed, sim.nodes[sim.primary[0]].head)) {
+        sim_wrong("a durable write is lost");
+    }
+    return world_end();
+}
+
+static void durable_writes_need_the_quorum(void **state) {
+    (void)state;
+    static const struct rule quorum = {"quorum", no_quorum, 1};
+    bool needed = false;
+    for (uint64_t seed = 1; seed <= SNAG_SEEDS; seed++) {
+        const char *wrong = live_with_durable_writes(seed, NULL);
+        if (wrong) fail_msg("seed %llu: %s", (unsigned long long)seed, wrong);
+        needed = needed || live_with_durable_writes(seed, &quorum);
+    }
+    assert_true(needed);
+}
+
 static void no_world_goes_wrong(void **state) {
     (void)state;
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
@@ -609,7 +664,7 @@ int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(no_world_goes_wrong),           cmocka_unit_test(known_worlds_stay_right),
         cmocka_unit_test(a_silent_choice_blocks_nobody), cmocka_unit_test(a_blind_leader_gives_way),
-        cmocka_unit_test(each_rule_is_needed),
+        cmocka_unit_test(each_rule_is_needed),           cmocka_unit_test(durable_writes_need_the_quorum),
     };
     if (argc > 1) return tell(argv[1], argc > 2 ? argv[2] : NULL);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -6,6 +6,9 @@ import pytest
 
 import harness
 from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+BLOCKED = b"may have durable writes that the others lack"
 
 
 class Retries(harness.ProxyTest):
@@ -63,3 +66,164 @@ class Retries(harness.ProxyTest):
         self.assertEqual(c.pipeline([("SREM", key, "b"), ("SREM", key, "b")]), [1, 0])
         self.assertError(c("SADD", key, "d"), "OOM")
         self.assertEqual(c("DEL", key), 1)
+
+
+class Base(harness.ProxyTest):
+    """A new cluster for each test. The nodes have no persistence, so they restart empty."""
+
+    META_DIRECTIVES = {}
+    REPLICAS = 1
+    DURABLE = 1
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, self.META_DIRECTIVES)
+        self.addCleanup(self.meta.close)
+        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 60000}
+        self.proxy = harness.Proxy(None, {**settings, "durable": self.DURABLE})
+        self.addCleanup(self.proxy.stop)
+        wait_until(self.healthy, 30, "the service to reach every node")
+
+    def healthy(self):
+        nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]
+        return harness.replicas_online(self.cluster.nodes) == self.PRIMARIES * self.REPLICAS and all(
+            node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
+
+    def primary(self, shard):
+        slot = harness.slot_of(self.cluster.key(shard, "w"))
+        port = next(entry[2][1] for entry in self.meta.leader().keyway("SLOTS") if entry[0] <= slot <= entry[1])
+        return next(node for node in self.cluster.nodes if node.port == port)
+
+    def write(self, shard, value):
+        with self.proxy.client() as c:
+            wait_until(lambda: c("SET", self.cluster.key(shard, "w"), value) == b"OK", 30, "a durable write")
+
+    def read(self, shard):
+        with self.proxy.client() as c:
+            return c("GET", self.cluster.key(shard, "w"))
+
+    def blocked(self):
+        return any(BLOCKED in text for text in pairs(self.meta.leader().keyway("STATUS"))["warnings"])
+
+
+class Quorum(Base):
+    PRIMARIES = 1
+    REPLICAS = 2
+    META_DIRECTIVES = {"down-after": 60000}
+
+    def diverge(self):
+        """Acknowledges a write that only one replica has. Returns the primary, that replica and the frozen other one."""
+        primary = self.primary(0)
+        behind, ahead = [node for node in self.cluster.nodes if node is not primary]
+        self.write(0, "old")
+        wait_until(lambda: all(node("DBSIZE") for node in (behind, ahead)), 20, "both replicas to have the key")
+        behind.freeze()
+        primary("CLIENT", "KILL", "TYPE", "replica")
+        self.write(0, "new")
+        return primary, ahead, behind
+
+    def expect_blocked(self, primary):
+        wait_until(lambda: self.blocked() or self.primary(0) is not primary, 30, "the leader to decide")
+        self.assertIs(self.primary(0), primary, "a replica was promoted without a quorum")
+
+    @pytest.mark.core
+    def test_waits_for_the_replica_that_has_the_write(self):
+        """The promise outlives both the setting and the proxy that made it."""
+        primary, ahead, behind = self.diverge()
+        with self.proxy.client() as c:
+            c.ok("CONFIG", "SET", "durable", 0)
+        self.proxy.stop()
+        ahead.freeze()
+        primary.kill()
+        behind.thaw()
+        self.expect_blocked(primary)
+        ahead.thaw()
+        wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
+        self.proxy.start()
+        self.assertEqual(self.read(0), b"new")
+
+    def test_a_restarted_replica_is_no_witness_and_force_overrides(self):
+        primary, ahead, behind = self.diverge()
+        ahead.kill()
+        primary.kill()
+        ahead.start()
+        behind.thaw()
+        self.expect_blocked(primary)
+        self.assertEqual(self.meta.leader().keyway("FAILOVER", primary.addr, "FORCE"), b"OK")
+        self.assertIs(self.primary(0), behind)
+
+    def restart_empty(self, primary):
+        primary.kill()
+        primary.config = {**primary.config, "repl-diskless-sync-delay": 600}  # the replicas keep their data
+        primary.start()
+        wait_until(lambda: b"cluster_state:ok" in primary("CLUSTER", "INFO"), 30, "the empty primary to accept commands")
+        wait_until(lambda: self.meta.leader().keyway("OPS"), 30, "the restarted primary to be fenced")
+
+    def test_a_restarted_primary_is_replaced_once_its_replicas_respond(self):
+        primary, ahead, behind = self.diverge()
+        ahead.freeze()
+        self.restart_empty(primary)
+        with self.proxy.client() as c:
+            c.cmd("GET", self.cluster.key(0, "w"))
+            behind.thaw()
+            ahead.thaw()
+            self.assertEqual(c.read(60), b"new")
+        wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
+
+    def test_force_releases_a_restarted_primary_without_reachable_replicas(self):
+        primary, ahead, _ = self.diverge()
+        ahead.freeze()
+        self.restart_empty(primary)
+        with self.meta.raw() as c:
+            wait_until(lambda: "replicas" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the forced failover")
+        self.assertIsNone(self.read(0))
+
+
+class PowerFailure(Base):
+    def test_two_of_three_primaries_return_empty(self):
+        primaries, leader = [self.primary(0), self.primary(1)], self.meta.leader()
+        for shard in (0, 1):
+            self.write(shard, "kept")
+        for node in primaries:
+            node.freeze()
+
+        def decided():
+            return "more than a third" in leader.log() or not {self.primary(0), self.primary(1)} & set(primaries)
+
+        wait_until(decided, 30, "the leader to decide")
+        for node in primaries:
+            node.kill()
+        for node in primaries:
+            node.start()
+        wait_until(self.healthy, 60, "the shards to recover")
+        self.assertEqual([self.read(0), self.read(1)], [b"kept", b"kept"])
+
+
+class Registration(Base):
+    PRIMARIES = 1
+    DURABLE = 0
+
+    def test_no_durable_write_before_the_service_knows(self):
+        self.write(0, "plain")
+        for node in self.meta.nodes:
+            node.kill()
+        with self.proxy.client() as c:
+            c.ok("CONFIG", "SET", "durable", 1, "request-timeout", 300)
+            reply = c("SET", self.cluster.key(0, "w"), "durable")
+            self.assertError(reply, "NOREPLICAS")
+            self.assertIn("cannot register", reply.text)
+            c.ok("CONFIG", "SET", "request-timeout", 60000)
+            c.cmd("SET", self.cluster.key(0, "w"), "durable")
+            self.meta.heal()
+            self.assertEqual(c.read(60), b"OK")
+        self.assertIsNotNone(self.meta.leader().keyway("GET", "families", "durable-1"))

@@ -272,6 +272,18 @@ bool node_fit(int nth) {
     return state_of(nth) == RUNS && !node->primary && !node->syncing && (node->linked || node->link_down_ms);
 }
 
+int node_confirmed(int primary, unsigned count) {
+    int item = at(primary)->head;
+    for (; sim.items[item].before >= 0; item = sim.items[item].before) {
+        unsigned copies = 0;
+        for (int i = 0; i < (int)sim.nodes_count; i++) {
+            copies += i != primary && at(i)->master == primary && item_in(item, at(i)->head);
+        }
+        if (copies >= count) break;
+    }
+    return item;
+}
+
 /* ---- life */
 
 static void stop(int nth) {

@@ -92,6 +92,8 @@ event_fn node_write; /* a: proxy, b: its link */
 /* Brings `head` up to date. */
 void node_catch_up(int nth);
 bool node_fit(int nth);
+/* Returns the newest item that `count` replicas of the primary have, which is what "durable" acknowledges. */
+int node_confirmed(int primary, unsigned count);
 bool item_in(int item, int head);
 
 /* ---- proxies and their clients */
@@ -135,6 +137,7 @@ struct sim {
     uint64_t now_ms, seed, random, count;
     unsigned shards, nodes_count;
     unsigned loss, late; /* messages in a thousand */
+    unsigned durable;    /* the promised level; 0: none */
     bool told;           /* traces are printed */
     bool planned_only, calm, writes, healed;
     bool slow_news;                                    /* between the nodes, and to the observer */

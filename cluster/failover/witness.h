@@ -1,0 +1,35 @@
+/*
+ * Decides whether promoting a replica keeps every durable write. With "durable" d, each acknowledged write is on d of a
+ * shard's n replicas, so any n - d + 1 of them include one that has it (quorum intersection).
+ *
+ * A witness is a replica that still has everything that it ever confirmed. Pure; any thread.
+ */
+#ifndef KW_CLUSTER_FAILOVER_WITNESS_H
+#define KW_CLUSTER_FAILOVER_WITNESS_H
+
+#include <stdbool.h>
+
+#include "cluster/failover/plan.h"
+
+/* Key of the record, in the metadata table "families", that a proxy writes before it uses a level of "durable". */
+#define KW_DURABLE_KEY_FORMAT "durable-%u"
+enum { KW_DURABLE_KEY_SIZE = 24, KW_DURABLE_MAX = 5 };
+
+/* Returns false if the replica has restarted, is resynchronizing, or has copied its restarted primary. */
+bool kw_witness_is_valid(const struct kw_failover_node *primary, const struct kw_node_info *replica);
+
+/* Returns true if replica `one` is known to have every write of `primary` that replica `other` has. */
+bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_node_info *one,
+                       const struct kw_node_info *other);
+
+/*
+ * Returns true if `candidate` covers n - d + 1 witnesses, including itself. Only reports from `since_ms` onward count.
+ * `primary` and `candidate` are indexes into world->nodes.
+ */
+bool kw_witness_has_quorum(const struct kw_failover_world *world, unsigned primary, unsigned candidate,
+                           uint64_t since_ms);
+
+/* Returns true if a quorum could still form, assuming that every unresponsive replica turns out to be a witness. */
+bool kw_witness_quorum_is_possible(const struct kw_failover_world *world, unsigned primary);
+
+#endif
