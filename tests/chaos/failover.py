@@ -11,12 +11,14 @@ partitioned (see cuts.py). Some faults overlap. Checks:
   all shards.
 
 The proxies use `durable 1`, so no single failure may lose an acknowledged write. With --durable 0, lost writes are counted
-and reported. Partitions require permission to create network namespaces. Pass --no-cuts to skip them.
+and reported. With `durable`, primaries also lose power and restart with a truncated append-only file, and with
+--replicas 2 a primary dies while one replica lags and the other is frozen. Partitions require permission to create network namespaces. Pass --no-cuts to skip them.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse
+import glob
 import os
 import random
 import sys
@@ -159,9 +161,15 @@ class Run:
         self.judge, self.stop = self.make_judge(durable), threading.Event()
         self.net = network
         self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
+        config = {}
+        if durable and type(self) is Run:
+            config = {"appendonly": "yes"}
+            self.faults.update(power_failure=Run.power_failure, quick_restart=Run.quick_restart)
+            if self.REPLICAS > durable:
+                self.faults.update(lagging_replica=Run.lagging_replica)
         self.founders = 3 * (1 + self.REPLICAS)  # Redis nodes at the start
         machines = [network.host() if network else harness.LOCAL for _ in range(self.founders + 5)]
-        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, machines=machines[:-5])
+        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, config=config, machines=machines[:-5])
         self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000, **self.DIRECTIVES}
@@ -242,6 +250,59 @@ class Run:
             reply = c("KEYWAY", "FAILOVER", node.addr)
         if isinstance(reply, ReplyError) and not any(why in reply.text for why in excuses):
             self.judge.fail("a planned failover in a healthy cluster: %r" % reply)
+
+    def lagging_replica(self):
+        """Only the replica that lags responds when the primary dies."""
+        primary = self.node("primary")
+        behind, *others = self.cluster.replicas_of(primary)
+        behind.freeze()
+        primary("CLIENT", "KILL", "TYPE", "replica")  # or its socket would buffer the next writes
+        time.sleep(self.rng.uniform(1.2, 2))
+        for node in others:
+            node.freeze()
+        primary.kill()
+        behind.thaw()
+        time.sleep(self.rng.uniform(0.3, 1.5))
+        for node in others:
+            node.thaw()
+        wait_until(lambda: not self.is_primary(primary), 60, "a replica to be promoted")
+        primary.start()
+
+    def is_primary(self, node):
+        return any(n["role"] == "primary" and n["address"] == node.addr for n in self.nodes())
+
+    def restart_truncated(self, nodes):
+        """Restarts primaries without the end of their append-only files, and with the deployment guide's sync delay."""
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            for path in glob.glob(os.path.join(node.dir, "appendonlydir", "*.incr.aof")):
+                os.truncate(path, os.path.getsize(path) // 2)
+            config, node.config = node.config, {**node.config, "repl-diskless-sync-delay": 5}
+            node.start()
+            node.config = config
+        time.sleep(3)  # a restarted primary rejects commands for 2 seconds
+        for node in nodes:
+            node("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+
+    def power_failure(self):
+        """Two of the three primaries fall silent together."""
+        nodes = self.rng.sample([node for node in self.cluster.nodes if self.is_primary(node)], 2)
+        for node in nodes:
+            node.freeze()
+        time.sleep(self.rng.uniform(0.5, 3))
+        self.restart_truncated(nodes)
+
+    def quick_restart(self):
+        """A primary is back before its replicas can be compared."""
+        primary = self.node("primary")
+        replicas = self.cluster.replicas_of(primary)
+        for node in replicas:
+            node.freeze()
+        thaw = threading.Timer(self.rng.uniform(0, 2.5), lambda: [node.thaw() for node in replicas])
+        thaw.start()
+        self.restart_truncated([primary])
+        thaw.join()
 
     def kill_leader(self):
         self.meta.leader().kill()
