@@ -12,7 +12,7 @@
       register: keyway_said
       changed_when: false
       check_mode: false
-      failed_when: keyway_said.rc not in [0, 3]
+      failed_when: keyway_said.rc not in [0, 3, 4]
       loop:
         - status
         - doctor --username {{ keyway_redis_user }}

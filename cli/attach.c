@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "cli/access_check.h"
 #include "cli/command.h"
 #include "cli/grid.h"
 #include "cli/help.h"
@@ -18,6 +19,7 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/status.h"
+#include "cluster/topology/topology.h"
 
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_REPLACE };
 
@@ -100,17 +102,36 @@ static int hand_over(const struct kw_cli_attach_request *request, const struct k
     } else {
         code = shards_show(link, kw_cli_reply_int(reply, 0));
         freeReplyObject(reply);
-        if (request->login.password != NULL)
-            (void)printf("\nThe metadata nodes must also authenticate to Redis. Check that 'cluster-password' (and "
-                         "'cluster-username', if you use one) is set on each of them.\n");
     }
     kw_cli_meta_link_free(link);
     return code;
 }
 
+/* Checks that the metadata nodes can use the Redis nodes that `text`, the output of CLUSTER NODES, lists. */
+static bool check_access(const struct kw_cli_attach_request *request, const struct kw_str *text) {
+    struct kw_topo_view *view;
+    if (request->access_checked) return true;
+    if (kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1") != 0) return true; /* ATTACH rejects it */
+    const struct kw_topo_view *views[] = {view};
+    struct kw_topology *topology = kw_topology_merge(views, 1, NULL);
+    unsigned total = topology != NULL ? topology->node_count : 0, count = 0;
+    struct kw_seed *nodes = kw_calloc(total + 1, sizeof(*nodes));
+    for (unsigned i = 0; i < total; i++) {
+        if (topology->nodes[i].port == 0 || topology->nodes[i].host[0] == '\0') continue;
+        (void)snprintf(nodes[count].host, sizeof(nodes[count].host), "%s", topology->nodes[i].host);
+        nodes[count++].port = topology->nodes[i].port;
+    }
+    bool passed = kw_cli_access_check(&request->target, "attach", nodes, count);
+    kw_free(nodes);
+    kw_topology_unref(topology);
+    kw_topo_view_free(view);
+    return passed;
+}
+
 int kw_cli_attach_run(const struct kw_cli_attach_request *request) {
     struct kw_str text = {0};
-    int code = cluster_look(request, &text) == 0 ? hand_over(request, &text) : KW_EXIT_FAILED;
+    bool ready = cluster_look(request, &text) == 0 && check_access(request, &text);
+    int code = ready ? hand_over(request, &text) : KW_EXIT_FAILED;
     kw_str_deinit(&text);
     return code;
 }

@@ -11,6 +11,7 @@ struct kw_cli_attach_request {
     struct kw_cli_login login;
     struct kw_str addresses; /* own; separated by commas; of several the first that answers is asked */
     bool replace;            /* another cluster that is attached */
+    bool access_checked;     /* the caller has already run kw_cli_access_check */
 };
 
 void kw_cli_attach_address(struct kw_cli_attach_request *request, const char *address); /* one more */

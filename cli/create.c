@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "cli/access_check.h"
 #include "cli/attach.h"
 #include "cli/command.h"
 #include "cli/help.h"
@@ -180,6 +181,8 @@ static int work(struct creation *create) {
             return KW_EXIT_FAILED;
     }
     if (!check(create)) return KW_EXIT_FAILED;
+    if (!kw_cli_access_check(&create->attach.target, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
+    create->attach.access_checked = true;
     for (unsigned i = 0; i < create->count; i++) {
         if (!give_slots(create, i)) return KW_EXIT_FAILED;
     }

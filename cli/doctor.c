@@ -13,6 +13,7 @@
 #include "cli/command.h"
 #include "cli/grid.h"
 #include "cli/help.h"
+#include "cli/info.h"
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/status.h"
@@ -49,6 +50,7 @@ static void service_look(struct kw_cli_doctor *doctor) {
         kw_cli_doctor_add(doctor, KW_FAULT_METADATA, line.data, NULL, "keyway-cli status");
         at += line.len;
     }
+    doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
     proxies_look(doctor, status.proxies);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
@@ -64,6 +66,27 @@ static void silent_look(struct kw_cli_doctor *doctor) {
     }
 }
 
+/* Counts the slots that are unassigned, or whose primary is loading or does not respond. An error is a response. */
+static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
+    unsigned count = KW_SLOT_COUNT - doctor->fleet.topology->owned_slots;
+    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+        const struct kw_cli_fleet_node *node = &doctor->fleet.nodes[i];
+        bool responds = doctor->infos[i] != NULL || strstr(node->error, "WRONGPASS") || strstr(node->error, "NOAUTH");
+        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1")) count += node->at->slot_count;
+    }
+    return count;
+}
+
+/* The metadata service's count is preferred, because this host may be the one that cannot reach a node. */
+static void check_availability(struct kw_cli_doctor *doctor) {
+    char text[96];
+    if (doctor->fleet.meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
+    if (doctor->unavailable_slots == 0) return;
+    (void)snprintf(text, sizeof(text), "The cluster is DOWN: %u of %d slots are unavailable.",
+                   doctor->unavailable_slots, KW_SLOT_COUNT);
+    kw_cli_doctor_add(doctor, KW_FAULT_DOWN, text, NULL, NULL);
+}
+
 static void look(struct kw_cli_doctor *doctor) {
     struct kw_cli_fleet *fleet = &doctor->fleet;
     doctor->infos = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*doctor->infos));
@@ -71,6 +94,7 @@ static void look(struct kw_cli_doctor *doctor) {
     kw_cli_fleet_ask(fleet, "INFO", doctor->infos);
     silent_look(doctor);
     service_look(doctor);
+    check_availability(doctor);
     kw_cli_doctor_look_at_keys(doctor);
     kw_cli_doctor_look_at_nodes(doctor);
     kw_cli_doctor_look_at_shards(doctor);
@@ -118,6 +142,7 @@ int kw_cli_command_doctor(int argc, char **argv) {
         look(&doctor);
         tell(&doctor);
         code = kw_cli_doctor_grave(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+        if (doctor.unavailable_slots > 0) code = KW_EXIT_DOWN;
     }
     doctor_free(&doctor);
     return code;

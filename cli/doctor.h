@@ -11,6 +11,7 @@
 
 /* In the order in which they are told: what costs data or stops clients comes first. */
 enum kw_cli_fault {
+    KW_FAULT_DOWN,
     KW_FAULT_METADATA,
     KW_FAULT_NO_OWNER,
     KW_FAULT_NO_ANSWER,
@@ -64,6 +65,7 @@ struct kw_cli_doctor {
     struct kw_str unseen; /* what could not be looked at, a line each */
     unsigned long long keys, sampled;
     unsigned proxies;
+    unsigned unavailable_slots;
 };
 
 /* The text of INFO of a node; "" where there is none. Borrowed. */

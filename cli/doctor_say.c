@@ -15,6 +15,9 @@ enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counte
 static const struct words {
     const char *code, *one, *several, *why;
 } words[KW_FAULTS] = {
+    [KW_FAULT_DOWN] = {"down", "", "",
+                       "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
+                       "because it has the most recent data."},
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},
@@ -328,7 +331,7 @@ void kw_cli_doctor_json(const struct kw_cli_doctor *doctor, struct kw_str *out) 
         out, "{\"faults\": %u, \"shards\": %u, \"nodes\": %u, \"keys\": %llu, \"sampled\": %llu, \"findings\": [",
         kw_cli_doctor_grave(doctor), doctor->fleet.shard_count, doctor->fleet.count, doctor->keys, doctor->sampled);
     faults_each(doctor, &json, fault_json);
-    kw_str_append_text(out, "], \"not_looked_at\": [");
+    kw_str_printf(out, "], \"unavailable_slots\": %u, \"not_looked_at\": [", doctor->unavailable_slots);
     struct kw_str line = {0};
     for (const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : ""; *at != '\0'; at += line.len + 1) {
         kw_str_clear(&line);

@@ -29,7 +29,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli status --meta 10.0.0.1:7380 --watch",
         .exit_codes = "0  The cluster is healthy, possibly with warnings\n"
                       "1  The metadata service is unreachable\n"
-                      "3  The cluster is degraded",
+                      "3  The cluster is degraded\n"
+                      "4  The cluster is down: some slots are unavailable",
     },
     {
         .name = "doctor",
@@ -46,7 +47,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli doctor 10.0.0.11:6379",
         .exit_codes = "0  No problems were found, although there may be recommendations\n"
                       "1  The cluster is unreachable\n"
-                      "3  At least one problem needs to be fixed",
+                      "3  At least one problem needs to be fixed\n"
+                      "4  The cluster is down: some slots are unavailable",
     },
     {
         .name = "top",
@@ -586,7 +588,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli local status",
         .exit_codes = "0  The cluster is healthy\n"
                       "1  The cluster is degraded\n"
-                      "3  The cluster is not running",
+                      "3  The cluster is not running\n"
+                      "4  The cluster is down: some slots are unavailable",
     },
     {
         .name = "completion",

@@ -183,6 +183,7 @@ void kw_cli_local_meta_view_read(struct kw_cli_local_meta_view *view, uint16_t p
     view->term = kw_cli_map_int(reply, "term", 0);
     view->applied_index = kw_cli_map_int(reply, "applied_index", 0);
     view->attached = kw_cli_map_int(reply, "attached", 0) != 0;
+    view->impaired = kw_cli_list_len(kw_cli_map_get(reply, "problems")) > 0;
     if (reply != NULL) freeReplyObject(reply);
     redisFree(link);
 }

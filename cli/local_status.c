@@ -32,6 +32,7 @@ struct status {
     char proxy_refusal[256]; /* "": it serves */
     bool running;            /* at least one process */
     bool healthy;            /* all of them, and the cluster is whole */
+    unsigned unavailable_slots;
 };
 
 static bool proxy_answers(uint16_t port, char *refusal, size_t refusal_size) {
@@ -53,7 +54,7 @@ static const char *code_of(const char *refusal) {
 }
 
 static bool meta_settled(const struct kw_cli_local_meta_view *view) {
-    return view->answers && view->leader != 0 && view->attached;
+    return view->answers && view->leader != 0 && view->attached && !view->impaired;
 }
 
 static void metas_read(struct status *status) {
@@ -66,6 +67,18 @@ static void metas_read(struct status *status) {
         status->running = status->running || status->meta_alive[i];
         status->healthy = status->healthy && meta_settled(&status->metas[i]);
     }
+}
+
+/* Returns 0 if a node rejects the query, because that node may be serving the remaining slots. */
+static unsigned count_unavailable_slots(const struct status *status) {
+    unsigned served = 0;
+    for (unsigned i = 0; i < status->state.node_count; i++) {
+        const struct kw_cli_local_view *view = &status->views[i];
+        if (view->loading) continue;
+        if (view->refusal[0] != '\0') return 0;
+        if (view->answers && view->primary) served += view->slot_count;
+    }
+    return served < KW_CLI_LOCAL_SLOTS ? KW_CLI_LOCAL_SLOTS - served : 0;
 }
 
 static void status_read(struct status *status) {
@@ -84,6 +97,7 @@ static void status_read(struct status *status) {
         status->healthy = status->healthy && kw_cli_local_view_settled(&status->views[i], state->node_count);
     }
     metas_read(status);
+    status->unavailable_slots = count_unavailable_slots(status);
 }
 
 static void status_deinit(struct status *status) {
@@ -116,11 +130,20 @@ static const char *meta_word(const struct status *status, unsigned index) {
     if (!status->meta_alive[index]) return "down";
     if (strspn(view->error, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") > 1) return code_of(view->error);
     if (!view->answers) return "silent";
+    if (view->impaired && view->leader != 0) return "impaired";
     return view->leader == 0 ? "no leader" : view->attached ? "ok" : "no cluster";
 }
 
 static const char *overall_word(const struct status *status) {
-    return !status->running ? "not running" : status->healthy ? "running" : "degraded";
+    if (!status->running) return "not running";
+    if (status->unavailable_slots > 0) return "down";
+    return status->healthy ? "running" : "degraded";
+}
+
+static int exit_code(const struct status *status) {
+    if (!status->running) return KW_EXIT_NOT_RUNNING;
+    if (status->unavailable_slots > 0) return KW_EXIT_DOWN;
+    return status->healthy ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
 /* Returns the table's label for a state. The JSON output keeps the state itself. */
@@ -167,7 +190,10 @@ static void meta_row_print(const struct status *status, unsigned index) {
 static void table_print(const struct status *status) {
     char addr[32];
     char pid[16] = "-";
-    (void)printf("%s: %s\n\n", status->state.dir, overall_word(status));
+    (void)printf("%s: %s", status->state.dir, overall_word(status));
+    if (exit_code(status) == KW_EXIT_DOWN)
+        (void)printf(" (%u of %d slots are unavailable)", status->unavailable_slots, KW_CLI_LOCAL_SLOTS);
+    (void)printf("\n\n");
     (void)printf("%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION", "OFFSET",
                  "SLOTS");
     for (unsigned i = 0; i < status->state.node_count; i++) node_row_print(status, i);
@@ -228,6 +254,7 @@ static void json_print(const struct status *status) {
     kw_cli_json_text(&out, state->dir);
     kw_str_append_text(&out, ", \"server\": ");
     kw_cli_json_text(&out, state->server);
+    kw_str_printf(&out, ", \"unavailable_slots\": %u", status->unavailable_slots);
     kw_str_printf(&out, ", \"state\": \"%s\", \"shards\": %u, \"replicas\": %u,\n", overall_word(status), state->shards,
                   state->replicas);
     kw_str_printf(
@@ -274,7 +301,7 @@ int kw_cli_local_status(const struct kw_cli_local_options *options) {
         json_print(&status);
     else
         table_print(&status);
-    int code = !status.running ? KW_EXIT_NOT_RUNNING : status.healthy ? KW_EXIT_OK : KW_EXIT_FAILED;
+    int code = exit_code(&status);
     status_deinit(&status);
     return code;
 }

@@ -34,6 +34,7 @@ enum { KW_CLI_LOCAL_WHY_SIZE = 160 };
 struct kw_cli_local_meta_view {
     bool answers;     /* the rest means nothing otherwise, but for `error` */
     bool attached;    /* it knows a cluster */
+    bool impaired;    /* it reports a problem that may prevent a failover */
     char role[16];    /* leader, follower, candidate */
     long long leader; /* id; 0: it knows none */
     long long term;

@@ -11,6 +11,7 @@ enum kw_exit {
     KW_EXIT_USAGE = 2,       /* the command line makes no sense */
     KW_EXIT_NOT_RUNNING = 3, /* only `local status` */
     KW_EXIT_DEGRADED = 3,    /* only `status` */
+    KW_EXIT_DOWN = 4,        /* `status`, `doctor` and `local status`: some slots are unavailable */
     KW_EXIT_LEFT = 130       /* Ctrl-C ended the looking on; the work goes on, as the shell says it of others */
 };
 

@@ -52,6 +52,9 @@ void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link,
                                 const struct kw_cli_meta_target *target);
 
+/* Returns the number of slots that the metadata service considers unavailable. */
+long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status);
+
 /* An enum kw_exit. */
 int kw_cli_status_code(const struct kw_cli_status *status);
 

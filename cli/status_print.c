@@ -16,7 +16,12 @@
 #define REASON_MARK "  ! "
 
 static const char *verdict_word(const struct kw_cli_status *status) {
-    return !status->reached ? "unreachable" : status->reason_count > 0 ? "degraded" : "healthy";
+    switch (kw_cli_status_code(status)) {
+    case KW_EXIT_OK: return "healthy";
+    case KW_EXIT_DEGRADED: return "degraded";
+    case KW_EXIT_DOWN: return "down";
+    default: return "unreachable";
+    }
 }
 
 static void number_text(char *out, size_t size, long long number) {
@@ -230,10 +235,12 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
     if (epoch > 0) kw_str_printf(out, ", recovery epoch %lld", epoch);
     long long level = kw_cli_map_int(map, "format_level", 0);
     if (level > 0) kw_str_printf(out, ", format level %lld", level);
+    long long unavailable = kw_cli_status_unavailable_slots(status);
     long long shards = kw_cli_map_int(map, "shards", 0), nodes = kw_cli_map_int(map, "nodes", 0);
-    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots assigned, slot map version %lld\n",
-                  shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes), kw_cli_map_int(map, "slots", 0),
-                  KW_SLOT_COUNT, kw_cli_map_int(map, "map_version", 0));
+    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s, slot map version %lld\n", shards,
+                  KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes),
+                  unavailable > 0 ? unavailable : kw_cli_map_int(map, "slots", 0), KW_SLOT_COUNT,
+                  unavailable > 0 ? "unavailable" : "assigned", kw_cli_map_int(map, "map_version", 0));
 }
 
 void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
@@ -312,6 +319,7 @@ void kw_cli_status_json(const struct kw_cli_status *status, struct kw_str *out) 
         return;
     }
     const redisReply *warnings = kw_cli_status_warnings(status);
+    kw_str_printf(out, ", \"unavailable_slots\": %lld", kw_cli_status_unavailable_slots(status));
     kw_str_append_text(out, ", \"warnings\": ");
     if (warnings != NULL)
         kw_cli_json_value(out, warnings);

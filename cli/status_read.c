@@ -18,7 +18,7 @@
 #include "cli/status.h"
 #include "cluster/slot.h"
 
-enum { PROXY_SILENT_MS = 12000, REASON_MAX = 512 };
+enum { PROXY_SILENT_MS = 12000, REASON_MAX = 1024 };
 
 static void reason_add(struct kw_cli_status *status, const char *fmt, ...) KW_PRINTF(2, 3);
 
@@ -93,6 +93,47 @@ static void members_judge(struct kw_cli_status *status, const struct kw_cli_meta
     }
 }
 
+static void add_failover_problems(struct kw_cli_status *status) {
+    const redisReply *problems = kw_cli_map_get(status->status, "problems");
+    for (size_t i = 0; i < kw_cli_list_len(problems); i++) {
+        reason_add(status, "%s", kw_cli_reply_text(kw_cli_list_at(problems, i)));
+    }
+}
+
+/* Shards are numbered from 1 in the order of their lowest slots. */
+static size_t shard_number(const redisReply *shards, const redisReply *shard) {
+    size_t number = 1;
+    for (size_t i = 0; i < kw_cli_list_len(shards); i++) {
+        number += kw_cli_status_first_slot(kw_cli_list_at(shards, i)) < kw_cli_status_first_slot(shard);
+    }
+    return number;
+}
+
+static const char *recovery_advice(const redisReply *nodes, const char *primary_id) {
+    bool replica_up = false;
+    for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
+        const redisReply *node = kw_cli_list_at(nodes, i);
+        if (kw_cli_map_int(node, "reachable", -1) != 1) continue;
+        if (strcmp(kw_cli_map_text(node, "id"), primary_id) == 0) return "is loading its data. Wait for it to finish.";
+        replica_up = replica_up || strcmp(kw_cli_map_text(node, "primary"), primary_id) == 0;
+    }
+    return replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
+                      : "is unreachable, and it has no reachable replica. Restart the primary first, because it has "
+                        "the most recent data.";
+}
+
+static void add_down_shards(struct kw_cli_status *status) {
+    for (size_t i = 0; i < kw_cli_list_len(status->shards); i++) {
+        const redisReply *shard = kw_cli_list_at(status->shards, i);
+        long long slots = kw_cli_map_int(shard, "slot_count", 0);
+        if (kw_cli_map_int(shard, "down", 0) == 0) continue;
+        reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
+                   shard_number(status->shards, shard), slots, KW_SLOT_COUNT,
+                   (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_cli_map_text(shard, "address"),
+                   recovery_advice(status->nodes, kw_cli_map_text(shard, "primary")));
+    }
+}
+
 static void cluster_judge(struct kw_cli_status *status) {
     if (kw_cli_map_int(status->status, "attached", 0) == 0) {
         reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
@@ -136,6 +177,7 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
     kw_cli_status_read_members(status, link, target);
     if (!status->reached) return;
     status->proxies = list_ask(status, link, "PROXIES");
+    add_failover_problems(status);
     proxies_judge(status);
 }
 
@@ -147,6 +189,8 @@ void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *l
     status->nodes = list_ask(status, link, "NODES");
     status->proxies = list_ask(status, link, "PROXIES");
     status->operations = list_ask(status, link, "OPS");
+    add_down_shards(status);
+    add_failover_problems(status);
     cluster_judge(status);
     proxies_judge(status);
 }
@@ -164,7 +208,12 @@ const redisReply *kw_cli_status_warnings(const struct kw_cli_status *status) {
     return kw_cli_map_get(status->status, "warnings");
 }
 
+long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
+    return kw_cli_map_int(status->status, "unavailable_slots", 0);
+}
+
 int kw_cli_status_code(const struct kw_cli_status *status) {
     if (!status->reached) return KW_EXIT_FAILED;
+    if (kw_cli_status_unavailable_slots(status) > 0) return KW_EXIT_DOWN;
     return status->reason_count == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
 }

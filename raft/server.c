@@ -104,7 +104,9 @@ int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUS
 
 int kw_meta_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_meta_server *of = server;
-    of->nodes_auth = (struct kw_control_link_auth){of->settings->cluster_username, of->settings->cluster_password};
+    of->nodes_auth.user = of->settings->cluster_username;
+    of->nodes_auth.password = of->settings->cluster_password;
+    of->nodes_auth.generation++;
     if (of->observer) {
         kw_observer_set_auth(of->observer, of->settings->cluster_username, of->settings->cluster_password);
     }
@@ -306,7 +308,8 @@ static bool proxies_are_fenced(void *ctx, uint64_t version) {
 /* What watches the Redis nodes. */
 static void start_leader_work(struct kw_meta_server *server) {
     const struct kw_meta_settings *settings = server->settings;
-    server->nodes_auth = (struct kw_control_link_auth){settings->cluster_username, settings->cluster_password};
+    server->nodes_auth =
+        (struct kw_control_link_auth){.user = settings->cluster_username, .password = settings->cluster_password};
     struct kw_failover_options options = {
         .replica = server->replica,
         .secret = settings->secret,

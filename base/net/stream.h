@@ -51,6 +51,8 @@ int kw_stream_open(struct kw_stream *stream, int fd);
  */
 int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host);
 bool kw_stream_in_handshake(const struct kw_stream *stream);
+/* Returns true if TLS failed because of something that the peer sent, as opposed to a closed connection. */
+bool kw_stream_tls_rejected(const struct kw_stream *stream);
 
 /* Appends the common name of the peer's verified certificate, as UTF-8. False: it has none, or several. */
 bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out);

@@ -37,6 +37,7 @@ struct kw_stream_tls {
     uv_timer_t timer;
     struct kw_str early;      /* own; written before the handshake was done */
     struct kw_str why;        /* own; the failure of TLS, if `end` is UV_EPROTO */
+    bool handshake_cut_off;   /* the connection ended during the handshake, without a TLS error */
     size_t provoked;          /* bytes of handshake and alerts that were queued since the kernel last kept up */
     unsigned reads_left;      /* system calls in this turn; 0 too when the socket is drained */
     int recv_end, send_error; /* of the socket, libuv's codes; 0: none */
@@ -127,6 +128,7 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     bool accepted = SSL_is_server(tls->ssl);
     bool health_check = accepted && tls->end != UV_EPROTO && BIO_number_read(SSL_get_rbio(tls->ssl)) == 0;
     if (health_check) return;
+    tls->handshake_cut_off = tls->end != UV_EPROTO;
     fail(tls, "the peer closed the connection during the handshake");
     kw_tls_count(accepted, KW_TLS_FAILED);
     if (!accepted) return;
@@ -134,6 +136,10 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     kw_address_print((struct sockaddr *)&tls->peer, name, sizeof(name));
     kw_log_limited(&limit, KW_LOG_WARNING, "TLS handshake with %s failed: %s. See docs/security/tls.md.", name,
                    tls->why.data);
+}
+
+bool kw_stream_tls_rejected(const struct kw_stream *stream) {
+    return stream->tls && stream->tls->end == UV_EPROTO && !stream->tls->handshake_cut_off;
 }
 
 const char *kw_stream_strerror(const struct kw_stream *stream, int err) {

@@ -80,6 +80,9 @@ struct kw_control_link {
     struct kw_dial_memory memory;
     struct kw_backoff backoff;
     char refusal[WHY_SIZE]; /* the node's error reply to AUTH */
+    bool peer_replied;      /* during the current attempt, with RESP or with a TLS error */
+    enum kw_control_link_failure failure;
+    unsigned auth_generation; /* of the credentials that were sent last */
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -245,6 +248,7 @@ static void read_replies(struct conn *conn) {
 
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_control_link *link = KW_CONTAINER_OF(stream, struct conn, stream)->link;
+    if (kw_stream_tls_rejected(stream)) link->peer_replied = true;
     if (err == UV_EOF) {
         link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->refusal[0] ? ": " : "", link->refusal);
     } else {
@@ -261,6 +265,7 @@ static char *room(struct kw_stream *stream, size_t *size) {
 static void on_read(struct kw_stream *stream, size_t len) {
     struct conn *conn = KW_CONTAINER_OF(stream, struct conn, stream);
     conn->unparsed += len;
+    conn->link->peer_replied = true;
     if (redisReaderFeed(conn->reader, conn->buffer, len) != REDIS_OK) {
         link_fail(conn->link, KW_ENOMEM, "%s", conn->reader->errstr);
         return;
@@ -311,9 +316,10 @@ static void on_ping(void *ctx, const redisReply *reply) {
     link->opts.on_up(link->opts.ctx);
 }
 
-static int greet(struct kw_control_link *link) {
+static int authenticate(struct kw_control_link *link) {
     const struct kw_control_link_auth *auth = link->opts.auth;
     link->refusal[0] = '\0';
+    if (auth) link->auth_generation = auth->generation;
     if (auth && auth->password && auth->password[0]) {
         const char *argv[3] = {"AUTH", auth->password, NULL};
         int argc = 2;
@@ -322,11 +328,15 @@ static int greet(struct kw_control_link *link) {
             argv[2] = auth->password;
             argc = 3;
         }
-        int rc = send_command(link, on_auth, link, argc, argv, NULL);
-        if (rc != 0) return rc;
+        return send_command(link, on_auth, link, argc, argv, NULL);
     }
+    return 0;
+}
+
+static int greet(struct kw_control_link *link) {
     const char *ping[] = {"PING"};
-    return send_command(link, on_ping, link, 1, ping, NULL);
+    int rc = authenticate(link);
+    return rc != 0 ? rc : send_command(link, on_ping, link, 1, ping, NULL);
 }
 
 /* ---- connecting ---- */
@@ -360,6 +370,7 @@ static void begin_attempt(struct kw_control_link *link) {
         .host = link->host, .port = link->opts.port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
     uv_timer_start(&link->timer, on_timer, link->opts.connect_timeout_ms, 0);
     link->state = DIALLING;
+    link->peer_replied = false;
     link->dial = kw_dial_start(link->loop, &options, on_dialled, link);
 }
 
@@ -371,7 +382,11 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
     va_end(args);
 
     bool was_up = link->state == UP;
-    if (link->state == GREETING) link->memory.turn++;
+    link->failure = KW_LINK_LOST;
+    if (link->state == GREETING) {
+        link->memory.turn++;
+        link->failure = link->peer_replied && err != KW_ETIMEOUT ? KW_LINK_REJECTED : KW_LINK_NO_REPLY;
+    }
     link->state = WAITING;
     conn_abandon(link);
     dial_abandon(link);
@@ -419,7 +434,9 @@ struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_con
 int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx, int argc,
                             const char **argv, const size_t *argv_len) {
     if (link->state != UP) return KW_EUNREACHABLE;
-    return send_command(link, fn, ctx, argc, argv, argv_len);
+    const struct kw_control_link_auth *auth = link->opts.auth;
+    int rc = auth && auth->generation != link->auth_generation ? authenticate(link) : 0;
+    return rc != 0 ? rc : send_command(link, fn, ctx, argc, argv, argv_len);
 }
 
 void kw_control_link_gather(struct kw_control_link *link, bool on) {
@@ -436,6 +453,10 @@ const char *kw_control_link_address(const struct kw_control_link *link) {
     text[0] = '\0';
     if (served->ss_family) uv_ip_name((const struct sockaddr *)served, text, sizeof(text));
     return text;
+}
+
+enum kw_control_link_failure kw_control_link_failure(const struct kw_control_link *link) {
+    return link->failure;
 }
 
 bool kw_control_link_is_up(const struct kw_control_link *link) {

@@ -26,6 +26,14 @@ struct redisReply;
 struct kw_control_link_auth {
     const char *user;
     const char *password;
+    unsigned generation; /* increment it after a change: connected links then send AUTH before their next command */
+};
+
+/* Why a link last went down. */
+enum kw_control_link_failure {
+    KW_LINK_LOST,     /* no connection could be made, or an established one ended */
+    KW_LINK_NO_REPLY, /* the peer accepted the connection, but closed it or timed out without a reply */
+    KW_LINK_REJECTED, /* the peer is alive: it replied with an error, or the TLS handshake failed */
 };
 
 /*
@@ -70,6 +78,9 @@ void kw_control_link_gather(struct kw_control_link *link, bool on);
  * last; "" before the first. Valid until the next call.
  */
 const char *kw_control_link_address(const struct kw_control_link *link);
+
+/* Classifies the failure that on_down reported last. */
+enum kw_control_link_failure kw_control_link_failure(const struct kw_control_link *link);
 
 /* True from on_up to on_down. */
 bool kw_control_link_is_up(const struct kw_control_link *link);

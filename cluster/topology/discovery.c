@@ -480,6 +480,7 @@ void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char 
     kw_free((void *)d->auth.password);
     d->auth.user = new_user;
     d->auth.password = new_password;
+    d->auth.generation++;
 }
 
 int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,

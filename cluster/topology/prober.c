@@ -5,6 +5,7 @@
 #include "cluster/topology/prober.h"
 
 #include <hiredis/hiredis.h>
+#include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -20,6 +21,7 @@ enum {
     PING_MS = 100,
     INFO_MS = 1000,
     SAVE_POINTS_MS = 5000,
+    ACCESS_MS = 2000,
     LATE_MS = 150, /* an answer that takes longer has new connections tried */
     KNOCK_MS = 50, /* what a new connection may take */
     KNOCK_PAUSE_MS =
@@ -43,6 +45,9 @@ struct place {
     uint64_t pinged_ms, informed_ms, saves_asked_ms;
     uint64_t knocked_ms;
     uint64_t restarted_ms;
+    uint64_t access_checked_ms;
+    bool checking_access;
+    bool rejected; /* the node turned down the last connection attempt, so it is alive */
     bool refused;
     bool wanted;
 };
@@ -86,6 +91,7 @@ static enum kw_health health_of(const struct place *place, uint64_t now) {
     uint64_t down_after = (uint64_t)*place->owner->options.down_after_ms;
     if (place->refused) return KW_HEALTH_GONE;
     if (place->restarted_ms && now - place->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
+    if (place->rejected) return KW_HEALTH_UP;
     if (!place->heard_ms) return now - place->born_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UNKNOWN;
     return now - place->heard_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UP;
 }
@@ -101,6 +107,7 @@ static void heard(struct place *place) {
     place->heard_ms = kw_clock_ms();
     place->asked_ms = 0;
     place->refused = false;
+    place->probe.never_replied = false;
 }
 
 /* ---- new connections */
@@ -199,16 +206,51 @@ static void ask_ping(struct place *place) {
     place->asked_ms = place->pinged_ms;
 }
 
+static void on_access_checked(void *ctx, const struct kw_access *access) {
+    struct place *place = ctx;
+    struct kw_probe *probe = &place->probe;
+    place->checking_access = false;
+    if (!access) return;
+    bool changed = probe->access_pending || access->denied != probe->access.denied ||
+                   strcmp(access->login_error, probe->access.login_error) != 0;
+    probe->access = *access;
+    probe->access_pending = false;
+    if (kw_access_denies(access, KW_CAN_MONITOR)) probe->info_ms = 0;
+    if (changed) place->owner->options.on_news(place->owner->options.ctx, probe);
+}
+
+static void check_access(struct place *place, uint64_t now) {
+    if (place->checking_access) return;
+    place->access_checked_ms = now;
+    place->checking_access = kw_access_check(place->link, place->owner->options.auth, on_access_checked, place) == 0;
+}
+
 static void on_up(void *ctx) {
     struct place *place = ctx;
+    place->rejected = false;
+    place->probe.access.login_error[0] = '\0';
+    place->probe.access_pending = true;
     heard(place);
+    check_access(place, kw_clock_ms());
     ask_info(place, false);
     judge(place);
 }
 
 /* The first sign of a death: the next is that a new connection is refused. */
-static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
+static void on_down(void *ctx, int err, const char *why, bool was_up KW_UNUSED) {
     struct place *place = ctx;
+    struct kw_probe *probe = &place->probe;
+    enum kw_control_link_failure failure = kw_control_link_failure(place->link);
+    if (failure == KW_LINK_REJECTED) {
+        heard(place);
+        place->rejected = true;
+        probe->info_ms = 0;
+        snprintf(probe->access.login_error, sizeof(probe->access.login_error), "%s", why);
+    } else if (failure == KW_LINK_LOST || err == KW_ETIMEOUT) {
+        /* Any other failure is a connection reset, which may have discarded the node's error reply. */
+        place->rejected = false;
+    }
+    probe->never_replied = failure == KW_LINK_NO_REPLY && !place->heard_ms;
     place->asked_ms = 0;
     knock(place);
 }
@@ -222,7 +264,6 @@ static void begin(struct place *place) {
         .port = place->probe.port,
         .auth = prober->options.auth,
         .command_timeout_ms = 2 * (unsigned)*prober->options.down_after_ms,
-        .any_reply = true,
         .reply_max = REPLY_MAX,
         .on_up = on_up,
         .on_down = on_down,
@@ -255,8 +296,10 @@ static void tick_place(struct place *place, uint64_t now) {
             ask_ping(place);
         }
     }
+    uint64_t access_ms = place->probe.access_pending ? INFO_MS : ACCESS_MS;
+    if (up && now - place->access_checked_ms >= access_ms) check_access(place, now);
     bool late = !up || (place->asked_ms && now - place->asked_ms >= LATE_MS);
-    bool known = place->probe.health == KW_HEALTH_SILENT || place->probe.health == KW_HEALTH_GONE;
+    bool known = place->rejected || place->probe.health == KW_HEALTH_SILENT || place->probe.health == KW_HEALTH_GONE;
     if (late && now - place->knocked_ms >= (known ? KNOCK_PAUSE_MS : KNOCK_MS)) knock(place);
     judge(place);
 }

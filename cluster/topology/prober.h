@@ -4,6 +4,8 @@
  * connections are tried: a refused one proves that the process has ended. After kill -9 of a process with much memory
  * the old connections end late, and while a saving child lives they do not end at all.
  *
+ * A node that rejects the login or the TLS handshake is alive, so its health is UP. `access` says what is wrong.
+ *
  * Thread of the loop. Callbacks never run inline.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_PROBER_H
@@ -12,6 +14,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "cluster/topology/access.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/node_info.h"
 #include "cluster/topology/topology.h"
@@ -36,6 +39,9 @@ struct kw_probe {
     long long offset_before;  /* info.offset as it was an INFO earlier: about a second */
     int save_points;          /* 1: it has some; -1: none; 0: not known */
     uint64_t asked_ms;        /* since when an answer to kw_prober_ask is awaited; 0: none is */
+    struct kw_access access;  /* the result of the last conclusive check; rechecked every two seconds */
+    bool access_pending;      /* no check has concluded on the current connection */
+    bool never_replied;       /* it accepts connections, but has never replied to this process */
 };
 
 struct kw_prober_options {

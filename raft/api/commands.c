@@ -9,6 +9,7 @@
 
 #include "base/base.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/keyway_health.h"
 #include "raft/api/status/status.h"
 #include "raft/state/hash.h"
 
@@ -47,9 +48,11 @@ static const struct kw_api_row rows[] = {
     {"hello", -1, LOCAL, OPEN | IDLE, kw_api_hello, NULL, NULL},
     {"info", -1, LOCAL, 0, kw_api_info, NULL, NULL},
     {"keyway", -2, GROUP, 0, NULL, NULL, NULL},
+    {"keyway|access", 5, WRITE, KW_API_NO_ID, kw_api_access, "<id> <count> <text>", "Report that Redis nodes reject a metadata node or deny it commands."},
     {"keyway|attach", -3, WRITE, 0, kw_api_attach, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
     {"keyway|backup", 2, READ, KW_API_INSIST, kw_api_backup, "", "Return a backup of all metadata, for use with RESTORE."},
     {"keyway|cancel", 3, WRITE, 0, kw_api_cancel, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
+    {"keyway|check", 4, LOCAL, 0, kw_api_check, "<host> <port>", "Check whether this metadata node can log in to a Redis node and run the commands that it needs."},
     {"keyway|config", -3, GROUP, 0, NULL, NULL, NULL},
     {"keyway|config|del", -4, WRITE, 0, kw_api_table_config_del, "<key> [<key> ...]", "Delete cluster-wide settings."},
     {"keyway|config|get", -4, READ, 0, kw_api_table_config_get, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},

@@ -69,7 +69,7 @@ static void pair_address(struct kw_str *out, const char *name, const struct kw_m
 static void add_shard(struct kw_api_call *call, const struct picture *p, unsigned index) {
     const struct kw_map_node *node = &p->map->nodes[index];
     char address[KW_API_ADDRESS_SIZE];
-    kw_str_resp_map(call->out, call->resp, 7);
+    kw_str_resp_map(call->out, call->resp, 8);
     kw_api_pair_text(call->out, "primary", node->id);
     pair_address(call->out, "address", node);
     kw_api_pair_int(call->out, "epoch", (long long)node->config_epoch);
@@ -91,6 +91,7 @@ static void add_shard(struct kw_api_call *call, const struct picture *p, unsigne
     }
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
+    kw_api_pair_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
 }
 
 void kw_api_shards(struct kw_api_call *call) {
@@ -122,7 +123,7 @@ static void add_observed(struct kw_api_call *call, const struct kw_map *map, con
     } else if (offset >= 0 && node->primary) {
         lag = 0;
     }
-    bool known = probe && probe->health != KW_HEALTH_UNKNOWN;
+    bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
     kw_api_pair_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
     kw_api_pair_int(call->out, "offset", offset);
     kw_api_pair_int(call->out, "lag", lag);

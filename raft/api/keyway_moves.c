@@ -61,11 +61,19 @@ static struct kw_move_shard *shard_named(struct kw_api_call *call, struct plan *
 
 /* ---- may it begin? */
 
+/* A migration relies on the service's failover, so it needs those commands too. Appends the obstacle to `why`. */
+static bool is_denied(const struct kw_api *api, struct kw_str *why) {
+    if (!kw_failover_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why)) return false;
+    kw_str_append_text(why, ", so slot migration is disabled. Run `keyway-cli status` for the fix");
+    return true;
+}
+
 /* False after an error was written, or the answer of before. */
 static bool may_begin(struct kw_api_call *call, struct plan *plan) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     struct kw_ptable_item item;
     struct kw_move_op last = {0};
+    struct kw_str obstacle = {0};
     const char *why = NULL;
     bool there =
         kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item);
@@ -79,10 +87,13 @@ static bool may_begin(struct kw_api_call *call, struct plan *plan) {
     } else if (!call->api->options.settings->failover) {
         why = "slot migration could lose keys while Redis Cluster handles failover ('failover no'). Set 'failover yes' "
               "on the metadata nodes";
+    } else if (is_denied(call->api, &obstacle)) {
+        why = obstacle.data;
     } else if (!ended && !plan->only_shown) {
         why = "a slot migration is already in progress. Check it with KEYWAY OPS, or stop it with KEYWAY CANCEL move";
     }
     if (why) kw_str_resp_error(call->out, "ERR %s", why);
+    kw_str_deinit(&obstacle);
     return !why;
 }
 
@@ -299,8 +310,10 @@ void kw_api_together(struct kw_api_call *call) {
         kw_api_syntax(call);
         return;
     }
-    if (call->api->options.settings->failover)
+    struct kw_str obstacle = {0};
+    if (call->api->options.settings->failover && !is_denied(call->api, &obstacle))
         kw_moves_hear_meeting(call->api->moves, (unsigned)slot, (unsigned)anchor);
+    kw_str_deinit(&obstacle);
     kw_str_resp_simple(call->out, "OK");
 }
 

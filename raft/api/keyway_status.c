@@ -3,6 +3,7 @@
 
 #include "base/base.h"
 #include "raft/api/api_internal.h"
+#include "raft/api/keyway_health.h"
 
 static const char *role_name(enum kw_replica_role role) {
     switch (role) {
@@ -41,7 +42,7 @@ void kw_api_status(struct kw_api_call *call) {
     char leader[KW_API_ADDRESS_SIZE] = "";
     kw_replica_facts(call->api->replica, &facts);
     if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
-    kw_str_resp_map(call->out, call->resp, 19);
+    kw_str_resp_map(call->out, call->resp, 21);
     kw_api_pair_int(call->out, "id", (long long)facts.id);
     kw_api_pair_text(call->out, "role", role_name(facts.role));
     kw_api_pair_int(call->out, "term", (long long)facts.term);
@@ -53,6 +54,9 @@ void kw_api_status(struct kw_api_call *call) {
     kw_api_pair_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));
     kw_api_pair_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
     status_cluster(call);
+    kw_api_pair_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
+    kw_str_resp_text(call->out, "problems");
+    kw_api_problems(call->api, call->out);
     kw_str_resp_text(call->out, "warnings");
     kw_api_warnings(call->api, call->out);
     kw_str_resp_text(call->out, "members");

@@ -11,6 +11,7 @@
 #include "cluster/failover/operation.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/quota.h"
+#include "raft/api/keyway_health.h"
 
 enum {
     FAR_BEHIND = 8 * 1024 * 1024, /* bytes that a replica lacks of what its primary had a second earlier */
@@ -200,6 +201,7 @@ void kw_api_warnings(const struct kw_api *api, struct kw_str *out) {
     look_at_all(&all);
     size_t count = say_alarm(&sentences, api) + say_running(&sentences, api) + say_losses(&sentences, api) +
                    say_moves(&sentences, api);
+    count += kw_api_disabled_features(api, &sentences);
     for (enum fault fault = 0; fault < FAULTS; fault++) count += say_fault(&sentences, &all, fault);
     count += kw_quota_warnings(api, &sentences);
     kw_str_resp_array(out, count);

@@ -124,6 +124,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .history = memory->process.run_id[0] ? memory->process.history : NULL,
             .restarted = memory->process.restarted,
         };
+        kw_failover_restrict(failover, i, &nodes[i]);
     }
 }
 
@@ -340,6 +341,10 @@ void kw_failover_take_op(struct kw_failover *failover) {
 /* ---- news */
 
 static void vote(struct kw_failover *failover) {
+    struct kw_str problem = {0};
+    unsigned inaccessible = kw_failover_describe_access(failover, &problem);
+    if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
+    kw_str_deinit(&problem);
     kw_str_clear(&failover->vote);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
@@ -349,7 +354,9 @@ static void vote(struct kw_failover *failover) {
 }
 
 static void compare_sight(struct kw_failover *failover) {
-    unsigned down = 0;
+    struct kw_str problem = {0};
+    unsigned down = kw_failover_describe_access(failover, &problem);
+    kw_str_deinit(&problem);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
         down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
@@ -364,6 +371,7 @@ static void on_soon(uv_timer_t *timer) {
     review_restarts(failover);
     if (failover->leads) {
         compare_sight(failover);
+        kw_failover_mark_delegated(failover);
         kw_failover_tend(failover);
         kw_failover_bring_back(failover, kw_clock_ms());
         look(failover);
@@ -382,7 +390,17 @@ void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *
     look_soon(failover, 0);
 }
 
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text) {
+    if (failover) kw_votes_take_problem(&failover->votes, voter, inaccessible, text->data, text->len);
+}
+
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
+    return failover->options.auth;
+}
+
 static void on_tick(uv_timer_t *timer) {
+    kw_failover_log_access(timer->data);
     look_soon(timer->data, 0);
 }
 
@@ -392,6 +410,7 @@ void kw_failover_update(struct kw_failover *failover) {
     kw_failover_take_map(failover);
     if (leads != failover->leads) {
         failover->leads = leads;
+        failover->leads_since_ms = kw_clock_ms();
         failover->sight = (struct kw_sight){0};
         failover->ended_ms = kw_clock_ms();
         failover->op_version = 0; /* to be taken up anew */

@@ -14,6 +14,7 @@
 #include <uv.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 #include "cluster/topology/prober.h"
 
 struct kw_failover;
@@ -60,6 +61,29 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
  * Borrowed until the next turn.
  */
 const char *kw_failover_alarm(const struct kw_failover *failover);
+
+/* Records a follower's access problem, as described by kw_votes_take_problem. `text` is copied. */
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text);
+
+/*
+ * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.
+ * Unless `out` is NULL, appends a RESP string for each, with the cause and the fix.
+ */
+unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out);
+
+/*
+ * Returns true if Redis node `id` (NULL: any node) rejects this metadata node, or denies a command that `capabilities`
+ * (enum kw_capability) need. If so, appends a clause that names the node and the cause to `out`.
+ */
+bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                               struct kw_str *out);
+
+/* Returns true if the Redis node is down or loading. A node that only rejects this metadata node is available. */
+bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
+
+/* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
 
 /* What was lost in failovers: see lost.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);

@@ -44,6 +44,20 @@ static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
     kw_failover_free_when_done(failover);
 }
 
+/* Rejects the request, and returns true, if it is already known that one of its steps would fail. */
+static bool reject_if_denied(const struct kw_failover *failover, const char *from, const char *to, bool force,
+                             kw_failover_done *done, void *ctx) {
+    struct kw_str why = {0};
+    bool denied = (!force && kw_failover_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, &why)) ||
+                  (to && kw_failover_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why));
+    if (denied) {
+        kw_str_append_text(&why, ". Run `keyway-cli status` for the fix");
+        done(ctx, why.data);
+    }
+    kw_str_deinit(&why);
+    return denied;
+}
+
 void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
                          kw_failover_done *done, void *ctx) {
     if (!failover) {
@@ -54,6 +68,7 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
         done(ctx, "Redis Cluster handles failover ('failover no'). Send CLUSTER FAILOVER to the replica");
         return;
     }
+    if (reject_if_denied(failover, from, to, force, done, ctx)) return;
     struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
     struct kw_str text = {0};
     struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));

@@ -28,6 +28,8 @@ struct kw_failover_memory {
     uint64_t astray_ms;                 /* since when it does not follow its successor; 0: it does, or has none */
     char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has a copy of that shard; else "" */
     bool misled;                        /* ... it has followed another shard meanwhile, and may have the keys of that */
+    bool delegated;                     /* failover of its shard is left to Redis Cluster (failover_access.c) */
+    char released[KW_RUN_ID_LEN + 1];   /* the run on which Redis Cluster's failover was enabled for that reason */
 };
 
 struct kw_failover_waiter;
@@ -58,6 +60,7 @@ struct kw_failover {
     const char *cancelled; /* why the last operation was given up; static */
     struct kw_str alarm;   /* own; "": there is none */
     uint64_t released_ms;  /* when the nodes were given back to their own elections; 0: they were not */
+    uint64_t leads_since_ms;
     bool leads, closing;
     unsigned open;
     void (*closed)(void *ctx);
@@ -85,6 +88,22 @@ void kw_failover_take_map(struct kw_failover *failover);
 void kw_failover_tend(struct kw_failover *failover);
 /* Replaced primaries that are back become replicas. */
 void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
+
+/* ---- access to the Redis nodes (failover_access.c) */
+
+/* Updates `delegated` for every node. */
+void kw_failover_mark_delegated(struct kw_failover *failover);
+/* Returns true if the node's shard is delegated, and then enables Redis Cluster's failover on the node if possible. */
+bool kw_failover_delegate(struct kw_failover *failover, unsigned node, const struct kw_probe *probe);
+/* Keeps the planner from choosing a replica that the service cannot promote safely. */
+void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
+/*
+ * Appends what impairs this metadata node's access, as a sentence without its subject, or nothing. Returns the number
+ * of Redis nodes that are up but reject it or deny it commands.
+ */
+unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out);
+/* Logs the start and the end of such a problem. Call it regularly. */
+void kw_failover_log_access(const struct kw_failover *failover);
 
 /* ---- steps; a bool says whether the step is under way */
 

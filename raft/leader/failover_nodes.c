@@ -68,6 +68,7 @@ void kw_failover_tend(struct kw_failover *failover) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
         struct kw_failover_memory *memory = &failover->memories[i];
         if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
+        if (probe->access_pending || kw_failover_delegate(failover, i, probe)) continue;
         if (ours == (strcmp(memory->tended, probe->info.run_id) == 0)) continue;
         if (!ours && !memory->tended[0]) continue;
         kw_tend(failover->prober, probe, ours);

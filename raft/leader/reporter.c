@@ -86,6 +86,15 @@ void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
     kw_control_link_command(reporter->link, on_reply, reporter, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
+/* This is not part of the vote, because an older leader would count any node that a vote lists as down. */
+void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
+    char own[24], count[16];
+    snprintf(own, sizeof(own), "%llu", (unsigned long long)reporter->own_id);
+    snprintf(count, sizeof(count), "%u", inaccessible);
+    const char *argv[] = {"KEYWAY", "ACCESS", own, count, text};
+    (void)kw_reporter_ask(reporter, on_reply, reporter, KW_ARRAY_LEN(argv), argv);
+}
+
 struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret) {
     struct kw_reporter *reporter = kw_calloc(1, sizeof(*reporter));
     struct kw_replica_facts facts;

@@ -19,6 +19,8 @@ struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica,
 void kw_reporter_follow(struct kw_reporter *reporter);
 /* Sends the vote (votes.h). It is lost where no leader can be reached. */
 void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
+/* Tells the leader what impairs this node's access to the Redis nodes. Call it before each vote while that lasts. */
+void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text);
 /* Sends the leader any other command. Returns as kw_control_link_command does. */
 int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv);
 /* `closed` runs from the loop, when all memory is freed. */

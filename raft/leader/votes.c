@@ -14,24 +14,55 @@ void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health) {
     kw_str_printf(text, "%s%s ", health == KW_HEALTH_GONE ? gone : silent, id);
 }
 
-void kw_votes_take(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
+static void clear_problem(struct kw_vote *vote) {
+    kw_str_clear(&vote->problem);
+    vote->inaccessible = 0;
+}
+
+/* Returns the voter's entry, or reuses the oldest one. */
+static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
     struct kw_vote *to = NULL;
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         struct kw_vote *at = &votes->list[i];
-        if (at->voter == voter) {
-            to = at;
-            break;
-        }
+        if (at->voter == voter) return at;
         if (!to || at->at_ms < to->at_ms) to = at; /* the oldest: of a member that has left, or free */
     }
     to->voter = voter;
+    kw_str_clear(&to->text);
+    clear_problem(to);
+    return to;
+}
+
+void kw_votes_take_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
+                           size_t len) {
+    struct kw_vote *vote = entry_for(votes, voter);
+    clear_problem(vote);
+    kw_str_append(&vote->problem, text, len);
+    vote->inaccessible = inaccessible;
+    vote->problem_renewed = true;
+}
+
+const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter) {
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        if (votes->list[i].voter == voter) return &votes->list[i];
+    }
+    return NULL;
+}
+
+void kw_votes_take(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
+    struct kw_vote *to = entry_for(votes, voter);
+    if (!to->problem_renewed) clear_problem(to);
+    to->problem_renewed = false;
     to->at_ms = now_ms;
     kw_str_clear(&to->text);
     kw_str_append(&to->text, text, len);
 }
 
 void kw_votes_clear(struct kw_votes *votes) {
-    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) kw_str_deinit(&votes->list[i].text);
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        kw_str_deinit(&votes->list[i].text);
+        kw_str_deinit(&votes->list[i].problem);
+    }
     *votes = (struct kw_votes){0};
 }
 
@@ -76,7 +107,7 @@ uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         const struct kw_vote *vote = &votes->list[i];
         if (!vote->voter || now_ms - vote->at_ms > VALID_MS) continue;
-        unsigned of_this = down_in(&vote->text);
+        unsigned of_this = down_in(&vote->text) + vote->inaccessible;
         if (best && of_this >= *down) continue;
         best = vote->voter;
         *down = of_this;

@@ -14,9 +14,12 @@
 #include "raft/store/address.h"
 
 struct kw_vote {
-    uint64_t voter;     /* id of the metadata node; 0: this place is free */
-    uint64_t at_ms;     /* monotonic: when it came */
-    struct kw_str text; /* own; see kw_vote_add */
+    uint64_t voter;        /* id of the metadata node; 0: this place is free */
+    uint64_t at_ms;        /* monotonic: when it came */
+    struct kw_str text;    /* own; see kw_vote_add */
+    struct kw_str problem; /* owned; what impairs the voter's access to the Redis nodes; empty if nothing does */
+    unsigned inaccessible; /* the number of Redis nodes that are up, but reject the voter or deny it commands */
+    bool problem_renewed;  /* since the previous vote */
 };
 
 struct kw_votes {
@@ -28,6 +31,10 @@ void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health);
 
 /* Takes the vote of a metadata node in place of its last one. */
 void kw_votes_take(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
+/* Records a voter's access problem. A voter repeats it before each vote, so a vote without one clears it. */
+void kw_votes_take_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text, size_t len);
+/* Returns the voter's last vote, borrowed until the next change, or NULL. */
+const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter);
 void kw_votes_clear(struct kw_votes *votes);
 
 /* How many metadata nodes say that a Redis node is down, and how many of those that its process has ended. */
@@ -40,7 +47,7 @@ void kw_vote_count(struct kw_vote_count *count, enum kw_health health);
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms);
 
-/* Who says of the fewest nodes that they are down, and of how many. 0: nobody has voted lately. */
+/* Who says of the fewest nodes that they are down or inaccessible, and of how many. 0: nobody has voted lately. */
 uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down);
 
 /* The health by the majority. Where that does not say that the node is down, UP if this one can reach it (`own`), else

@@ -11,7 +11,7 @@ from harness import Cluster, bin_path, wait_until
 from meta_harness import MetaCluster
 
 # Exit statuses of keyway-cli.
-HEALTHY, FAILED, USAGE, DEGRADED = 0, 1, 2, 3
+HEALTHY, FAILED, USAGE, DEGRADED, DOWN = 0, 1, 2, 3, 4
 
 
 class CliTest(unittest.TestCase):

@@ -43,7 +43,7 @@ function drawAll() {
   const who = model.atProxy ? `Proxy ${model.reports[0].address}` : `Metadata node ${model.service.status.id}, all proxies`;
   const tone = model.problems[0]?.[0] ?? "good";
   find("#who").textContent = `${who} · version ${model.version} · up ${duration(model.now - model.started)}`;
-  showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: "Degraded" }[tone]);
+  showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: model.unavailable ? "Down" : "Degraded" }[tone]);
   Object.keys(panels).forEach(draw);
 }
 

@@ -73,6 +73,7 @@ function findProblems({ unready, service, nodes, served }) {
   return [
     unready && ["bad", `Not ready: ${unready}.`],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
+    ...(service?.status.problems ?? []).map((text) => ["bad", text]),
     down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
     unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
@@ -99,5 +100,5 @@ export function readModel(status) {
     slow: highest(reports.flatMap((report) => report.slow), "timestamp"),
     operations: (status.service?.operations ?? []).map((operation) => readOperation(operation, cluster.nodes)),
   };
-  return { ...model, problems: findProblems(model) };
+  return { ...model, unavailable: model.nodes.length ? SLOTS - model.served : 0, problems: findProblems(model) };
 }

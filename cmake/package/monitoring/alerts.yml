@@ -147,6 +147,25 @@ groups:
             Automatic failover, locks and slot migrations are unavailable. Make sure that a majority of the metadata
             nodes are running and can reach each other.
 
+      - alert: KeywayClusterDown
+        expr: max by (job) (keyway_meta_unavailable_slots > 0 and keyway_meta_is_leader == 1)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster is down: {{ $value }} of 16384 slots are unavailable"
+          description: >-
+            Commands on keys in these slots fail. Run `keyway-cli status` to find the shard, then restart its primary.
+
+      - alert: KeywayFailoverImpaired
+        expr: max by (job) (keyway_meta_failover_problems) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A metadata node cannot do its part in a failover"
+          description: >-
+            A primary that fails now may not be replaced. Run `keyway-cli status` for the cause, then check that node's
+            'cluster-username', 'cluster-password', TLS settings and Redis permissions.
+
       - alert: KeywayMetaMemberDown
         expr: keyway_meta_members_connected < keyway_meta_members and keyway_meta_is_leader == 1
         for: 5m

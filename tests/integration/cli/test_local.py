@@ -23,6 +23,7 @@ from harness import Client, bin_path, free_port, temp_dir, wait_until
 from local_cluster import LocalCluster, run_to_end, start_time
 
 NOT_RUNNING = 3
+DOWN = 4  # exit status of `local status` while slots are unavailable
 REMOVED = 2  # exit status of a metadata node that was removed from the cluster
 
 
@@ -132,7 +133,7 @@ class Repair(LocalTest):
             self.assertIn(victim, folder.running())
             os.kill(victim, signal.SIGKILL)
             wait_until(lambda: start_time(victim) is None, what="the process to be gone")
-            self.assertEqual(folder.run("status").returncode, 1, "a dead part is not reported")
+            self.assertIn(folder.run("status").returncode, (1, DOWN), "a dead part is not reported")
             kept = folder.running()
             self.good(folder.up())
             after = folder.running()
@@ -343,7 +344,9 @@ class Safety(LocalTest):
         os.kill(victim, signal.SIGKILL)
         with open(state, "w") as f:
             f.write(text.replace(node.group(0), "node %s %d %s" % (node.group(1), bystander.pid, node.group(3))))
-        self.assertEqual(folder.run("status").returncode, 1)
+        self.assertEqual(folder.run("status").returncode, DOWN)
+        self.assertEqual(folder.status()["state"], "down")
+        self.assertGreater(folder.status()["unavailable_slots"], 0)
         self.good(folder.run("down"), "%d processes" % (len(pids) - 1))
         self.assertIsNone(bystander.poll())
         harness.end_process(bystander)

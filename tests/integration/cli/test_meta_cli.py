@@ -21,7 +21,7 @@ import pytest
 
 import harness
 import meta_harness
-from cli_harness import DEGRADED, FAILED, HEALTHY, USAGE, AttachedTest, CliTest
+from cli_harness import DEGRADED, DOWN, FAILED, HEALTHY, USAGE, AttachedTest, CliTest
 from harness import Client, Cluster, bin_path, free_port, temp_dir, wait_until
 from meta_harness import MetaCluster
 
@@ -106,15 +106,15 @@ class Status(CliTest):
 
     def test_dead_shard(self):
         victim = self.cluster.primary_of(0)
-        victim.freeze()
+        shard = self.cluster.replicas_of(victim) + [victim]
+        for node in shard:
+            node.freeze()
         try:
-            wait_until(
-                lambda: self.cli("status").returncode == DEGRADED and victim.addr in " ".join(self.status()["reasons"]),
-                what="the dead node to be seen",
-            )
-            self.gives(self.cli("status"), DEGRADED, "degraded", victim.addr)
+            wait_until(lambda: self.cli("status").returncode == DOWN, what="the dead shard to be seen")
+            self.gives(self.cli("status"), DOWN, "Shard 1 is DOWN", victim.addr)
         finally:
-            victim.thaw()
+            for node in shard:
+                node.thaw()
             self.cluster.heal()
         self.healthy()
 
@@ -762,6 +762,12 @@ class Attach(CliTest):
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000, "password": "open sesame"}
     password = {"KEYWAY_CLUSTER_PASSWORD": "open sesame"}
 
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        for node in cls.meta.nodes:
+            node("CONFIG", "SET", "cluster-password", "open sesame")
+
     def setUp(self):
         self.cli("detach", "--yes")
 
@@ -772,7 +778,7 @@ class Attach(CliTest):
     def test_attach_and_detach(self):
         addresses = {n.addr for n in self.cluster.nodes}
         result = self.attach(env=self.password)
-        self.good(result, "Attached the cluster: 3 shards, 3 nodes", "cluster-password", *addresses)
+        self.good(result, "Attached the cluster: 3 shards, 3 nodes", *addresses)
         self.assertNotIn("Warning", result.stdout)
         self.assertEqual(self.shown(), addresses)
         self.good(self.attach(env=self.password), "Attached")

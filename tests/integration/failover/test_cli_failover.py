@@ -9,7 +9,7 @@ import signal
 import harness
 from harness import Cluster, Server, free_port, wait_until
 from meta_harness import pairs
-from cli_harness import DEGRADED, FAILED, HEALTHY, USAGE, AttachedTest
+from cli_harness import DOWN, FAILED, HEALTHY, USAGE, AttachedTest
 
 
 class FailoverTest(AttachedTest):
@@ -162,7 +162,7 @@ class Warnings(FailoverTest):
         self.wait_warning("%s has no reachable replica" % primary)
         self.node(primary).kill()
         said = self.wait_warning("Failover is blocked for %s: its replicas are unreachable. The shard may be unavailable" % primary)
-        self.gives(self.cli("status"), DEGRADED, said)
+        self.gives(self.cli("status"), DOWN, said)
 
 
 class Nodes(FailoverTest):

@@ -599,6 +599,11 @@ void service_notice(int node) {
     }
 }
 
+void __wrap_kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text);
+void __wrap_kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
+    (void)reporter, (void)inaccessible, (void)text;
+}
+
 /* ---- the prober's functions */
 
 static int watched(const struct kw_prober *prober, const char *id) {

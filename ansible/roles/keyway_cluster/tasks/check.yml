@@ -14,7 +14,7 @@
   ansible.builtin.assert:
     that: keyway_status.rc == 0 and (keyway_status.stdout | from_json).operations | length == 0
     fail_msg: >-
-      {% if keyway_status.rc not in [0, 3] -%}
+      {% if keyway_status.rc not in [0, 3, 4] -%}
       The metadata service is unreachable or has no quorum. Check keyway-meta on the metadata hosts, then run the
       playbook again. Details: {{ keyway_status.stderr }}
       {%- else -%}

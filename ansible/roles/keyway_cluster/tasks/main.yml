@@ -4,14 +4,14 @@
   register: keyway_status
   changed_when: false
   check_mode: false
-  failed_when: keyway_status.rc not in [0, 3] and not ansible_check_mode
+  failed_when: keyway_status.rc not in [0, 3, 4] and not ansible_check_mode
   retries: 20
   delay: 1
-  until: keyway_status.rc in [0, 3] or ansible_check_mode # The service does not exist before the first run.
+  until: keyway_status.rc in [0, 3, 4] or ansible_check_mode # The service does not exist before the first run.
 
 - name: Compare the cluster with the inventory
   ansible.builtin.set_fact:
-    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3] else [] }}"
+    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3, 4] else [] }}"
     keyway_wanted: >-
       {%- set shards = {} -%}
       {%- for host in groups['keyway_shards'] -%}

@@ -1,0 +1,192 @@
+/*
+ * See access.h. A check is a short sequence of commands:
+ *
+ *   AUTH - (rejected: AUTH as the default user) - the script - (script denied: INFO, CLUSTER NODES)
+ *
+ * Redis keeps a connection authenticated after its password changes, so only a new AUTH reveals stale credentials.
+ */
+#include "cluster/topology/access.h"
+
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/secret.h"
+
+/* The rows that are also checked without the script. */
+enum { ROW_INFO, ROW_NODES, ROW_SCRIPT };
+
+/* The arguments only satisfy the arity and key checks. The script runs none of these commands. */
+static const struct {
+    const char *name, *arguments;
+    unsigned needed_for;
+} commands[] = {
+    [ROW_INFO] = {"INFO", "", KW_CAN_MONITOR},
+    [ROW_NODES] = {"CLUSTER NODES", "", KW_CAN_MONITOR},
+    [ROW_SCRIPT] = {"EVAL_RO", "script 0", KW_CAN_PROMOTE},
+    {"CONFIG SET", "name value", KW_CAN_CONFIGURE},
+    {"CONFIG GET", "name", KW_CAN_CONFIGURE},
+    {"EVAL", "script 0", KW_CAN_PROMOTE},
+    {"TIME", "", KW_CAN_PROMOTE},
+    {"CLUSTER FAILOVER", "TAKEOVER", KW_CAN_PROMOTE},
+    {"CLUSTER BUMPEPOCH", "", KW_CAN_PROMOTE},
+    {"CLUSTER ADDSLOTS", "0", KW_CAN_PROMOTE},
+    {"CLUSTER DELSLOTS", "0", KW_CAN_PROMOTE},
+    {"CLIENT PAUSE", "0 WRITE", KW_CAN_PAUSE},
+    {"CLIENT UNPAUSE", "", KW_CAN_PAUSE},
+    {"CLUSTER REPLICATE", "id", KW_CAN_REJOIN},
+    {"FLUSHALL", "", KW_CAN_REJOIN},
+    {"CLUSTER SETSLOT", "0 STABLE", KW_CAN_MIGRATE},
+    {"CLUSTER INFO", "", KW_CAN_MIGRATE},
+    {"CLUSTER COUNTKEYSINSLOT", "0", KW_CAN_MIGRATE},
+    {"CLUSTER GETKEYSINSLOT", "0 1", KW_CAN_MIGRATE},
+    {"MIGRATE", "host 1 key 0 1", KW_CAN_MIGRATE},
+    {"RESTORE-ASKING", "key 0 value", KW_CAN_MIGRATE},
+    {"RESTORE", "key 0 value", KW_CAN_MIGRATE},
+    {"DUMP", "key", KW_CAN_MIGRATE},
+    {"MEMORY USAGE", "key", KW_CAN_MIGRATE},
+    {"PEXPIRETIME", "key", KW_CAN_MIGRATE},
+    {"PEXPIREAT", "key 0", KW_CAN_MIGRATE},
+    {"EXISTS", "key", KW_CAN_MIGRATE},
+    {"SET", "key value", KW_CAN_MIGRATE},
+    {"DEL", "key", KW_CAN_MIGRATE},
+    {"UNLINK", "key", KW_CAN_MIGRATE},
+    {"HGET", "key field", KW_CAN_MIGRATE},
+    {"HGETALL", "key", KW_CAN_MIGRATE},
+    {"HKEYS", "key", KW_CAN_MIGRATE},
+    {"HSET", "key field value", KW_CAN_MIGRATE},
+    {"HDEL", "key field", KW_CAN_MIGRATE},
+    {"PING", "", KW_CAN_MIGRATE},
+    {"ASKING", "", KW_CAN_MIGRATE},
+    {"WAIT", "0 0", KW_CAN_MIGRATE},
+    {"MULTI", "", KW_CAN_MIGRATE},
+    {"EXEC", "", KW_CAN_MIGRATE},
+};
+_Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per command");
+
+/* ARGV[1] has one command per line. Returns the zero-based numbers of the denied or unknown ones. */
+static const char script[] = "local denied, row = {}, 0\n"
+                             "for line in ARGV[1]:gmatch('[^\\n]+') do\n"
+                             "  local words = {}\n"
+                             "  for word in line:gmatch('%S+') do words[#words + 1] = word end\n"
+                             "  local known, allowed = pcall(redis.acl_check_cmd, unpack(words))\n"
+                             "  if not (known and allowed) then denied[#denied + 1] = row end\n"
+                             "  row = row + 1\n"
+                             "end\n"
+                             "return denied";
+
+struct check {
+    struct kw_control_link *link;
+    struct kw_access access;
+    kw_access_fn *fn;
+    void *ctx;
+};
+
+static void finish(struct check *check, bool conclusive) {
+    check->fn(check->ctx, conclusive ? &check->access : NULL);
+    kw_free(check);
+}
+
+static void send_next(struct check *check, kw_control_link_reply_fn *fn, int argc, const char **argv) {
+    if (kw_control_link_command(check->link, fn, check, argc, argv, NULL) != 0) finish(check, false);
+}
+
+static bool is_error(const redisReply *reply, const char *prefix) {
+    return reply && reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, prefix, strlen(prefix)) == 0;
+}
+
+/* Marks the row as denied if the reply says so, and returns whether it did. */
+static bool record_denial(struct check *check, const redisReply *reply, unsigned row) {
+    bool denied = is_error(reply, "NOPERM") || is_error(reply, "ERR unknown");
+    if (denied) check->access.denied |= UINT64_C(1) << row;
+    return denied;
+}
+
+static void on_nodes(void *ctx, const redisReply *reply) {
+    record_denial(ctx, reply, ROW_NODES);
+    finish(ctx, reply != NULL);
+}
+
+static void on_info(void *ctx, const redisReply *reply) {
+    const char *argv[] = {"CLUSTER", "NODES"};
+    record_denial(ctx, reply, ROW_INFO);
+    send_next(ctx, on_nodes, KW_ARRAY_LEN(argv), argv);
+}
+
+static void on_script(void *ctx, const redisReply *reply) {
+    struct check *check = ctx;
+    if (record_denial(check, reply, ROW_SCRIPT)) {
+        const char *argv[] = {"INFO", "server"};
+        send_next(check, on_info, KW_ARRAY_LEN(argv), argv);
+        return;
+    }
+    bool listed = reply && reply->type == REDIS_REPLY_ARRAY;
+    for (size_t i = 0; listed && i < reply->elements; i++) {
+        unsigned long long row = (unsigned long long)reply->element[i]->integer;
+        if (row < KW_ARRAY_LEN(commands)) check->access.denied |= UINT64_C(1) << row;
+    }
+    finish(check, listed || (reply && check->access.login_error[0]));
+}
+
+static void send_script(struct check *check) {
+    struct kw_str lines = {0};
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
+        kw_str_printf(&lines, "%s %s\n", commands[i].name, commands[i].arguments);
+    }
+    const char *argv[] = {"EVAL_RO", script, "0", lines.data};
+    send_next(check, on_script, KW_ARRAY_LEN(argv), argv);
+    kw_str_deinit(&lines);
+}
+
+/* A node that rejects the credentials but needs no password serves a new connection as the default user. */
+static void on_default_auth(void *ctx, const redisReply *reply) {
+    struct check *check = ctx;
+    if (!is_error(reply, "WRONGPASS")) check->access.login_error[0] = '\0';
+    send_script(check);
+}
+
+static void on_auth(void *ctx, const redisReply *reply) {
+    struct check *check = ctx;
+    if (!is_error(reply, "WRONGPASS")) {
+        send_script(check);
+        return;
+    }
+    const char *argv[] = {"AUTH", "default", ""};
+    snprintf(check->access.login_error, sizeof(check->access.login_error), "%.*s",
+             (int)kw_secret_error_len(reply->str, reply->len), reply->str);
+    send_next(check, on_default_auth, KW_ARRAY_LEN(argv), argv);
+}
+
+int kw_access_check(struct kw_control_link *link, const struct kw_control_link_auth *auth, kw_access_fn *fn,
+                    void *ctx) {
+    bool has_password = auth && auth->password && auth->password[0];
+    bool has_user = has_password && auth->user && auth->user[0];
+    const char *argv[] = {"AUTH", has_user ? auth->user : "default", has_password ? auth->password : ""};
+    struct check *check = kw_calloc(1, sizeof(*check));
+    *check = (struct check){.link = link, .fn = fn, .ctx = ctx};
+    int err = kw_control_link_command(link, on_auth, check, KW_ARRAY_LEN(argv), argv, NULL);
+    if (err) kw_free(check);
+    return err;
+}
+
+static bool is_denied(const struct kw_access *access, size_t row, unsigned capabilities) {
+    return (access->denied >> row & 1) && (commands[row].needed_for & capabilities);
+}
+
+bool kw_access_denies(const struct kw_access *access, unsigned capabilities) {
+    for (size_t i = 0; access->denied && i < KW_ARRAY_LEN(commands); i++) {
+        if (is_denied(access, i, capabilities)) return true;
+    }
+    return false;
+}
+
+void kw_access_print_denied(struct kw_str *out, const struct kw_access *access, unsigned capabilities) {
+    const char *separator = "";
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
+        if (!is_denied(access, i, capabilities)) continue;
+        kw_str_printf(out, "%s%s", separator, commands[i].name);
+        separator = ", ";
+    }
+}

@@ -1,0 +1,228 @@
+"""A cluster is reported as healthy only if failover works, and as down if any slot is unavailable."""
+
+import json
+
+import pytest
+
+import harness
+import tls_harness
+import web
+from cli_harness import DEGRADED, DOWN, FAILED, HEALTHY, CliTest
+from harness import Cluster, Server, free_port, wait_until
+from meta_harness import CALM, SECRET, MetaCluster
+
+PASSWORD = "the right password"
+LOGIN = {"KEYWAY_CLUSTER_PASSWORD": PASSWORD}
+
+
+def setting(node, name):
+    return node("CONFIG", "GET", name)[1].decode()
+
+
+def is_primary(node):
+    return node.info("replication")["role"] == "master"
+
+
+def metric(meta_node, name):
+    text = web.get(meta_node.directives["metrics-port"], "/metrics", "default:" + SECRET).text
+    return next(float(line.split()[1]) for line in text.splitlines() if line.startswith(name + " "))
+
+
+class HealthTest(CliTest):
+    """Each test starts its own servers."""
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    def start_meta(self, count=1, directives=None):
+        settings = {**(CALM if count > 1 else {}), "cluster-password": PASSWORD, "down-after": 10000, **(directives or {})}
+        self.meta = MetaCluster(count, settings, start=False)
+        self.addCleanup(self.meta.close)
+        for node in self.meta.nodes:
+            node.directives["metrics-port"] = free_port()
+        self.meta.start()
+        self.meta.wait_leader()
+
+    def start_cluster(self, primaries=1, replicas=1, **options):
+        self.cluster = Cluster(primaries, replicas, **{"node_timeout": 15000, "password": PASSWORD, **options})
+        self.addCleanup(self.cluster.stop)
+        return self.cluster.nodes
+
+    def attach_and_wait(self):
+        self.good(self.attach(env=LOGIN), "Attached")
+        for node in self.cluster.nodes:
+            self.wait_setting(node, "yes")
+
+    def wait_setting(self, node, value):
+        wait_until(lambda: setting(node, "cluster-replica-no-failover") == value, what="cluster-replica-no-failover " + value)
+
+    def wait_status(self, code, *texts):
+        outputs = []
+
+        def matches():
+            result = self.cli("status", "--json")
+            outputs.append(result.stdout)
+            return result.returncode == code and all(text in result.stdout for text in texts)
+
+        try:
+            wait_until(matches, 30, "status to exit with %d and report %r" % (code, texts))
+        except harness.WaitTimeout as error:
+            self.fail("%s\n%s" % (error, outputs[-1]))
+        return json.loads(outputs[-1])
+
+
+class Credentials(HealthTest):
+    @pytest.mark.core
+    def test_a_stale_password_is_reported_and_a_new_one_restores_failover(self):
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.attach_and_wait()
+        (meta,) = self.meta.nodes
+        meta.directives["cluster-password"] = "stale"
+        meta.restart()
+
+        status = self.wait_status(DEGRADED, "Metadata node 1 cannot log in", "and 1 more (WRONGPASS")
+        self.assertEqual([(node["reachable"], node["offset"]) for node in status["nodes"]], [(1, -1)] * 2)
+        self.gives(self.cli("doctor", env=LOGIN), DEGRADED, "cannot log in")
+        self.assertEqual(metric(meta, "keyway_meta_failover_problems"), 1)
+        self.assertEqual(metric(meta, "keyway_meta_redis_nodes_down"), 0)
+        page = json.loads(web.get(meta.directives["metrics-port"], "/status.json", "default:" + SECRET).text)
+        self.assertIn("WRONGPASS", page["service"]["status"]["problems"][0])
+        with meta.raw() as client:
+            self.assertIn("rejects the metadata service", client("KEYWAY", "FAILOVER", primary.addr).text)
+
+        meta("CONFIG", "SET", "cluster-password", PASSWORD)
+        self.wait_status(HEALTHY)
+        wait_until(lambda: all(node["offset"] >= 0 for node in self.status()["nodes"]), what="replication offsets")
+        self.assertEqual(metric(meta, "keyway_meta_failover_problems"), 0)
+        primary.kill()
+        wait_until(lambda: is_primary(replica), what="the promotion")
+
+    def test_every_metadata_node_is_checked(self):
+        self.start_meta(3)
+        nodes = self.start_cluster()
+        follower = self.meta.followers()[0]
+        follower("CONFIG", "SET", "cluster-password", "stale")
+        self.gives(self.attach(env=LOGIN), FAILED, "metadata node %d cannot log in" % follower.id, "WRONGPASS")
+        self.assertEqual(self.meta.leader().status()["attached"], 0)
+        self.assertEqual(setting(nodes[1], "cluster-replica-no-failover"), "no")
+
+        follower("CONFIG", "SET", "cluster-password", PASSWORD)
+        self.attach_and_wait()
+        # The follower's connections stay authenticated, but it could not open new ones.
+        follower("CONFIG", "SET", "cluster-username", "nobody")
+        self.wait_status(DEGRADED, "Metadata node %d cannot log in" % follower.id)
+        follower("CONFIG", "SET", "cluster-username", "")
+        self.wait_status(HEALTHY)
+
+        leader = self.meta.leader()
+        leader("CONFIG", "SET", "cluster-password", "")
+        self.meta.wait_leader(other_than=leader)
+        self.wait_status(DEGRADED, "Metadata node %d cannot log in" % leader.id)
+
+    def test_create_changes_nothing_if_the_service_has_no_access(self):
+        self.start_meta(directives={"cluster-username": "meta"})
+        node = Server(password=PASSWORD, cluster=True).start()
+        self.addCleanup(node.kill)
+        self.gives(self.cli("create", node.addr, env=LOGIN), FAILED, "WRONGPASS", "no changes were made")
+        node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "-@all")
+        self.gives(self.cli("create", node.addr, env=LOGIN), FAILED, "denies INFO, CLUSTER NODES")
+        self.assertIn(b"cluster_slots_assigned:0", node("CLUSTER", "INFO"))
+
+    def test_a_primary_that_rejects_connections_is_not_replaced(self):
+        self.start_meta(directives={"down-after": 1000})
+        primary, replica = self.start_cluster()
+        self.attach_and_wait()
+        with primary.client() as admin:
+            admin.ok("CONFIG", "SET", "maxclients", 1)
+            admin.ok("CLIENT", "KILL", "TYPE", "normal")
+            self.wait_status(DEGRADED, "cannot log in to Redis node " + primary.addr, "max number of clients")
+
+            def rejections():
+                return int(harness.parse_info(admin.ok("INFO", "stats"))["rejected_connections"])
+
+            # With the reconnect backoff, this many attempts take longer than down-after.
+            enough = rejections() + 20
+            wait_until(lambda: rejections() >= enough, 60, "further connection attempts")
+            self.assertFalse(is_primary(replica))
+            self.assertEqual(self.status()["unavailable_slots"], 0)
+            admin.ok("CONFIG", "SET", "maxclients", 100)
+
+    def test_tls_problems_are_not_an_outage(self):
+        certificate = tls_harness.Authority().issue("node")
+        stranger = tls_harness.Authority("other").issue("meta")
+        self.start_meta(directives={"down-after": 1000})
+        (node,) = self.start_cluster(replicas=0, machines=[tls_harness.TlsOnly(certificate)])
+        (meta,) = self.meta.nodes
+        meta.keyway("ATTACH", node("CLUSTER", "NODES"))
+        self.wait_status(DEGRADED, "'tls-cluster' setting")
+        meta.directives.update({"tls-cluster": "yes", **stranger.directives()})
+        meta.restart()
+        self.wait_status(DEGRADED, "cannot log in", "TLS: ")
+
+
+class DeniedCommands(HealthTest):
+    def test_without_config_a_long_script_causes_no_failover(self):
+        self.start_meta(directives={"cluster-username": "meta", "down-after": 1000})
+        primary, replica = nodes = self.start_cluster()
+        for node in nodes:
+            node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all", "-config")
+        self.good(self.attach(env=LOGIN), "denies CONFIG SET", "own failover stays on")
+        self.wait_status(DEGRADED, "lacks permissions on 2 Redis nodes", "denies CONFIG SET")
+        primary.freeze()  # looks the same as a script that runs for less than the default busy-reply-threshold
+        self.addCleanup(primary.thaw)
+        self.wait_status(DOWN, "deny commands that a safe failover needs")
+        self.assertFalse(is_primary(replica))
+
+    @pytest.mark.core
+    def test_a_revoked_command_hands_the_shard_back_to_redis(self):
+        self.start_meta()
+        first, second, replica, other_replica = self.start_cluster(primaries=2)
+        self.attach_and_wait()
+        replica("ACL", "SETUSER", "default", "-cluster|failover")
+        self.wait_status(DEGRADED, replica.addr + " denies CLUSTER FAILOVER")
+        self.wait_setting(replica, "no")
+        self.assertEqual(setting(other_replica, "cluster-replica-no-failover"), "yes")
+        with self.meta.raw() as client:
+            self.assertIn("deny commands", client("KEYWAY", "FAILOVER", first.addr, "FORCE").text)
+            self.assertIn("denies CLUSTER FAILOVER", client("KEYWAY", "REBALANCE").text)
+        replica("ACL", "SETUSER", "default", "+@all")
+        self.wait_setting(replica, "yes")
+        self.wait_status(HEALTHY)
+
+    def test_renamed_commands_disable_only_what_needs_them(self):
+        self.start_meta()
+        primary, replica = self.start_cluster(config={"include": self.write_config('rename-command MIGRATE ""')})
+        primary("ACL", "SETUSER", "default", "-client|pause")
+        self.attach_and_wait()
+        self.wait_status(HEALTHY, "denies MIGRATE. Slot migration is disabled", "denies CLIENT PAUSE. Planned failover")
+        with self.meta.raw() as client:
+            self.assertIn("denies MIGRATE", client("KEYWAY", "REBALANCE").text)
+            self.assertIn("denies CLIENT PAUSE", client("KEYWAY", "FAILOVER", primary.addr).text)
+        primary.kill()
+        wait_until(lambda: is_primary(replica), what="the promotion")
+
+    def write_config(self, text):
+        path = harness.temp_dir("config") + "/redis.conf"
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(text + "\n")
+        return path
+
+
+class Down(HealthTest):
+    @pytest.mark.core
+    def test_a_dead_shard_is_down(self):
+        self.start_meta()
+        first, second = self.start_cluster(primaries=2, replicas=0)
+        self.attach_and_wait()
+        self.assertEqual(self.wait_status(HEALTHY)["unavailable_slots"], 0)
+        second.kill()
+        status = self.wait_status(DOWN, "Shard 2 is DOWN: 8192 of 16384 slots (50%) are unavailable")
+        self.assertEqual((status["state"], status["unavailable_slots"]), ("down", 8192))
+        self.gives(self.cli("status"), DOWN, "Cluster keyway: down", "8192 of 16384 slots unavailable")
+        self.gives(self.cli("doctor", env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
+        self.gives(self.cli("doctor", first.addr, meta=False, env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
+        self.assertEqual(metric(self.meta.nodes[0], "keyway_meta_unavailable_slots"), 8192)
+        second.start()
+        self.wait_status(HEALTHY)
