@@ -20,7 +20,7 @@ struct check {
 };
 
 static bool fail(const struct check *check, long long member, const struct kw_seed *node, const char *why) {
-    kw_report_error("Cannot %s the cluster: metadata node %lld cannot log in to Redis node %s:%u (%s). It could not "
+    kw_report_error("Command '%s' failed: metadata node %lld cannot log in to Redis node %s:%u (%s). It could not "
                     "perform a failover, so no changes were made. Check 'cluster-username', 'cluster-password' and "
                     "'tls-cluster' on every metadata node, and the network.",
                     check->command, member, node->host, node->port, why);

@@ -12,6 +12,7 @@
 
 #include "base/base.h"
 #include "base/clock.h"
+#include "cli/access_check.h"
 #include "cli/info.h"
 #include "cli/link.h"
 #include "cli/node.h"
@@ -158,6 +159,12 @@ unsigned kw_cli_node_bus_port(const char *text, const char *id) {
     return at != NULL ? (unsigned)strtoul(at + 1, NULL, 10) : 0;
 }
 
+static bool check_access(const struct addition *add) {
+    struct kw_seed node = {.port = add->fresh.port};
+    (void)snprintf(node.host, sizeof(node.host), "%s", add->fresh.host);
+    return kw_cli_access_check(&add->options->target, "node add", &node, 1);
+}
+
 static bool fresh_check(struct addition *add) {
     unsigned self;
     struct kw_str text = {0};
@@ -180,7 +187,7 @@ static bool fresh_check(struct addition *add) {
     }
     good = good && (add->primary == NULL || pair_check(add, info->str));
     freeReplyObject(info);
-    return good;
+    return good && check_access(add);
 }
 
 /* ---- joining */

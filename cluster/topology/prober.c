@@ -22,8 +22,9 @@ enum {
     INFO_MS = 1000,
     SAVE_POINTS_MS = 5000,
     ACCESS_MS = 2000,
-    LATE_MS = 150, /* an answer that takes longer has new connections tried */
-    KNOCK_MS = 50, /* what a new connection may take */
+    REJECTED_MS = 5000, /* how long a rejection proves that a node is alive; longer than the reconnect backoff */
+    LATE_MS = 150,      /* an answer that takes longer has new connections tried */
+    KNOCK_MS = 50,      /* what a new connection may take */
     KNOCK_PAUSE_MS =
         1000, /* between tries at a node that is known to be down. A frozen one keeps each in its backlog */
     OVERSLEPT_MS = 3 * TICK_MS,
@@ -91,7 +92,7 @@ static enum kw_health health_of(const struct place *place, uint64_t now) {
     uint64_t down_after = (uint64_t)*place->owner->options.down_after_ms;
     if (place->refused) return KW_HEALTH_GONE;
     if (place->restarted_ms && now - place->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
-    if (place->rejected) return KW_HEALTH_UP;
+    if (place->rejected && now - place->heard_ms < REJECTED_MS) return KW_HEALTH_UP;
     if (!place->heard_ms) return now - place->born_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UNKNOWN;
     return now - place->heard_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UP;
 }

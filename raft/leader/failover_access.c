@@ -5,9 +5,11 @@
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
  * automatic failover there, and enables Redis Cluster's own failover on the nodes that let it.
  */
+#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/trouble.h"
@@ -25,6 +27,41 @@ static const struct kw_probe *probe_of(const struct kw_failover *failover, unsig
 
 static bool is_down(const struct kw_probe *probe) {
     return probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE;
+}
+
+/* ---- verifying the settings */
+
+struct verification {
+    struct kw_failover *failover;
+    char id[KW_TOPO_ID_LEN + 1];
+    bool ours;
+};
+
+static bool has_value(const redisReply *reply, const char *value) {
+    return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str &&
+           strcmp(reply->element[1]->str, value) == 0;
+}
+
+static void on_verified(void *ctx, const redisReply *reply) {
+    struct verification *verification = ctx;
+    int node = kw_map_find(verification->failover->map, verification->id);
+    if (node >= 0) {
+        struct kw_failover_memory *memory = &verification->failover->memories[node];
+        bool applied = has_value(reply, verification->ours ? "yes" : "no");
+        bool transient = !reply || (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSY", 4) == 0);
+        memory->misconfigured = !applied && !transient;
+        if (!applied) (verification->ours ? memory->tended : memory->released)[0] = '\0';
+    }
+    kw_free(verification);
+}
+
+void kw_failover_verify_settings(struct kw_failover *failover, const struct kw_probe *probe, bool ours) {
+    const char *argv[] = {"CONFIG", "GET", "cluster-replica-no-failover"};
+    struct verification *verification = kw_calloc(1, sizeof(*verification));
+    *verification = (struct verification){.failover = failover, .ours = ours};
+    memcpy(verification->id, probe->id, sizeof(verification->id));
+    if (kw_failover_command(failover, probe->id, on_verified, verification, KW_ARRAY_LEN(argv), argv) != 0)
+        on_verified(verification, NULL);
 }
 
 /* ---- delegation */
@@ -65,6 +102,7 @@ bool kw_failover_delegate(struct kw_failover *failover, unsigned node, const str
     kw_tend(failover->prober, probe, false);
     memcpy(memory->released, probe->info.run_id, sizeof(memory->released));
     memory->tended[0] = '\0';
+    kw_failover_verify_settings(failover, probe, false);
     return true;
 }
 
@@ -129,7 +167,7 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
 
 /* What one metadata node lacks. */
 struct survey {
-    const struct kw_probe *rejecting, *denying; /* the first node of each kind */
+    const struct kw_probe *rejecting, *denying, *misconfigured; /* the first node of each kind */
     unsigned rejections, denials, down;
     unsigned capabilities; /* that the current mode needs */
 };
@@ -145,6 +183,8 @@ static struct survey take_survey(const struct kw_failover *failover) {
             if (survey.rejections++ == 0) survey.rejecting = probe;
         } else if (kw_access_denies(&probe->access, survey.capabilities)) {
             if (survey.denials++ == 0) survey.denying = probe;
+        } else if (failover->memories[i].misconfigured && kw_failover_enabled(failover)) {
+            survey.misconfigured = probe;
         }
     }
     return survey;
@@ -174,6 +214,11 @@ unsigned kw_failover_describe_access(const struct kw_failover *failover, struct 
         print_rejections(out, &survey);
     } else if (survey.denying) {
         print_denials(out, &survey);
+    } else if (survey.misconfigured) {
+        kw_str_append_text(out, "cannot set 'cluster-replica-no-failover' on ");
+        print_node(out, survey.misconfigured);
+        kw_str_append_text(out,
+                           ". Keyway and Redis Cluster may both promote a replica. Check the metadata node's log.");
     } else if (survey.down > 0 && survey.down == failover->map->node_count) {
         kw_str_printf(out, "gets no reply from any Redis node. It cannot perform a failover. Check %s.",
                       find_protocol_mismatch(failover) ? "that its 'tls-cluster' setting matches the Redis nodes"

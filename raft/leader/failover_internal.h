@@ -30,6 +30,7 @@ struct kw_failover_memory {
     bool misled;                        /* ... it has followed another shard meanwhile, and may have the keys of that */
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover_access.c) */
     char released[KW_RUN_ID_LEN + 1];   /* the run on which Redis Cluster's failover was enabled for that reason */
+    bool misconfigured;                 /* the last attempt to set cluster-replica-no-failover had no effect */
 };
 
 struct kw_failover_waiter;
@@ -95,6 +96,11 @@ void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
 void kw_failover_mark_delegated(struct kw_failover *failover);
 /* Returns true if the node's shard is delegated, and then enables Redis Cluster's failover on the node if possible. */
 bool kw_failover_delegate(struct kw_failover *failover, unsigned node, const struct kw_probe *probe);
+/*
+ * Call it after kw_tend. Reads the setting back, and if it did not take effect, reports that and schedules another
+ * attempt. `ours` is the value that was passed to kw_tend.
+ */
+void kw_failover_verify_settings(struct kw_failover *failover, const struct kw_probe *probe, bool ours);
 /* Keeps the planner from choosing a replica that the service cannot promote safely. */
 void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
 /*

@@ -73,6 +73,7 @@ void kw_failover_tend(struct kw_failover *failover) {
         if (!ours && !memory->tended[0]) continue;
         kw_tend(failover->prober, probe, ours);
         memcpy(memory->tended, ours ? probe->info.run_id : "", ours ? sizeof(memory->tended) : 1);
+        if (ours) kw_failover_verify_settings(failover, probe, true);
     }
 }
 

@@ -130,6 +130,16 @@ class Credentials(HealthTest):
         self.gives(self.cli("create", node.addr, env=LOGIN), FAILED, "denies INFO, CLUSTER NODES")
         self.assertIn(b"cluster_slots_assigned:0", node("CLUSTER", "INFO"))
 
+    def test_node_add_requires_access(self):
+        self.start_meta(directives={"cluster-username": "meta"})
+        (primary,) = self.start_cluster(replicas=0)
+        primary("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all")
+        self.attach_and_wait()
+        node = Server(password=PASSWORD, cluster=True).start()
+        self.addCleanup(node.kill)
+        self.gives(self.cli("node", "add", node.addr, "--replica-of", primary.addr, env=LOGIN), FAILED, "cannot log in")
+        self.assertIn(b"cluster_known_nodes:1", node("CLUSTER", "INFO"))
+
     def test_a_primary_that_rejects_connections_is_not_replaced(self):
         self.start_meta(directives={"down-after": 1000})
         primary, replica = self.start_cluster()
@@ -163,7 +173,7 @@ class Credentials(HealthTest):
 
 
 class DeniedCommands(HealthTest):
-    def test_without_config_a_long_script_causes_no_failover(self):
+    def test_without_config_an_unresponsive_primary_is_left_to_redis(self):
         self.start_meta(directives={"cluster-username": "meta", "down-after": 1000})
         primary, replica = nodes = self.start_cluster()
         for node in nodes:

@@ -664,7 +664,7 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
     (void)lens;
     static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
     int node = watched(to, id);
-    if (node == NOBODY || !to->places[node].linked || c < 2) return KW_EUNREACHABLE;
+    if (node == NOBODY || !to->places[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     enum command command = command_of(v);
     sim_trace("  %d: %s to node %d", to->owner->nth, names[command], node);
     if (command == CMD_TAKEOVER) {
