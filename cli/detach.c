@@ -20,7 +20,7 @@
 #include "cli/report.h"
 
 enum { OPT_YES = KW_CLI_META_OPT_LAST + 1, OPT_NODES, OPT_USER };
-enum { ANSWER_MS = 2000, SERVICE_MS = 1000 };
+enum { ANSWER_MS = 2000, SERVICE_MS = 1000, DETACH_MS = 10000 };
 
 static const struct kw_cli_option options[] = {
     {"yes", NULL, "Skip the confirmation prompt", OPT_YES, 0},
@@ -78,6 +78,20 @@ static bool confirm(const redisReply *status) {
     return false;
 }
 
+/* `failures` lists the nodes whose settings the leader could not restore. */
+static int report_detached(const redisReply *failures) {
+    if (kw_cli_list_len(failures) == 0) {
+        (void)printf("Detached the cluster. It is still running and now uses Redis Cluster's built-in failover.\n"
+                     "To attach it again, run `keyway-cli attach HOST:PORT`.\n");
+        return KW_EXIT_OK;
+    }
+    for (size_t i = 0; i < kw_cli_list_len(failures); i++)
+        kw_report_error("Cannot restore the settings of node %s.", kw_cli_reply_text(kw_cli_list_at(failures, i)));
+    kw_report_error("The cluster is detached, but automatic failover may stay disabled on these nodes. Fix the errors, "
+                    "then run `keyway-cli detach --nodes HOST:PORT`.");
+    return KW_EXIT_DEGRADED;
+}
+
 static int run(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool yes) {
     redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, target, "detach");
@@ -85,14 +99,12 @@ static int run(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *t
     if (kw_cli_map_int(status, "attached", 0) == 0) {
         kw_report_error("Cannot detach: no cluster is attached.");
     } else if (yes || confirm(status)) {
-        redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "DETACH", NULL);
+        redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
         if (reply == NULL) {
             code = kw_cli_meta_failed(link, target, "detach");
         } else {
-            (void)printf("Detached the cluster. It is still running and now uses Redis Cluster's built-in failover.\n"
-                         "To attach it again, run `keyway-cli attach HOST:PORT`.\n");
+            code = report_detached(reply);
             freeReplyObject(reply);
-            code = KW_EXIT_OK;
         }
     }
     freeReplyObject(status);
@@ -131,7 +143,7 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
         kw_cli_redis_node_close(&node);
     }
     (void)printf("Restored Redis Cluster's built-in failover on %u of %u nodes.%s\n", released, topo->node_count,
-                 released < topo->node_count ? " Run this command again when the other nodes are reachable." : "");
+                 released < topo->node_count ? " Run this command again when the errors above are fixed." : "");
     return released < topo->node_count ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
@@ -153,7 +165,7 @@ int kw_cli_command_detach(int argc, char **argv) {
     bool leave;
     int code = parse(&request, argc, argv, &leave);
     if (leave) return code;
-    struct kw_cli_meta_link *link = kw_cli_meta_open(&request.target, 0);
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&request.target, DETACH_MS);
     code = KW_EXIT_FAILED;
     if (link != NULL) code = request.nodes != NULL ? release_from(&request) : run(link, &request.target, request.yes);
     kw_cli_meta_close(link, &request.target);

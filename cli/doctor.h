@@ -22,6 +22,8 @@ enum kw_cli_fault {
     KW_FAULT_COPYING,
     KW_FAULT_BEHIND,
     KW_FAULT_OPEN_SLOT,
+    KW_FAULT_SCRIPTS,
+    KW_FAULT_SETTING_DRIFT,
     KW_FAULT_FULL,
     KW_FAULT_MACHINE_FULL,
     KW_FAULT_EVICTS_WORK,
@@ -83,6 +85,8 @@ void kw_cli_doctor_unseen(struct kw_cli_doctor *doctor, const char *fmt, ...) KW
 void kw_cli_doctor_look_at_nodes(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_look_at_shards(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_look_at_keys(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor);
 
 /* By address, so that two looks read alike. */
 void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);

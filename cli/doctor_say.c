@@ -40,6 +40,12 @@ static const struct words {
                           "are disconnected from their primaries",
                           "New writes are not replicated and would be lost if the primary failed. Check the replica's "
                           "log. A wrong 'masterauth' is a common cause."},
+    [KW_FAULT_SCRIPTS] = {"scripts-rejected", "cannot run scripts", "cannot run scripts",
+                          "Scripts, slot migration and cross-slot operations fail on the shard. If an ACL denies the "
+                          "script, grant the permission. Otherwise, fail over the shard, then restart the node."},
+    [KW_FAULT_SETTING_DRIFT] = {"setting-drift", "differs from a stored setting", "differ from the stored settings",
+                                "The shard's behavior will change after a failover or restart. Apply the stored value, "
+                                "or run `KEYWAY NODECONFIG DEL name` on a proxy to forget it."},
     [KW_FAULT_COPYING] =
         {"replica-copying", "is still synchronizing with its primary", "are still synchronizing with their primaries",
          "A replica cannot be promoted until its full synchronization finishes. Wait for it to finish."},

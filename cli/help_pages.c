@@ -156,7 +156,10 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .description = "Removes the cluster from the metadata service, after asking for confirmation. The Redis "
                        "nodes keep running, keep their data, and elect their own primaries again. Proxies "
                        "continue with the nodes that they already know and those in their 'cluster-nodes' "
-                       "setting. You cannot detach during a slot migration.",
+                       "setting. You cannot detach during a slot migration.\n\n"
+                       "The Redis settings that the service changed return to their previous values, including in "
+                       "configuration files that were saved with CONFIG REWRITE. If that fails on any node, the "
+                       "command names the node and exits with status 3, or 1 with --nodes.",
         .examples = "# Detach the cluster\n"
                     "keyway-cli detach --meta 10.0.0.1:7380\n\n"
                     "# Restore Redis's own failover after permanently losing the metadata service\n"

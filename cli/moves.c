@@ -19,6 +19,8 @@
 #include "cli/screen.h"
 
 enum { LOOK_MS = 200, SAY_MS = 5000 };
+/* How long to wait without progress: while a node rejects a step, and for any other reason. */
+enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 
 bool kw_cli_moves_option(struct kw_cli_moves_order *order, int id) {
     switch (id) {
@@ -112,6 +114,8 @@ struct progress {
     uint64_t begun_ms, said_ms;
     unsigned long long slots, keys;
     bool shown;
+    unsigned long long last_count; /* migrated slots plus keys, at the last poll */
+    uint64_t advanced_ms;          /* when that number last changed */
 };
 
 static unsigned long long slots_of(const char *text) {
@@ -206,9 +210,29 @@ static int outcome(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
     return left > 0 ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-/* Until nothing moves any more. KW_EXIT_LEFT: somebody has seen enough. */
+/* Returns true if the migration has made no progress for too long. A pause does not count. */
+static bool is_stuck(struct progress *progress, const char *text) {
+    unsigned long long count = slots_of(text) + keys_of(text);
+    bool failing = kw_cli_moves_number(text, "failing") != 0;
+    if (count != progress->last_count || (!failing && strstr(text, " paused=yes") != NULL))
+        progress->advanced_ms = kw_clock_ms();
+    progress->last_count = count;
+    return kw_clock_ms() - progress->advanced_ms >= (failing ? FAILING_LIMIT_MS : STALL_LIMIT_MS);
+}
+
+static void report_stuck(const struct progress *progress, const char *text) {
+    const char *waits = strstr(text, " waits=");
+    if (progress->shown && isatty(STDOUT_FILENO) == 1) (void)fputs("\n", stdout);
+    (void)fflush(stdout);
+    kw_report_error("The slot migration has made no progress for %llus: %s. The leader keeps retrying. Fix the cause "
+                    "and run the command again, or run `keyway-cli ops cancel`.",
+                    (unsigned long long)(kw_clock_ms() - progress->advanced_ms) / 1000,
+                    waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
+}
+
+/* Until nothing moves any more. KW_EXIT_LEFT: somebody has seen enough. KW_EXIT_FAILED: the migration is stuck. */
 static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
-    struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms()};
+    struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
     bool runs = true;
     kw_cli_screen_watch();
     while (runs && !kw_cli_screen_ended()) {
@@ -219,6 +243,12 @@ static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
             return kw_cli_meta_failed(link, target, "ops");
         }
         runs = text[0] != '\0';
+        if (runs && is_stuck(&progress, text)) {
+            kw_cli_screen_unwatch();
+            report_stuck(&progress, text);
+            freeReplyObject(reply);
+            return KW_EXIT_FAILED;
+        }
         if (runs && !json) progress_show(&progress, text);
         freeReplyObject(reply);
         if (runs) kw_cli_screen_wait(LOOK_MS);

@@ -111,23 +111,23 @@ static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
     return may;
 }
 
+enum reset_result { RESET_FAILED, RESET_DONE, RESET_SETTINGS_REMAIN };
+
 /* Empties the removed node, and gives it a new id, so that it can be used again at once. `id` NULL: whoever is there.
  */
-static bool reset(const char *address, const char *id, const struct kw_cli_login *login) {
+static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
     char error[256];
     struct kw_cli_redis_node node;
-    if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return false;
-    if (id != NULL && !may_be_reset(&node, id)) {
-        kw_cli_redis_node_close(&node);
-        return false;
+    enum reset_result result = RESET_FAILED;
+    if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return result;
+    if (id == NULL || may_be_reset(&node, id)) {
+        if (kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD"))
+            result = kw_cli_redis_node_release(&node) ? RESET_DONE : RESET_SETTINGS_REMAIN;
+        else
+            kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
     }
-    bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD");
-    if (good)
-        (void)kw_cli_redis_node_release(&node);
-    else
-        kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
     kw_cli_redis_node_close(&node);
-    return good;
+    return result;
 }
 
 /* It was interrupted when all others had forgotten the node, but not the node them. */
@@ -140,10 +140,11 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     bool ours = view != NULL && kw_cli_cluster_is_seen(cluster, view, self);
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
-    if (ours && reset(options->address, NULL, &options->login)) {
+    enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
+    if (result != RESET_FAILED) {
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.",
                            options->address);
-        return KW_EXIT_OK;
+        return result == RESET_DONE ? KW_EXIT_OK : KW_EXIT_FAILED;
     }
     if (!ours) kw_report_error("Cannot remove node %s: it is not part of the cluster.", options->address);
     return KW_EXIT_FAILED;
@@ -164,7 +165,7 @@ static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_l
  * know it still: so they are asked again after a while.
  */
 static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options, const char *id,
-                      bool *emptied) {
+                      enum reset_result *emptied) {
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
@@ -172,7 +173,7 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
         if (!kw_cli_cluster_read(&now, link, &options->target, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
-        if (!gone && !*emptied && kw_cli_map_int(node, "reachable", 0) == 1)
+        if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1)
             *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
         if (!gone && kw_clock_ms() >= again_ms) {
             forget_again(&now, &options->login, id);
@@ -192,7 +193,7 @@ static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
         (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
-        bool emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
+        enum reset_result emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
         good = be_missed(link, options, kw_cli_map_text(back, "id"), &emptied);
     }
     kw_cli_cluster_deinit(&now);
@@ -204,20 +205,20 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
     unsigned missed = forget_everywhere(cluster, &options->login, id);
-    bool emptied = reset(address, id, &options->login);
+    enum reset_result emptied = reset(address, id, &options->login);
     if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
-    if (emptied && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
-    if (emptied)
+    if (emptied != RESET_FAILED && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED)
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
     else
         kw_report_progress("Removed node %s from the cluster, but could not reset it. Empty its data directory before "
-                           "you start it again.",
-                           address);
+                           "you start it again. Then run `keyway-cli detach --nodes %s` to restore its settings.",
+                           address, address);
     if (missed > 0)
         kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
                         "does, remove it again.",
                         missed, KW_CLI_PLURAL(missed));
-    return KW_EXIT_OK;
+    return emptied == RESET_SETTINGS_REMAIN ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {

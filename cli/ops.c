@@ -25,6 +25,14 @@ struct request {
     bool json;
 };
 
+/* Appends the maintenance steps that the leader keeps retrying. They have no operation record. */
+static void append_problems(struct kw_cli_meta_link *link, struct kw_str *out) {
+    redisReply *problems = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
+    for (size_t i = 0; i < kw_cli_list_len(problems); i++)
+        kw_str_printf(out, "Warning: %s\n", kw_cli_reply_text(kw_cli_list_at(problems, i)));
+    if (problems != NULL) freeReplyObject(problems);
+}
+
 static int list(struct kw_cli_meta_link *link, const struct request *request) {
     static const char *const titles[] = {"OPERATION", "STEP", "DETAIL"};
     redisReply *ops = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "OPS", NULL);
@@ -55,6 +63,7 @@ static int list(struct kw_cli_meta_link *link, const struct request *request) {
     } else {
         kw_str_append_text(&out, "No operations are running.\n");
     }
+    if (!request->json) append_problems(link, &out);
     (void)fputs(out.data, stdout);
     kw_str_deinit(&out);
     kw_cli_grid_deinit(&grid);

@@ -7,10 +7,13 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "cli/info.h"
 #include "cli/link.h"
+#include "cli/reply.h"
 #include "cli/report.h"
+#include "cluster/topology/node_config.h"
 
 static bool login_fill(struct kw_cli_login *login, const struct kw_cli_login *stored, const char *directive) {
     if (login->user == NULL) login->user = stored->user;
@@ -142,12 +145,39 @@ struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *n
     return topo;
 }
 
+/* Returns the reply, which the caller frees, or NULL after reporting the failure. */
+static redisReply *restore_step(const struct kw_cli_redis_node *node, int argc, const char **argv) {
+    redisReply *reply = redisCommandArgv(node->link, argc, argv, NULL);
+    if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return reply;
+    kw_report_error("Cannot restore the settings of node %s, because %s %s failed (%s). Its automatic failover may "
+                    "stay disabled. Fix the error, then run `keyway-cli detach --nodes %s`.",
+                    node->name, argv[0], argv[1], reply != NULL ? reply->str : node->link->errstr, node->name);
+    if (reply != NULL) freeReplyObject(reply);
+    return NULL;
+}
+
+static bool restore_step_succeeds(const struct kw_cli_redis_node *node, int argc, const char **argv) {
+    redisReply *reply = restore_step(node, argc, argv);
+    if (reply == NULL) return false;
+    freeReplyObject(reply);
+    return true;
+}
+
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
-    char error[256];
-    bool good = kw_cli_link_succeeds(node->link, error, sizeof(error), "CONFIG SET cluster-replica-no-failover no") &&
-                kw_cli_link_succeeds(node->link, error, sizeof(error), "CONFIG SET busy-reply-threshold 5000");
-    if (!good)
-        kw_report_error("Cannot restore Redis Cluster's built-in failover on node %s, because CONFIG SET failed: %s",
-                        node->name, error);
-    return good;
+    const char *info_argv[] = {"INFO", "server", "commandstats"}, *rewrite[] = {"CONFIG", "REWRITE"};
+    const char *query[KW_NODE_CONFIG_QUERY_ARGS];
+    kw_node_config_query(query);
+    redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
+    redisReply *config = info != NULL ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
+    bool restored = config != NULL;
+    if (restored) {
+        struct kw_node_config_plan plan;
+        kw_node_config_plan_restore(&plan, kw_cli_reply_text(info), config);
+        restored = (plan.argc == 0 || restore_step_succeeds(node, plan.argc, plan.argv)) &&
+                   (!plan.file_affected || restore_step_succeeds(node, KW_ARRAY_LEN(rewrite), rewrite));
+        kw_node_config_plan_deinit(&plan);
+        freeReplyObject(config);
+    }
+    if (info != NULL) freeReplyObject(info);
+    return restored;
 }

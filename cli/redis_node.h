@@ -67,7 +67,10 @@ int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
 struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
                                                struct kw_str *text);
 
-/* Takes back the settings by which the metadata service keeps it from electing a primary (raft/leader/tend.c). */
+/*
+ * Restores the settings that the metadata service changed, in memory and, if they were saved there, in the node's
+ * configuration file. Returns false after reporting a failure.
+ */
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node);
 
 #endif

@@ -64,6 +64,9 @@ static bool may(const struct kw_session *session, const struct kw_command *cmd, 
     if (!kw_across_is_on(session)) return false;
     if (writes(cmd) && !session->worker->server->follow) {
         why = "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
+    } else if (writes(cmd) && session->worker->server->detached) {
+        why = "Cross-slot writes require an attached cluster: run `keyway-cli attach`, or give the keys a common hash "
+              "tag.";
     } else if (writes(cmd) && kw_across_is_lockless(session->worker)) {
         why = "Cross-slot writes are not supported on Valkey shards. Use a common hash tag, a key family or a numbered "
               "database.";

@@ -2,7 +2,7 @@
  * CONFIG. Keyway's own directives are read and changed on the main thread, which owns the configuration. All other
  * names belong to the nodes. They are read from one node, and set at every node of the topology, replicas too, so that
  * a failover changes nothing. A CONFIG SET with both kinds is first validated here, then sent to the nodes. Keyway's
- * own directives are changed when every node has accepted its part.
+ * own directives are changed when every node has accepted its part, and the metadata service has stored it.
  */
 #include <string.h>
 
@@ -13,9 +13,11 @@
 #include "base/config.h"
 #include "base/glob.h"
 #include "base/secret.h"
+#include "cluster/topology/node_config.h"
 #include "lua/uses.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/keyway.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
@@ -207,9 +209,61 @@ static void error_text(const struct kw_request *part, char *out, size_t size) {
     memmove(out, out + 1, strlen(out));
 }
 
+/* What remains of a CONFIG SET after the nodes have accepted it. */
+struct set_context {
+    struct args *ours; /* own; Keyway's directives and their values */
+    struct args store; /* the KEYWAY command that stores the nodes' settings; empty if there are none to store */
+};
+
+static void set_context_free(void *ctx) {
+    struct set_context *context = ctx;
+    args_free(context->ours);
+    args_deinit(&context->store);
+    kw_free(context);
+}
+
+static struct set_context *set_context_new(const struct kw_server *server, const struct args *theirs,
+                                           struct args *ours) {
+    static const char *const command[] = {"KEYWAY", "NODECONFIG", "SET"};
+    struct set_context *context = kw_calloc(1, sizeof(*context));
+    struct args *store = &context->store;
+    context->ours = ours;
+    for (size_t i = 0; server->follow && !server->detached && i < theirs->argc; i += 2) {
+        if (!kw_node_config_is_storable(&theirs->argv[i])) continue;
+        while (store->argc < KW_ARRAY_LEN(command)) args_add(store, command[store->argc], strlen(command[store->argc]));
+        args_add(store, theirs->argv[i].data, theirs->argv[i].len);
+        args_add(store, theirs->argv[i + 1].data, theirs->argv[i + 1].len);
+    }
+    return context;
+}
+
+static void on_stored(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply, void *ctx) {
+    struct args *ours = ctx;
+    struct kw_str out = {0};
+    if (reply->data[0] == '-') {
+        kw_str_resp_error(
+            &out,
+            "ERR CONFIG SET changed the Redis nodes, but the metadata service did not confirm that it "
+            "stored the change (%.*s). A node that restarts may get the old value. Run the command again.%s",
+            (int)strcspn(reply->data + 1, "\r"), reply->data + 1,
+            ours->argc ? " Keyway's own settings were not changed." : "");
+    } else if (ours->argc == 0) {
+        kw_str_resp_simple(&out, "OK");
+    }
+    if (out.len) {
+        kw_request_finish_async(worker, req, &out);
+    } else {
+        kw_job_start(worker, req, ours->argv, ours->argc, set);
+        worker->async_requests--; /* the job counts the request again */
+    }
+    kw_str_deinit(&out);
+    args_free(ours);
+}
+
 static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
-    struct args *ours = group->context;
+    const struct set_context *context = group->context;
+    const struct args *ours = context->ours;
     const struct kw_request *failed = NULL;
     uint32_t done = 0;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -218,6 +272,12 @@ static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *pare
         } else if (!failed) {
             failed = group->parts[i];
         }
+    }
+    if (!failed && context->store.argc) {
+        parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
+        kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored,
+                        args_copy(ours->argv, ours->argc));
+        return false;
     }
     if (!failed) {
         if (ours->argc) return go_on(worker, parent, ours->argv, ours->argc, set);
@@ -270,8 +330,8 @@ static void set_nodes(struct kw_command_call *call, const struct args *theirs, s
         .to = KW_TO_NODES,
         .tolerant = true,
         .plain = true,
-        .context = ours,
-        .free_context = args_free,
+        .context = set_context_new(call->session->worker->server, theirs, ours),
+        .free_context = set_context_free,
     };
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);

@@ -4,6 +4,8 @@
  * with the reply. Meanwhile it waits in its session's queue like any other. A change has a request id, so that the
  * metadata client may repeat it when a metadata node is lost: the service applies it only once.
  */
+#include "proxy/commands/keyway.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -74,6 +76,10 @@ static const struct row {
      "Return cluster-wide settings and which proxies have applied them."},
     {"config", "set", NULL, true, 0, "<key> <value>", "Change a cluster-wide setting on every proxy."},
     {"config", "del", NULL, true, 0, "<key> [<key> ...]", "Remove cluster-wide settings."},
+    {"nodeconfig", "list", NULL, false, 0, "",
+     "Return the Redis settings that are reapplied to nodes that restart or join."},
+    {"nodeconfig", "del", NULL, true, 0, "<name> [<name> ...]",
+     "Forget stored Redis settings. The nodes keep their current values."},
     {"help", NULL, print_help, false, 0, "", "Print this help."},
 };
 
@@ -87,7 +93,9 @@ struct question {
     size_t argc;
     int resp;
     bool changes;
-    struct kw_str out; /* own */
+    struct kw_str out;            /* own */
+    kw_keyway_reply_fn *on_reply; /* NULL: the client gets the reply */
+    void *ctx;
 };
 
 static void put_error(struct kw_str *out, int err, bool changes) {
@@ -116,7 +124,11 @@ static void put_error(struct kw_str *out, int err, bool changes) {
 
 static void question_home(struct kw_worker *worker, struct kw_message *message) {
     struct question *question = KW_CONTAINER_OF(message, struct question, message);
-    kw_request_finish_async(worker, question->req, &question->out);
+    if (question->on_reply) {
+        question->on_reply(worker, question->req, &question->out, question->ctx);
+    } else {
+        kw_request_finish_async(worker, question->req, &question->out);
+    }
     kw_str_deinit(&question->out);
     for (size_t i = 0; i < question->argc; i++) kw_free(question->argv[i]);
     kw_free((void *)question->argv);
@@ -166,22 +178,38 @@ static void add_request_id(struct question *question) {
     add_arg(question, text, sizeof(text) - 1);
 }
 
-static void ask(struct kw_command_call *call, bool changes, bool checked) {
-    struct kw_worker *worker = call->session->worker;
+static struct question *question_new(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
+                                     size_t argc, bool changes) {
     struct question *question = kw_calloc(1, sizeof(*question));
     question->message.run = question_ask;
     question->server = worker->server;
     question->home = worker;
-    question->req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    question->resp = call->resp;
+    question->req = req;
     question->changes = changes;
-    question->argv = (char **)kw_calloc(call->argc + EXTRA_ARGS, sizeof(char *));
-    question->argv_len = kw_calloc(call->argc + EXTRA_ARGS, sizeof(*question->argv_len));
-    add_arg(question, call->argv[0].data, call->argv[0].len);
+    question->argv = (char **)kw_calloc(argc + EXTRA_ARGS, sizeof(char *));
+    question->argv_len = kw_calloc(argc + EXTRA_ARGS, sizeof(*question->argv_len));
+    add_arg(question, argv[0].data, argv[0].len);
     if (changes) add_request_id(question);
-    for (size_t i = 1; i < call->argc; i++) add_arg(question, call->argv[i].data, call->argv[i].len);
-    if (checked) add_arg(question, "CHECKED", 7);
+    for (size_t i = 1; i < argc; i++) add_arg(question, argv[i].data, argv[i].len);
     worker->async_requests++;
+    return question;
+}
+
+static void ask(struct kw_command_call *call, bool changes, bool checked) {
+    struct kw_worker *worker = call->session->worker;
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    struct question *question = question_new(worker, req, call->argv, call->argc, changes);
+    question->resp = call->resp;
+    if (checked) add_arg(question, "CHECKED", 7);
+    kw_server_post(worker->server, &question->message);
+}
+
+void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
+                     kw_keyway_reply_fn *on_reply, void *ctx) {
+    struct question *question = question_new(worker, req, argv, argc, true);
+    question->resp = 2;
+    question->on_reply = on_reply;
+    question->ctx = ctx;
     kw_server_post(worker->server, &question->message);
 }
 

@@ -112,6 +112,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     if (map->version > 0) kw_meta_guard_set(KW_META_GUARD_ON);
     kw_map_unref(follow->map);
     follow->map = kw_map_ref(map);
+    follow->server->detached = map->node_count == 0 && map->version > 0;
     believe(follow);
 }
 

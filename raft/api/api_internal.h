@@ -473,6 +473,11 @@ kw_api_handler kw_api_shards, kw_api_nodes, kw_api_slots, kw_api_map;
 kw_api_handler kw_api_get, kw_api_version, kw_api_count, kw_api_scan, kw_api_put, kw_api_delete, kw_api_group;
 kw_api_handler kw_api_meta_list, kw_api_meta_add, kw_api_meta_remove, kw_api_meta_transfer;
 kw_api_handler kw_api_attach, kw_api_detach;
+kw_api_handler kw_api_node_config_list, kw_api_node_config_set, kw_api_node_config_del, kw_api_problems;
+/* Submits the deletion of all stored Redis settings, so that they never reach another cluster. Leader only. */
+void kw_api_node_config_clear(struct kw_api *api);
+/* Appends a RESP string for each kind of problem that Redis nodes have. Returns how many it appended. */
+size_t kw_api_node_problems(const struct kw_api *api, struct kw_str *out);
 kw_api_handler kw_api_failover, kw_api_vote;
 kw_api_handler kw_api_backup, kw_api_restore, kw_api_initialized;
 

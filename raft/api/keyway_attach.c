@@ -5,9 +5,11 @@
  */
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
+#include "raft/leader/tend.h"
 
 static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg *text) {
     struct kw_topo_view *view;
@@ -51,13 +53,67 @@ void kw_api_attach(struct kw_api_call *call) {
         kw_map_encode(&bytes, fresh);
         struct kw_record record = {
             .type = KW_RECORD_MAP, .expect = now->version, .value = bytes.data, .value_len = bytes.len};
+        if (!kw_map_shares_a_node(now, fresh)) kw_api_node_config_clear(call->api);
         kw_api_submit(call, &record, kw_api_answer_version);
         kw_str_deinit(&bytes);
     }
     kw_map_unref(fresh);
 }
 
+#define MIGRATION_RUNNING                                                                                              \
+    "ERR a slot migration is in progress. Run KEYWAY CANCEL move, then retry when KEYWAY OPS is empty"
+
+struct detach {
+    struct kw_api_pending *pending;
+    struct kw_record record;
+    bool report;
+    struct kw_str failures; /* own; a RESP array */
+};
+
+static void finish_detach(struct detach *detach) {
+    kw_api_pending_done(detach->pending);
+    kw_str_deinit(&detach->failures);
+    kw_free(detach);
+}
+
+static void on_detached(void *ctx, int code, const struct kw_meta_result *result) {
+    struct detach *detach = ctx;
+    struct kw_api_pending *pending = detach->pending;
+    if (code) {
+        if (pending->session) kw_api_outcome(pending->api, &pending->reply, code);
+    } else if (result->code || !detach->report) {
+        kw_api_answer_version(pending, result);
+    } else {
+        kw_str_append(&pending->reply, detach->failures.data, detach->failures.len);
+    }
+    finish_detach(detach);
+}
+
+static void on_released(void *ctx, const struct kw_str *failures) {
+    struct detach *detach = ctx;
+    struct kw_api *api = detach->pending->api;
+    if (!failures || !api->replica) {
+        kw_str_resp_error(&detach->pending->reply, "ERR the leader changed, or another DETACH is running. Try again");
+        finish_detach(detach);
+    } else if (kw_api_moves_run(kw_api_state(api))) {
+        kw_str_resp_error(&detach->pending->reply, MIGRATION_RUNNING);
+        finish_detach(detach);
+    } else {
+        kw_str_append(&detach->failures, failures->data, failures->len);
+        detach->record.expect = kw_meta_state_map(kw_api_state(api))->version;
+        kw_api_node_config_clear(api);
+        int err = kw_replica_submit(api->replica, &detach->record, on_detached, detach);
+        if (err) on_detached(detach, err, NULL);
+    }
+}
+
+/* DETACH [REPORT]. The nodes are restored first, so that a leader crash cannot leave them without any failover. */
 void kw_api_detach(struct kw_api_call *call) {
+    bool report = call->arg_count == 1 && kw_arg_is(&call->args[0], "report");
+    if (call->arg_count > report) {
+        kw_api_syntax(call);
+        return;
+    }
     if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
@@ -68,12 +124,11 @@ void kw_api_detach(struct kw_api_call *call) {
         return;
     }
     if (kw_api_moves_run(kw_api_state(call->api))) {
-        kw_str_resp_error(
-            call->out,
-            "ERR a slot migration is in progress. Run KEYWAY CANCEL move, then retry when KEYWAY OPS is empty");
+        kw_str_resp_error(call->out, MIGRATION_RUNNING);
         return;
     }
-    kw_failover_release(call->api->failover);
-    struct kw_record record = {.type = KW_RECORD_DETACH, .expect = now->version};
-    kw_api_submit(call, &record, kw_api_answer_version);
+    struct detach *detach = kw_calloc(1, sizeof(*detach));
+    *detach = (struct detach){.pending = kw_api_later(call), .record = {.type = KW_RECORD_DETACH}, .report = report};
+    kw_api_request_id(detach->record.request_id, call, 0);
+    kw_tender_release(kw_failover_tender(call->api->failover), on_released, detach);
 }

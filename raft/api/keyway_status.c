@@ -63,14 +63,15 @@ void kw_api_status(struct kw_api_call *call) {
     kw_api_members(call->api, &facts, call->out, call->resp);
 }
 
-/* Of slots that move also what only the leader knows. */
+/* Adds what only the leader knows to the recorded text. */
 static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool moves) {
     struct kw_str detail = {0};
-    const char *alarm = moves ? kw_moves_alarm(call->api->moves) : NULL;
+    const char *alarm = moves ? kw_moves_alarm(call->api->moves) : kw_failover_step_error(call->api->failover);
     unsigned long long keys = moves ? kw_moves_keys(call->api->moves) : 0;
     if (keys) kw_str_printf(&detail, "now=%llu ", keys);
     unsigned pace = moves ? kw_moves_pace(call->api->moves) : 100;
     if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
+    if (moves && kw_moves_is_failing(call->api->moves)) kw_str_append_text(&detail, "failing=1 ");
     kw_str_append(&detail, text, len);
     if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
     kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);

@@ -115,6 +115,10 @@ struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_tab
 
 /* False after an error was written: the tables of locks follow rules of their own. */
 static bool may_be_written(struct kw_api_call *call, const struct kw_api_table *table) {
+    if (table->table == KW_META_NODE_CONFIG) {
+        kw_str_resp_error(call->out, "ERR table '%s' can only be modified by KEYWAY NODECONFIG", table->name);
+        return false;
+    }
     if (!kw_lock_has_table(table->table)) return true;
     kw_str_resp_error(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
                       table->name);

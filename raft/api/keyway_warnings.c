@@ -188,7 +188,12 @@ static size_t say_running(struct kw_str *out, const struct kw_api *api) {
     }
     kw_str_append_text(&text, " is replacing ");
     add_name(&text, &map->nodes[from]);
-    kw_str_append_text(&text, ". This usually takes about a second.");
+    const char *error = kw_failover_step_error(api->failover);
+    if (error) {
+        kw_str_printf(&text, ", but %s. The shard may be unavailable until you fix this error.", error);
+    } else {
+        kw_str_append_text(&text, ". This usually takes about a second.");
+    }
     kw_str_resp_text(out, text.data);
     kw_str_deinit(&text);
     return 1;
@@ -202,6 +207,7 @@ void kw_api_warnings(const struct kw_api *api, struct kw_str *out) {
     size_t count = say_alarm(&sentences, api) + say_running(&sentences, api) + say_losses(&sentences, api) +
                    say_moves(&sentences, api);
     count += kw_api_disabled_features(api, &sentences);
+    count += kw_api_node_problems(api, &sentences);
     for (enum fault fault = 0; fault < FAULTS; fault++) count += say_fault(&sentences, &all, fault);
     count += kw_quota_warnings(api, &sentences);
     kw_str_resp_array(out, count);

@@ -22,7 +22,7 @@
 #include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
 
-enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300 };
+enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -40,6 +40,7 @@ void kw_failover_free_when_done(struct kw_failover *failover) {
     kw_votes_clear(&failover->votes);
     kw_str_deinit(&failover->vote);
     kw_str_deinit(&failover->alarm);
+    kw_str_deinit(&failover->step_error);
     kw_map_unref(failover->map);
     kw_free(failover->memories);
     kw_free(failover);
@@ -290,6 +291,7 @@ static void count_lost(struct kw_failover *failover, int from, int to) {
 static void conclude(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
     bool done = from >= 0 && to >= 0 && owns_slots(failover->map, to) && !owns_slots(failover->map, from);
+    struct kw_str why = {0};
     if (done) {
         failover->ended_ms = kw_clock_ms();
         if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
@@ -300,11 +302,12 @@ static void conclude(struct kw_failover *failover) {
     } else {
         /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
         if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED) failover->memories[from].process.run_id[0] = '\0';
-        kw_log(KW_LOG_WARNING, "failover: Aborted: %s.",
-               failover->cancelled ? failover->cancelled : "another leader canceled it");
+        kw_str_append_text(&why, failover->cancelled ? failover->cancelled : "another leader canceled it");
+        if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
+        kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
     }
-    const char *why = failover->cancelled ? failover->cancelled : "another leader canceled it";
-    kw_failover_answer_all(failover, failover->op.from, done ? NULL : why);
+    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_str_deinit(&why);
     failover->cancelled = NULL;
 }
 
@@ -334,6 +337,7 @@ void kw_failover_take_op(struct kw_failover *failover) {
     } else if (failover->leads) {
         log_begin(failover);
     }
+    kw_str_clear(&failover->step_error);
     failover->progress = (struct kw_failover_progress){.since_ms = kw_clock_ms(),
                                                        .fenced_ms = was ? still_fenced(failover, &before) : 0};
 }
@@ -366,13 +370,23 @@ static void compare_sight(struct kw_failover *failover) {
     }
 }
 
+/* The failover continues, but clients that wait for it get the node's error. */
+static void report_stuck_step(struct kw_failover *failover) {
+    struct kw_str why = {0};
+    if (!kw_failover_step_error(failover) || kw_clock_ms() - failover->step_error_ms < STEP_PATIENCE_MS) return;
+    kw_str_printf(&why, "%s. The leader keeps retrying", failover->step_error.data);
+    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_str_deinit(&why);
+}
+
 static void on_soon(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
     review_restarts(failover);
     if (failover->leads) {
         compare_sight(failover);
         kw_failover_mark_delegated(failover);
-        kw_failover_tend(failover);
+        kw_tender_tick(failover->tender);
+        report_stuck_step(failover);
         kw_failover_bring_back(failover, kw_clock_ms());
         look(failover);
     } else {
@@ -419,6 +433,7 @@ void kw_failover_update(struct kw_failover *failover) {
             struct kw_failover_memory *memory = &failover->memories[i];
             *memory = (struct kw_failover_memory){.slots = memory->slots, .process = memory->process};
         }
+        kw_tender_follow(failover->tender, leads ? failover->map : NULL);
         if (!leads) kw_lost_keep(failover->lost, NULL);
         if (!leads)
             kw_failover_answer_all(failover, NULL,
@@ -431,6 +446,11 @@ void kw_failover_update(struct kw_failover *failover) {
 
 const char *kw_failover_alarm(const struct kw_failover *failover) {
     return failover && failover->leads && failover->alarm.len ? failover->alarm.data : NULL;
+}
+
+const char *kw_failover_step_error(const struct kw_failover *failover) {
+    bool failing = failover && failover->leads && failover->op_version && failover->step_error.len;
+    return failing ? failover->step_error.data : NULL;
 }
 
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
@@ -455,6 +475,7 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->options = *options;
     failover->reporter = kw_reporter_new(loop, options->replica, options->secret);
     failover->lost = kw_lost_new(loop, options->auth, options->keep_lost);
+    failover->tender = kw_tender_new(loop, failover, &failover->options);
     failover->map = kw_map_empty();
     failover->memories = kw_calloc(1, sizeof(*failover->memories));
     uv_timer_init(loop, &failover->tick);
@@ -497,6 +518,8 @@ void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), 
     kw_failover_answer_all(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
     if (failover->prober) kw_prober_close(failover->prober, kw_failover_part_closed, failover);
     failover->prober = NULL;
+    kw_tender_free(failover->tender);
+    failover->tender = NULL;
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
     uv_close((uv_handle_t *)&failover->soon, on_timer_closed);
     kw_reporter_close(failover->reporter, kw_failover_part_closed, failover);

@@ -40,10 +40,6 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
  */
 void kw_failover_update(struct kw_failover *failover);
 
-/* Gives the nodes back to their own elections, before the cluster is detached. They are taken again after a few seconds
- * if it still is attached. */
-void kw_failover_release(struct kw_failover *failover);
-
 /* What another metadata node says (votes.h). */
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len);
 
@@ -79,11 +75,23 @@ unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str 
 bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
                                struct kw_str *out);
 
+enum kw_failover_mode {
+    KW_FAILOVER_UNDECIDED, /* leave the node's settings as they are */
+    KW_FAILOVER_BY_KEYWAY,
+    KW_FAILOVER_BY_REDIS,
+};
+
+/* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
+enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
+
 /* Returns true if the Redis node is down or loading. A node that only rejects this metadata node is available. */
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
 
 /* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
+
+/* Returns the error with which a node rejects the running failover, or NULL. Borrowed until the next turn. */
+const char *kw_failover_step_error(const struct kw_failover *failover);
 
 /* What was lost in failovers: see lost.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);

@@ -5,11 +5,9 @@
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
  * automatic failover there, and enables Redis Cluster's own failover on the nodes that let it.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/trouble.h"
@@ -29,53 +27,17 @@ static bool is_down(const struct kw_probe *probe) {
     return probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE;
 }
 
-/* ---- verifying the settings */
-
-struct verification {
-    struct kw_failover *failover;
-    char id[KW_TOPO_ID_LEN + 1];
-    bool ours;
-};
-
-static bool has_value(const redisReply *reply, const char *value) {
-    return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str &&
-           strcmp(reply->element[1]->str, value) == 0;
-}
-
-static void on_verified(void *ctx, const redisReply *reply) {
-    struct verification *verification = ctx;
-    int node = kw_map_find(verification->failover->map, verification->id);
-    if (node >= 0) {
-        struct kw_failover_memory *memory = &verification->failover->memories[node];
-        bool applied = has_value(reply, verification->ours ? "yes" : "no");
-        bool transient = !reply || (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSY", 4) == 0);
-        memory->misconfigured = !applied && !transient;
-        if (!applied) (verification->ours ? memory->tended : memory->released)[0] = '\0';
-    }
-    kw_free(verification);
-}
-
-void kw_failover_verify_settings(struct kw_failover *failover, const struct kw_probe *probe, bool ours) {
-    const char *argv[] = {"CONFIG", "GET", "cluster-replica-no-failover"};
-    struct verification *verification = kw_calloc(1, sizeof(*verification));
-    *verification = (struct verification){.failover = failover, .ours = ours};
-    memcpy(verification->id, probe->id, sizeof(verification->id));
-    if (kw_failover_command(failover, probe->id, on_verified, verification, KW_ARRAY_LEN(argv), argv) != 0)
-        on_verified(verification, NULL);
-}
-
 /* ---- delegation */
 
 /* Settings that were applied before CONFIG was revoked stay in effect until the node restarts. */
-static unsigned not_needed(const struct kw_failover *failover, unsigned node, const struct kw_probe *probe) {
-    const char *configured_run = failover->memories[node].tended;
-    return configured_run[0] && strcmp(configured_run, probe->info.run_id) == 0 ? KW_CAN_CONFIGURE : 0;
+static unsigned not_needed(const struct kw_failover *failover, const struct kw_probe *probe) {
+    return kw_tender_has_configured(failover->tender, probe) ? KW_CAN_CONFIGURE : 0;
 }
 
 static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
     const struct kw_probe *probe = probe_of(failover, node);
     if (!probe || !probe->access.denied || (is_down(probe) && !failover->map->nodes[node].primary)) return false;
-    return kw_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, node, probe));
+    return kw_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
 }
 
 void kw_failover_mark_delegated(struct kw_failover *failover) {
@@ -91,19 +53,14 @@ void kw_failover_mark_delegated(struct kw_failover *failover) {
     }
 }
 
-bool kw_failover_delegate(struct kw_failover *failover, unsigned node, const struct kw_probe *probe) {
-    struct kw_failover_memory *memory = &failover->memories[node];
-    if (!memory->delegated || kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) {
-        memory->released[0] = '\0';
-        return memory->delegated;
-    }
+enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe) {
+    int node = kw_map_find(failover->map, probe->id);
+    if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
+    if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
+    if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
+    if (!failover->memories[node].delegated && !prevents_failover(failover, (unsigned)node)) return KW_FAILOVER_BY_KEYWAY;
     /* An election must not race with a promotion that is in flight. */
-    if (failover->op_version || strcmp(memory->released, probe->info.run_id) == 0) return true;
-    kw_tend(failover->prober, probe, false);
-    memcpy(memory->released, probe->info.run_id, sizeof(memory->released));
-    memory->tended[0] = '\0';
-    kw_failover_verify_settings(failover, probe, false);
-    return true;
+    return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
 }
 
 void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
@@ -139,7 +96,7 @@ bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *i
             kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
             return true;
         }
-        if (kw_access_denies(&probe->access, capabilities & ~not_needed(failover, i, probe))) {
+        if (kw_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
             print_denial(out, probe, capabilities);
             return true;
         }
@@ -183,7 +140,7 @@ static struct survey take_survey(const struct kw_failover *failover) {
             if (survey.rejections++ == 0) survey.rejecting = probe;
         } else if (kw_access_denies(&probe->access, survey.capabilities)) {
             if (survey.denials++ == 0) survey.denying = probe;
-        } else if (failover->memories[i].misconfigured && kw_failover_enabled(failover)) {
+        } else if (kw_failover_enabled(failover) && kw_tender_has_problem(failover->tender, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
     }

@@ -7,6 +7,7 @@
 #include "raft/leader/lost.h"
 #include "raft/leader/reporter.h"
 #include "raft/leader/sight.h"
+#include "raft/leader/tend.h"
 #include "raft/leader/votes.h"
 #include "raft/state/map.h"
 #include "raft/store/replica.h"
@@ -24,13 +25,10 @@ struct kw_failover_memory {
     uint64_t health_ms, relieved_ms;
     struct kw_failover_process process;
     unsigned slots;                     /* that it owns by the map */
-    char tended[KW_RUN_ID_LEN + 1];     /* the run that has the settings of tend.h */
     uint64_t astray_ms;                 /* since when it does not follow its successor; 0: it does, or has none */
     char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has a copy of that shard; else "" */
     bool misled;                        /* ... it has followed another shard meanwhile, and may have the keys of that */
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover_access.c) */
-    char released[KW_RUN_ID_LEN + 1];   /* the run on which Redis Cluster's failover was enabled for that reason */
-    bool misconfigured;                 /* the last attempt to set cluster-replica-no-failover had no effect */
 };
 
 struct kw_failover_waiter;
@@ -40,7 +38,8 @@ struct kw_failover {
     struct kw_failover_options options;
     struct kw_prober *prober; /* own; NULL: no cluster is attached */
     struct kw_reporter *reporter;
-    struct kw_lost *lost; /* own */
+    struct kw_lost *lost;     /* own */
+    struct kw_tender *tender; /* own; NULL while closing */
     struct kw_votes votes;
     struct kw_sight sight;
     struct kw_str vote; /* own; what this node sees */
@@ -58,9 +57,10 @@ struct kw_failover {
     bool busy;
     uint64_t ended_ms;
     struct kw_failover_waiter *waiters;
-    const char *cancelled; /* why the last operation was given up; static */
-    struct kw_str alarm;   /* own; "": there is none */
-    uint64_t released_ms;  /* when the nodes were given back to their own elections; 0: they were not */
+    const char *cancelled;    /* why the last operation was given up; static */
+    struct kw_str alarm;      /* own; "": there is none */
+    struct kw_str step_error; /* own; the last error reply in the running operation, empty if there is none */
+    uint64_t step_error_ms;   /* when the first one arrived */
     uint64_t leads_since_ms;
     bool leads, closing;
     unsigned open;
@@ -85,8 +85,6 @@ void kw_failover_news(void *ctx, const struct kw_probe *probe);
 
 /* Watches those of the committed map, if that has changed. */
 void kw_failover_take_map(struct kw_failover *failover);
-/* Sets what they need to have set, or gives them back to their own elections. */
-void kw_failover_tend(struct kw_failover *failover);
 /* Replaced primaries that are back become replicas. */
 void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
 
@@ -94,13 +92,6 @@ void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
 
 /* Updates `delegated` for every node. */
 void kw_failover_mark_delegated(struct kw_failover *failover);
-/* Returns true if the node's shard is delegated, and then enables Redis Cluster's failover on the node if possible. */
-bool kw_failover_delegate(struct kw_failover *failover, unsigned node, const struct kw_probe *probe);
-/*
- * Call it after kw_tend. Reads the setting back, and if it did not take effect, reports that and schedules another
- * attempt. `ours` is the value that was passed to kw_tend.
- */
-void kw_failover_verify_settings(struct kw_failover *failover, const struct kw_probe *probe, bool ours);
 /* Keeps the planner from choosing a replica that the service cannot promote safely. */
 void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
 /*

@@ -4,13 +4,12 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/clock.h"
 #include "raft/leader/failover_internal.h"
 #include "raft/leader/handover.h"
 #include "raft/leader/rejoin.h"
 #include "raft/leader/tend.h"
 
-enum { RELEASED_MS = 5000, ASTRAY_MS = 1000 };
+enum { ASTRAY_MS = 1000 };
 
 static void keep_memories(struct kw_failover *failover, struct kw_map *map) {
     struct kw_failover_memory *fresh = kw_calloc(map->node_count + 1, sizeof(*fresh));
@@ -56,25 +55,11 @@ void kw_failover_take_map(struct kw_failover *failover) {
         failover->prober = NULL;
     }
     if (failover->prober) follow_nodes(failover);
+    if (failover->leads) kw_tender_follow(failover->tender, map);
 }
 
-/* ---- the nodes' settings */
-
-void kw_failover_tend(struct kw_failover *failover) {
-    if (!failover->leads || !failover->prober) return;
-    if (failover->released_ms && kw_clock_ms() - failover->released_ms < RELEASED_MS) return;
-    bool ours = kw_failover_enabled(failover);
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        struct kw_failover_memory *memory = &failover->memories[i];
-        if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
-        if (probe->access_pending || kw_failover_delegate(failover, i, probe)) continue;
-        if (ours == (strcmp(memory->tended, probe->info.run_id) == 0)) continue;
-        if (!ours && !memory->tended[0]) continue;
-        kw_tend(failover->prober, probe, ours);
-        memcpy(memory->tended, ours ? probe->info.run_id : "", ours ? sizeof(memory->tended) : 1);
-        if (ours) kw_failover_verify_settings(failover, probe, true);
-    }
+struct kw_tender *kw_failover_tender(const struct kw_failover *failover) {
+    return failover ? failover->tender : NULL;
 }
 
 /*
@@ -100,26 +85,17 @@ void kw_failover_bring_back(struct kw_failover *failover, uint64_t now) {
         struct kw_failover_memory *memory = &failover->memories[i];
         int home = memory->successor[0] ? way_home(failover, i) : -1;
         if (home < 0 && !kw_rejoin_is_astray(failover->prober, failover->map, i)) {
+            kw_tender_report(failover->tender, failover->map->nodes[i].id, KW_PROBLEM_REJOIN, NULL);
             memory->astray_ms = 0;
         } else if (!memory->astray_ms) {
             memory->astray_ms = now;
         } else if (now - memory->astray_ms >= ASTRAY_MS && home >= 0) {
             memory->astray_ms = now;
             memory->misled = true;
-            kw_rejoin_turn(failover->prober, failover->map, i, (unsigned)home);
+            kw_rejoin_turn(failover->prober, failover->tender, failover->map, i, (unsigned)home);
         } else if (now - memory->astray_ms >= ASTRAY_MS && !*failover->options.keep_lost) {
             memory->astray_ms = now;
-            kw_rejoin(failover->prober, failover->map, i);
+            kw_rejoin(failover->prober, failover->tender, failover->map, i);
         }
     }
-}
-
-void kw_failover_release(struct kw_failover *failover) {
-    if (!failover) return;
-    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        if (probe && failover->memories[i].tended[0]) kw_tend(failover->prober, probe, false);
-        failover->memories[i].tended[0] = '\0';
-    }
-    failover->released_ms = kw_clock_ms();
 }

@@ -99,12 +99,22 @@ static void take_view(struct kw_failover *failover, const redisReply *reply) {
     kw_topo_view_free(view);
 }
 
+static void note_step_error(struct kw_failover *failover, const char *error) {
+    static struct kw_log_limit limit;
+    kw_log_limited(&limit, KW_LOG_WARNING, "failover: A Redis node rejected a step: %.200s", error);
+    if (failover->doing_version != failover->op_version || failover->doing.node >= failover->map->node_count) return;
+    const struct kw_map_node *node = &failover->map->nodes[failover->doing.node];
+    if (!failover->step_error.len) failover->step_error_ms = kw_clock_ms();
+    kw_str_clear(&failover->step_error);
+    kw_str_printf(&failover->step_error, "node %s:%u rejected a step (%.200s)", node->host, node->port, error);
+}
+
 static void on_answer(void *ctx, const redisReply *reply) {
     struct kw_failover *failover = ctx;
     struct kw_failover_progress *progress = &failover->progress;
     if (failover->closing) return;
     bool good = reply && reply->type != REDIS_REPLY_ERROR;
-    if (reply && !good) kw_log(KW_LOG_NOTICE, "failover: A Redis node rejected a step: %.100s", reply->str);
+    if (reply && !good) note_step_error(failover, reply->str);
     bool counts = good && failover->doing_version == failover->op_version;
     switch (counts ? failover->doing.action : KW_DO_NOTHING) {
     case KW_DO_PAUSE:

@@ -32,7 +32,7 @@ static void ask(struct kw_moves *moves, struct kw_move_end *end, const char *wha
 }
 
 static void on_begun(void *ctx, const redisReply *reply) {
-    kw_moves_answered(ctx, kw_moves_is_good(reply));
+    kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
 }
 
 static void begin(struct kw_moves *moves) {

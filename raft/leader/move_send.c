@@ -78,14 +78,16 @@ static void note_sent(struct kw_moves *moves, redisReply *const *sent) {
 
 static void on_sent(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good =
-        kw_moves_is_good(reply) && is_array(reply, SENT_FIELDS) && moves->to.link && kw_moves_probe(moves, &moves->to);
+    bool good = kw_moves_is_good(moves, reply) && is_array(reply, SENT_FIELDS) && moves->to.link &&
+                kw_moves_probe(moves, &moves->to);
+    unsigned long long keys_before = moves->keys;
     if (good) note_sent(moves, reply->element);
+    if (moves->keys > keys_before) moves->stall = (struct kw_move_stall){0};
     kw_moves_answered(moves, good);
 }
 
 static void on_multi(void *ctx, const redisReply *reply) {
-    kw_moves_answered(ctx, kw_moves_is_good(reply));
+    kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
 }
 
 static void on_executed(void *ctx, const redisReply *reply) {

@@ -6,9 +6,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/secret.h"
 #include "lua/across/texts.h"
 #include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
@@ -18,6 +20,7 @@ enum {
     WAIT_MS = 500,
     AGAIN_MS = 20,
     SOON_MS = 5,
+    ERROR_SHOWN = 200,     /* bytes of an error reply */
     BARRED_MS = 10 * 1000, /* locks, until the slots are marked */
     HEARD_MS = 5000        /* replicas that have not heard by then who owns a slot do not keep the others waiting */
 };
@@ -28,17 +31,29 @@ void kw_moves_worked(struct kw_moves *moves, unsigned keys) {
     kw_pace_worked(&moves->pace, moves->options.limits, keys, moves->doing_us, kw_clock_us());
 }
 
+static void note_stall(struct kw_moves *moves, bool rejected, const char *reason) {
+    struct kw_move_stall *stall = &moves->stall;
+    stall->last_ms = kw_clock_ms();
+    if (!stall->first_ms) stall->first_ms = stall->last_ms;
+    stall->rejected = rejected;
+    snprintf(stall->reason, sizeof(stall->reason), "%s", reason);
+}
+
 /* All nodes have answered well. */
 static void note_progress(struct kw_moves *moves) {
     struct kw_move_progress *progress = &moves->progress;
     unsigned pause_ms = 0;
     switch (moves->doing.action) {
     case KW_MOVE_MEASURE:
-        if (!progress->ready) pause_ms = AGAIN_MS;
+        if (progress->ready) break;
+        note_stall(moves, false, "the target primary does not report cluster_state:ok");
+        pause_ms = AGAIN_MS;
         break;
     case KW_MOVE_BEGIN:
         progress->begun = moves->heard;
-        if (!moves->heard) pause_ms = SOON_MS;
+        if (moves->heard) break;
+        note_stall(moves, false, "a cross-slot operation holds a lock in one of the slots");
+        pause_ms = SOON_MS;
         break;
     case KW_MOVE_ACCEPT:
         progress->opened = true;
@@ -51,7 +66,9 @@ static void note_progress(struct kw_moves *moves) {
     case KW_MOVE_TELL: progress->told = true; break;
     case KW_MOVE_SETTLE:
         progress->settled = moves->heard;
-        if (!moves->heard) pause_ms = SOON_MS;
+        if (moves->heard) break;
+        note_stall(moves, false, "the nodes do not agree on the new owner of some slots");
+        pause_ms = SOON_MS;
         break;
     default: break; /* the others note it themselves */
     }
@@ -67,6 +84,7 @@ void kw_moves_answered(struct kw_moves *moves, bool good) {
     } else if (moves->waiting == 0 && moves->good) {
         note_progress(moves);
     } else if (moves->waiting == 0) {
+        if (!moves->step_rejected) note_stall(moves, false, "a primary did not respond as expected");
         kw_moves_doubt(moves);
         kw_moves_done_step(moves, AGAIN_MS);
     }
@@ -77,15 +95,27 @@ static bool is_harmless(const redisReply *reply) {
     return strstr(reply->str, "already the owner") != NULL;
 }
 
-bool kw_moves_is_good(const redisReply *reply) {
+/* Keeps the first error of a step, because later ones are usually its consequence. */
+static void note_rejection(struct kw_moves *moves, const redisReply *error) {
+    const struct kw_probe *probe = moves->closing || !moves->replying ? NULL : kw_moves_probe(moves, moves->replying);
+    char reason[sizeof(moves->stall.reason)];
+    if (!probe || moves->step_rejected) return;
+    snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
+             (int)kw_secret_error_len(error->str, strnlen(error->str, ERROR_SHOWN)), error->str);
+    moves->step_rejected = true;
+    note_stall(moves, true, reason);
+}
+
+bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply) {
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
+    note_rejection(moves, reply);
     return false;
 }
 
 static void on_answer(void *ctx, const redisReply *reply) {
-    kw_moves_answered(ctx, kw_moves_is_good(reply));
+    kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
 }
 
 /* Counts the answer as one to come. */
@@ -98,9 +128,26 @@ static void expect(struct kw_moves *moves, int err) {
     }
 }
 
+/* Remembers the recipient of a command, so that an error can name the node. */
+struct sent_command {
+    struct kw_move_end *end;
+    kw_control_link_reply_fn *on_reply;
+};
+
+static void on_command_reply(void *ctx, const redisReply *reply) {
+    struct sent_command sent = *(struct sent_command *)ctx;
+    kw_free(ctx);
+    sent.end->moves->replying = sent.end;
+    sent.on_reply(sent.end->moves, reply);
+}
+
 void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
                   kw_control_link_reply_fn *fn) {
-    expect(moves, kw_move_call_send(call, end->link, fn, moves));
+    struct sent_command *sent = kw_calloc(1, sizeof(*sent));
+    *sent = (struct sent_command){end, fn};
+    int err = kw_move_call_send(call, end->link, on_command_reply, sent);
+    if (err) kw_free(sent);
+    expect(moves, err);
 }
 
 /* ---- steps at the nodes */
@@ -149,7 +196,7 @@ void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call) {
 static void on_begun(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
-    bool good = kw_moves_is_good(reply) && target;
+    bool good = kw_moves_is_good(moves, reply) && target;
     kw_move_call_deinit(&moves->repairs);
     moves->repair_count = 0;
     if (good) {
@@ -180,7 +227,7 @@ static void on_owners(void *ctx, const redisReply *reply) {
 
 static void on_barred(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 1;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 1;
     if (good && strcmp(reply->element[0]->str, "OK") != 0) moves->heard = false;
     kw_moves_answered(moves, good);
 }
@@ -244,7 +291,7 @@ static void mark(struct kw_moves *moves) {
 
 static void on_confirmed(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_INTEGER;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_INTEGER;
     if (good && reply->integer == 0) moves->heard = false;
     kw_moves_answered(moves, good);
 }
@@ -304,7 +351,7 @@ static void confirm(struct kw_moves *moves, struct kw_move_end *end) {
 
 static void on_cleared(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_INTEGER;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_INTEGER;
     moves->progress.cleared = good && reply->integer == 0;
     if (!moves->progress.cleared) moves->progress.empty = false;
     moves->next_slot = 0;
@@ -323,8 +370,8 @@ static void clear(struct kw_moves *moves) {
 
 static void on_awake(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good =
-        kw_moves_is_good(reply) && moves->to.link && kw_clock_us() - moves->doing_us < KW_MOVE_EXPIRE_MS * 1000ULL;
+    bool good = kw_moves_is_good(moves, reply) && moves->to.link &&
+                kw_clock_us() - moves->doing_us < KW_MOVE_EXPIRE_MS * 1000ULL;
     if (good) set_slots(moves, &moves->to, &moves->op.window, "NODE", moves->to.id);
     kw_moves_answered(moves, good);
 }
@@ -393,6 +440,7 @@ static void settle(struct kw_moves *moves) {
 
 void kw_moves_act(struct kw_moves *moves) {
     moves->good = true;
+    moves->step_rejected = false;
     moves->waiting = 1; /* until all is sent */
     moves->open++;
     kw_control_link_gather(moves->from.link, true);

@@ -61,7 +61,7 @@ static void judge_slot(struct kw_moves *moves, unsigned slot, redisReply *const 
 
 static void on_measured(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_ARRAY;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY;
     for (size_t i = 0; good && i + 4 < reply->elements; i += 5) {
         redisReply *const *row = reply->element + i;
         moves->looked = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
@@ -76,7 +76,7 @@ static void on_measured(void *ctx, const redisReply *reply) {
 /* A node that has just joined serves nobody for some seconds: keys that come too early would be refused. */
 static void on_state(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(reply) && reply->type == REDIS_REPLY_STRING;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_STRING;
     moves->progress.ready = good && strstr(reply->str, "cluster_state:ok");
     kw_moves_answered(moves, good);
 }

@@ -20,6 +20,7 @@
 #include "raft/leader/handover.h"
 
 enum { AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
+enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
 static void on_soon(uv_timer_t *timer);
 
@@ -212,12 +213,19 @@ static bool finish(struct kw_moves *moves, const char *why) {
 
 /* ---- the next step */
 
+/* Returns why steps are being repeated without progress, or NULL. A retry passes through steps that succeed. */
+static const char *stall_reason(struct kw_moves *moves) {
+    struct kw_move_stall *stall = &moves->stall;
+    if (kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
+    return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
+}
+
 static void act(struct kw_moves *moves, const struct kw_move_next *next) {
     bool waits =
         next->action == KW_MOVE_WAIT || (next->action == KW_MOVE_CONFIRM && moves->doing.action == KW_MOVE_CONFIRM);
     moves->doing = *next;
     moves->doing_us = kw_clock_us();
-    moves->alarm = waits ? next->why : NULL;
+    moves->alarm = waits && next->why ? next->why : stall_reason(moves);
     if (moves->alarm) {
         kw_trouble_lasts("migration", ALARM_GRACE_MS,
                          "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", moves->alarm);
@@ -346,6 +354,8 @@ static void take_op(struct kw_moves *moves) {
         uint64_t quiet_ms = moves->progress.quiet_ms;
         moves->progress = (struct kw_move_progress){.quiet_ms = quiet_ms};
         moves->step_ms = kw_clock_ms();
+        moves->stall = (struct kw_move_stall){0};
+        moves->alarm = NULL;
         moves->spare[0] = '\0';
         moves->keys = 0;
     }
@@ -380,7 +390,11 @@ void kw_moves_update(struct kw_moves *moves) {
 }
 
 const char *kw_moves_alarm(const struct kw_moves *moves) {
-    return moves && moves->leads ? moves->alarm : NULL;
+    return moves && moves->leads && moves->alarm && moves->alarm[0] ? moves->alarm : NULL;
+}
+
+bool kw_moves_is_failing(const struct kw_moves *moves) {
+    return moves && kw_moves_alarm(moves) == moves->stall.reason && moves->stall.rejected;
 }
 
 unsigned long long kw_moves_keys(const struct kw_moves *moves) {

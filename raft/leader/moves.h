@@ -33,6 +33,8 @@ void kw_moves_update(struct kw_moves *moves);
 /* What the operation waits for, for people; NULL: it goes on, or this node does not lead. Borrowed until the next turn.
  */
 const char *kw_moves_alarm(const struct kw_moves *moves);
+/* Returns true if the alarm is about a step that a node keeps rejecting. */
+bool kw_moves_is_failing(const struct kw_moves *moves);
 /* Keys of the window under way that have moved; the record has those before it. */
 unsigned long long kw_moves_keys(const struct kw_moves *moves);
 

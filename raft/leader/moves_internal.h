@@ -22,6 +22,13 @@ struct kw_move_survey {
     unsigned begun; /* migrations since the last one that succeeded */
 };
 
+/* The steps that had to be repeated since the migration last made progress. */
+struct kw_move_stall {
+    uint64_t first_ms, last_ms; /* 0: none */
+    bool rejected;              /* the last one failed with an error reply */
+    char reason[KW_TOPO_HOST_MAX + 256];
+};
+
 struct kw_moves {
     uv_loop_t *loop;
     struct kw_moves_options options;
@@ -33,6 +40,7 @@ struct kw_moves {
     struct kw_move_progress progress;
     struct kw_move_next doing; /* the step that is under way */
     bool busy, good;           /* ... and whether all answers so far were good */
+    bool step_rejected;        /* a node has replied to this step with an error */
     unsigned waiting;          /* answers to come */
     uint64_t doing_us, step_ms;
     unsigned long long keys; /* of the window, moved so far */
@@ -51,7 +59,9 @@ struct kw_moves {
     long long target_replicas; /* how many replicas of the target must confirm the migrated keys */
     bool heard;     /* by CONFIRM and SETTLE: the replicas have what they need to know; by BEGIN: nothing is locked */
     uint64_t epoch; /* by SETTLE: of the target */
-    const char *alarm; /* static; NULL: none */
+    const char *alarm; /* static, or stall.reason; NULL: none */
+    struct kw_move_stall stall;
+    const struct kw_move_end *replying; /* the sender of the latest reply */
     struct kw_together together;
     struct kw_slot_set unasked; /* these move for its sake */
     bool leads, closing;
@@ -98,7 +108,8 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
                   kw_control_link_reply_fn *fn);
 /* The same for a script at the target that uses keys of the window. */
 void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call);
-bool kw_moves_is_good(const redisReply *reply);
+/* Returns false if the reply is missing or an error, and records the error. */
+bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply);
 void kw_moves_answered(struct kw_moves *moves, bool good);
 /* The step has kept the source busy until now, which has sent so many keys: its clients get a break. */
 void kw_moves_worked(struct kw_moves *moves, unsigned keys);

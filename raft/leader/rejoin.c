@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
 #include "raft/leader/expiry.h"
@@ -22,13 +23,27 @@ bool kw_rejoin_is_astray(const struct kw_prober *prober, const struct kw_map *ma
            is_primary(kw_prober_find(prober, map->nodes[node->primary_index].id));
 }
 
-static void on_answer(void *ctx KW_UNUSED, const redisReply *reply) {
-    static struct kw_log_limit limit;
-    if (!reply || reply->type != REDIS_REPLY_ERROR) return;
-    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Cannot turn a former primary into a replica: %.150s", reply->str);
+struct attempt {
+    struct kw_tender *tender;
+    char id[KW_TOPO_ID_LEN + 1];
+};
+
+static void on_answer(void *ctx, const redisReply *reply) {
+    struct attempt *attempt = ctx;
+    if (reply && reply->type == REDIS_REPLY_ERROR)
+        kw_tender_report(attempt->tender, attempt->id, KW_PROBLEM_REJOIN, reply->str);
+    kw_free(attempt);
 }
 
-void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned index) {
+static void send_attempt(struct kw_prober *prober, struct kw_tender *tender, const char *id, int argc,
+                         const char **argv) {
+    struct attempt *attempt = kw_calloc(1, sizeof(*attempt));
+    attempt->tender = tender;
+    snprintf(attempt->id, sizeof(attempt->id), "%s", id);
+    if (kw_prober_command(prober, id, on_answer, attempt, argc, argv, NULL)) kw_free(attempt);
+}
+
+void kw_rejoin(struct kw_prober *prober, struct kw_tender *tender, const struct kw_map *map, unsigned index) {
     /*
      * Only a primary without keys may become a replica. These keys are of slots that have been others' for a while.
      *
@@ -58,7 +73,7 @@ void kw_rejoin(struct kw_prober *prober, const struct kw_map *map, unsigned inde
     static struct kw_log_limit limit; /* it may refuse for a while */
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                    node->host, node->port, primary->host, primary->port);
-    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    send_attempt(prober, tender, node->id, KW_ARRAY_LEN(argv), argv);
     kw_prober_ask(prober, node->id);
 }
 
@@ -69,7 +84,8 @@ bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map
            strcmp(one->info.replid, other->info.replid) == 0;
 }
 
-void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned index, unsigned primary) {
+void kw_rejoin_turn(struct kw_prober *prober, struct kw_tender *tender, const struct kw_map *map, unsigned index,
+                    unsigned primary) {
     static const char script[] = KW_EXPIRY_CHECK "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
     static struct kw_log_limit limit;
     const struct kw_map_node *node = &map->nodes[index], *home = &map->nodes[primary];
@@ -81,5 +97,5 @@ void kw_rejoin_turn(struct kw_prober *prober, const struct kw_map *map, unsigned
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "failover: Node %s:%u has rejoined in the wrong shard. Making it a replica of %s:%u.", node->host,
                    node->port, home->host, home->port);
-    (void)kw_prober_command(prober, node->id, on_answer, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    send_attempt(prober, tender, node->id, KW_ARRAY_LEN(argv), argv);
 }

@@ -36,7 +36,8 @@ enum {
     X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* what lock libraries write (recipe/recipe.h) */         \
     X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
     X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
-    X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */
+    X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */         \
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 1000, 6)   /* Redis setting -> value, from CONFIG SET on a proxy */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count, level) KW_META_##name,

@@ -228,6 +228,16 @@ groups:
             The next node failure may cause data loss or an outage. Run `keyway-cli status` to see each warning and its
             fix.
 
+      - alert: KeywayScriptsRejected
+        expr: max by (job) (keyway_meta_primaries_rejecting_scripts) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A Redis primary cannot run scripts"
+          description: >-
+            Scripts, slot migration and cross-slot operations fail on its shard. Run `keyway-cli status` to see the
+            node and its error. Unless an ACL denies the script, run `keyway-cli failover` for that shard.
+
       - alert: KeywaySlotMoveStalled
         expr: max by (job) (keyway_meta_slots_to_move > 0 and changes(keyway_meta_slots_to_move[30m]) == 0)
         for: 30m

@@ -776,6 +776,8 @@ class Attach(CliTest):
             return {s[3].decode() for s in c.ok("KEYWAY", "SHARDS")}
 
     def test_attach_and_detach(self):
+        for node in self.meta.nodes:
+            node("CONFIG", "SET", "cluster-password", "open sesame")  # detach must be able to restore the nodes
         addresses = {n.addr for n in self.cluster.nodes}
         result = self.attach(env=self.password)
         self.good(result, "Attached the cluster: 3 shards, 3 nodes", *addresses)

@@ -77,7 +77,8 @@
       ansible.builtin.shell: |
         set -e
         keyway-cli meta restore /var/cache/keyway/metadata --meta {{ keyway_meta_nodes }}
-        keyway-cli detach --yes --meta {{ keyway_meta_nodes }}
+        # Status 3 means detached without changing the old nodes, which is intended here.
+        keyway-cli detach --yes --meta {{ keyway_meta_nodes }} || test $? -eq 3
         rm /var/cache/keyway/metadata
       environment: "{{ keyway_cli_environment }}"
       changed_when: true

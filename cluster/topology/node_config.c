@@ -1,0 +1,238 @@
+/*
+ * The previous values of the managed settings are appended to the node's `ignore-warnings` setting, a list in which the
+ * server skips unknown words:
+ *
+ *     keyway:run=1f3a9c2e keyway:cluster-replica-no-failover=no keyway:busy-reply-threshold=5000 ...
+ *
+ * One atomic CONFIG SET writes this marker and the managed values. CONFIG REWRITE saves both, and a restart without it
+ * loses both. A marker with the run ID of an earlier process therefore came from the configuration file.
+ */
+#include "cluster/topology/node_config.h"
+
+#include <ctype.h>
+#include <hiredis/hiredis.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+
+#include "base/base.h"
+#include "base/glob.h"
+#include "base/secret.h"
+
+#define MARKER_SETTING "ignore-warnings"
+#define MARKER_PREFIX  "keyway:run="
+
+enum { RUN_ID_CHARS = 8, FIELD_SIZE = 64 };
+
+static const struct managed_setting {
+    const char *name, *value;
+    const char *fallback; /* restored if the marker is missing; NULL: keep the value */
+} managed[KW_MANAGED_SETTINGS] = {
+    /* An election by gossip would choose a second primary. */
+    {"cluster-replica-no-failover", "yes", "no"},
+    /* One failed shard must not stop the others. */
+    {"cluster-require-full-coverage", "no", NULL},
+    /* A replica must not change shards while a failover relies on it. */
+    {"cluster-allow-replica-migration", "no", NULL},
+    /* A node that runs a long script must reply BUSY before it is considered failed. */
+    {"busy-reply-threshold", "300", "5000"},
+};
+
+/* ---- managed settings */
+
+void kw_node_config_query(const char *argv[KW_NODE_CONFIG_QUERY_ARGS]) {
+    argv[0] = "CONFIG";
+    argv[1] = "GET";
+    argv[2] = MARKER_SETTING;
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) argv[3 + i] = managed[i].name;
+}
+
+/* Returns NULL if the server does not have the setting. */
+static const char *current_value(const redisReply *config, const char *name) {
+    for (size_t i = 0; i + 1 < config->elements; i += 2) {
+        if (config->element[i]->str && strcmp(config->element[i]->str, name) == 0) return config->element[i + 1]->str;
+    }
+    return NULL;
+}
+
+static const char *find_marker(const redisReply *config) {
+    const char *value = current_value(config, MARKER_SETTING);
+    return value ? strstr(value, MARKER_PREFIX) : NULL;
+}
+
+static const char *run_id_of(const char *info) {
+    const char *field = strstr(info, "\nrun_id:");
+    return field ? field + strlen("\nrun_id:") : "unknown";
+}
+
+static bool has_managed_values(const redisReply *config) {
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
+        const char *value = current_value(config, managed[i].name);
+        if (value && strcmp(value, managed[i].value) != 0) return false;
+    }
+    return true;
+}
+
+/* An older version of Keyway managed the node, or the marker was overwritten. */
+static bool lost_marker(const redisReply *config) {
+    return !find_marker(config) && has_managed_values(config);
+}
+
+/* Fills plan->saved with the values that the node had before it was managed. */
+static void read_saved_values(struct kw_node_config_plan *plan, const redisReply *config) {
+    const char *marker = find_marker(config);
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
+        char field[FIELD_SIZE];
+        int field_len = snprintf(field, sizeof(field), " keyway:%s=", managed[i].name);
+        const char *found = marker ? strstr(marker, field) : NULL;
+        const char *value = found ? found + field_len : current_value(config, managed[i].name);
+        if (lost_marker(config) && managed[i].fallback) value = managed[i].fallback;
+        if (value) snprintf(plan->saved[i], sizeof(plan->saved[i]), "%.*s", (int)strcspn(value, " "), value);
+    }
+}
+
+static void plan_add(struct kw_node_config_plan *plan, const char *name, const char *value) {
+    if (plan->argc == 0) {
+        plan->argv[plan->argc++] = "CONFIG";
+        plan->argv[plan->argc++] = "SET";
+    }
+    plan->argv[plan->argc++] = name;
+    plan->argv[plan->argc++] = value;
+}
+
+void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *info, const redisReply *config) {
+    const char *ignored = current_value(config, MARKER_SETTING);
+    *plan = (struct kw_node_config_plan){0};
+    read_saved_values(plan, config);
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
+        const char *value = current_value(config, managed[i].name);
+        if (value && strcmp(value, managed[i].value) != 0) plan_add(plan, managed[i].name, managed[i].value);
+    }
+    if (!ignored || find_marker(config)) return;
+    kw_str_printf(&plan->marker, "%s%s" MARKER_PREFIX "%.*s", ignored, ignored[0] ? " " : "", RUN_ID_CHARS,
+                  lost_marker(config) ? "unknown" : run_id_of(info));
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
+        kw_str_printf(&plan->marker, " keyway:%s=%s", managed[i].name, plan->saved[i]);
+    }
+    plan_add(plan, MARKER_SETTING, plan->marker.data);
+}
+
+/* The file is unaffected only if the node did not start with the managed values, and has provably not rewritten it. */
+static bool is_file_affected(const char *info, const redisReply *config) {
+    const char *marker = find_marker(config);
+    if (strstr(info, "\nconfig_file:\r")) return false;
+    if (marker && strncmp(marker + strlen(MARKER_PREFIX), run_id_of(info), RUN_ID_CHARS) != 0) return true;
+    return lost_marker(config) || strstr(info, "cmdstat_config|rewrite:") || strstr(info, "cmdstat_config|resetstat:");
+}
+
+void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *info, const redisReply *config) {
+    const char *ignored = current_value(config, MARKER_SETTING), *marker = find_marker(config);
+    *plan = (struct kw_node_config_plan){.file_affected = is_file_affected(info, config)};
+    read_saved_values(plan, config);
+    for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
+        const char *value = current_value(config, managed[i].name);
+        /* A value that an operator has changed in the meantime stays. */
+        bool unchanged = value && strcmp(value, managed[i].value) == 0;
+        if (unchanged && strcmp(value, plan->saved[i]) != 0) plan_add(plan, managed[i].name, plan->saved[i]);
+    }
+    if (!marker || !ignored) return;
+    if (marker > ignored) kw_str_append(&plan->marker, ignored, (size_t)(marker - ignored) - 1);
+    plan_add(plan, MARKER_SETTING, plan->marker.len ? plan->marker.data : "");
+}
+
+void kw_node_config_plan_deinit(struct kw_node_config_plan *plan) {
+    kw_str_deinit(&plan->marker);
+}
+
+/* ---- stored settings */
+
+/* Copies the next character or alias of a name. Returns how many bytes it consumed. */
+static size_t append_canonical(struct kw_str *out, const char *text, size_t len) {
+    static const char *const aliases[][2] = {
+        {"slave", "replica"}, {"ziplist", "listpack"}, {"lua-time-limit", "busy-reply-threshold"}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(aliases); i++) {
+        size_t alias_len = strlen(aliases[i][0]);
+        if (len < alias_len || strncasecmp(text, aliases[i][0], alias_len) != 0) continue;
+        kw_str_append_text(out, aliases[i][1]);
+        return alias_len;
+    }
+    char lower = (char)tolower((unsigned char)text[0]);
+    kw_str_append(out, &lower, 1);
+    return 1;
+}
+
+void kw_node_config_canonical_name(struct kw_str *out, const struct kw_arg *name) {
+    kw_str_clear(out);
+    for (size_t at = 0; at < name->len;) at += append_canonical(out, name->data + at, name->len - at);
+}
+
+bool kw_node_config_is_storable(const struct kw_arg *name) {
+    static const char *const per_node[] = {
+        "bind*",
+        "port",
+        "*-port",
+        "tls-*",
+        "rdma-*",
+        "unixsocket*",
+        "dir",
+        "*file",
+        "*name",
+        "*announce*",
+        "*cpulist",
+        "replica-priority",
+        "availability-zone",
+        "proc-title-template",
+        "aof-disable-auto-gc",
+        MARKER_SETTING,
+    };
+    struct kw_str canonical = {0};
+    kw_node_config_canonical_name(&canonical, name);
+    bool storable = canonical.len > 0 && !kw_secret_name(canonical.data, canonical.len);
+    for (size_t i = 0; storable && i < KW_ARRAY_LEN(per_node); i++) {
+        storable = !kw_glob_match(per_node[i], strlen(per_node[i]), canonical.data, canonical.len, false);
+    }
+    for (size_t i = 0; storable && i < KW_MANAGED_SETTINGS; i++) {
+        storable = strcmp(canonical.data, managed[i].name) != 0;
+    }
+    kw_str_deinit(&canonical);
+    return storable;
+}
+
+/* Returns the set of event classes as a bit mask. */
+static uint64_t event_classes(const char *flags) {
+    static const char all[] = "g$lshzxetd";
+    uint64_t mask = 0;
+    for (; *flags; flags++) {
+        const char *classes = *flags == 'A' ? all : flags;
+        size_t count = *flags == 'A' ? strlen(all) : 1;
+        for (size_t i = 0; i < count; i++) mask |= 1ULL << (classes[i] == '$' ? 0 : (unsigned char)classes[i] % 64);
+    }
+    return mask;
+}
+
+/* Parses a size such as "512mb". Returns false if the text is not one. */
+static bool parse_bytes(const char *text, unsigned long long *bytes) {
+    static const struct {
+        const char *suffix;
+        unsigned long long factor;
+    } units[] = {{"", 1},        {"b", 1},           {"k", 1000},       {"kb", 1ULL << 10},
+                 {"m", 1000000}, {"mb", 1ULL << 20}, {"g", 1000000000}, {"gb", 1ULL << 30}};
+    char *suffix;
+    unsigned long long number = strtoull(text, &suffix, 10);
+    for (size_t i = 0; suffix != text && i < KW_ARRAY_LEN(units); i++) {
+        if (strcasecmp(suffix, units[i].suffix) != 0) continue;
+        *bytes = number * units[i].factor;
+        return true;
+    }
+    return false;
+}
+
+bool kw_node_config_matches(const char *name, const char *stored, const char *reported) {
+    unsigned long long stored_bytes, reported_bytes;
+    if (strcmp(name, "notify-keyspace-events") == 0) return event_classes(stored) == event_classes(reported);
+    if (strcasecmp(stored, reported) == 0) return true;
+    return parse_bytes(stored, &stored_bytes) && parse_bytes(reported, &reported_bytes) &&
+           stored_bytes == reported_bytes;
+}

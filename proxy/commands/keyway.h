@@ -1,0 +1,24 @@
+/* Sends KEYWAY commands to the metadata service on behalf of other commands. Worker thread. */
+#ifndef KW_PROXY_COMMANDS_KEYWAY_H
+#define KW_PROXY_COMMANDS_KEYWAY_H
+
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+
+struct kw_request;
+struct kw_worker;
+
+/* Receives the RESP2 reply or error, borrowed for the call. It must complete the asynchronous request. */
+typedef void kw_keyway_reply_fn(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply,
+                                void *ctx);
+
+/*
+ * Sends the write `argv` (copied, starting with KEYWAY) with a request ID. A metadata service must be configured.
+ * Counts `req` in worker->async_requests. `on_reply` runs once, later, on the same worker.
+ */
+void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
+                     kw_keyway_reply_fn *on_reply, void *ctx);
+
+#endif

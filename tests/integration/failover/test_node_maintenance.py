@@ -1,0 +1,199 @@
+"""What the metadata leader does to the Redis nodes: managed and stored settings, the script probe, and failing steps."""
+
+import json
+import os
+
+import harness
+from cli_harness import DEGRADED, FAILED, CliTest
+from harness import Cluster, ReplyError, wait_until
+from meta_harness import SECRET, pairs
+
+MANAGED = {
+    "cluster-replica-no-failover": b"yes",
+    "cluster-require-full-coverage": b"no",
+    "cluster-allow-replica-migration": b"no",
+    "busy-reply-threshold": b"300",
+}
+ORIGINAL = {
+    "cluster-replica-no-failover": b"no",
+    "cluster-require-full-coverage": b"yes",
+    "cluster-allow-replica-migration": b"yes",
+    "busy-reply-threshold": b"1234",
+    "ignore-warnings": b"ARM64-COW-BUG",
+}
+
+
+def settings(node, names):
+    return {name: node("CONFIG", "GET", name)[1] for name in names}
+
+
+def config_path(node):
+    return os.path.join(node.dir, "redis.conf")
+
+
+def config_text(node):
+    with open(config_path(node)) as file:
+        return file.read()
+
+
+def restart_from_file(node):
+    """Moves the node's arguments to a configuration file, with the ORIGINAL values, and restarts it."""
+    argv = node._argv()
+    lines = ['%s "%s"\n' % (name[2:], value) for name, value in zip(argv[1::2], argv[2::2])]
+    with open(config_path(node), "w") as file:
+        file.writelines(lines + ["%s %s\n" % (name, value.decode()) for name, value in ORIGINAL.items()])
+    node._argv = lambda: [node.program, config_path(node)]
+    restart(node)
+
+
+def restart(node):
+    node.kill()
+    node.start()
+
+
+class MaintenanceTest(CliTest):
+    meta_nodes = 1
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
+
+    def attach_and_wait(self):
+        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        wait_until(lambda: all(settings(node, MANAGED) == MANAGED for node in self.cluster.nodes), 30, "the managed settings")
+
+    def start_proxy(self):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "cross-slot": "yes"})
+        self.addCleanup(proxy.stop)
+        client = proxy.client()
+        self.addCleanup(client.close)
+        wait_until(lambda: client("SET", "ready", 1) == b"OK", 30, "the proxy to serve")
+        return client
+
+    def deny(self, node, command):
+        node("ACL", "SETUSER", "default", "-" + command)
+        self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+
+    def warning(self, *texts):
+        warnings = pairs(self.meta.leader().keyway("STATUS"))["warnings"]
+        return next((warning for warning in map(bytes.decode, warnings) if all(text in warning for text in texts)), None)
+
+    def findings(self):
+        return {finding["code"]: finding["text"] for finding in json.loads(self.cli("doctor", "--json").stdout)["findings"]}
+
+
+class Detach(MaintenanceTest):
+    def setUp(self):
+        self.cluster = Cluster(primaries=1, replicas=2, node_timeout=15000)
+        self.addCleanup(self.cluster.stop)
+        self.addCleanup(self.cli, "detach", "--yes")
+        self.primary, *self.replicas = self.cluster.nodes
+        for node in self.replicas:
+            restart_from_file(node)
+        for name, value in ORIGINAL.items():
+            self.primary("CONFIG", "SET", name, value)
+        self.attach_and_wait()
+
+    def assert_restored(self, node):
+        self.assertEqual(settings(node, ORIGINAL), ORIGINAL)
+        if node is not self.primary:
+            restart(node)
+            self.assertEqual(settings(node, ORIGINAL), ORIGINAL, "the configuration file")
+
+    def test_detach_restores_memory_and_rewritten_files(self):
+        rewritten, untouched = self.replicas
+        text = config_text(untouched)
+        rewritten("CONFIG", "REWRITE")
+        self.good(self.cli("detach", "--yes"))
+        for node in self.cluster.nodes:
+            self.assert_restored(node)
+        self.assertEqual(config_text(untouched), text)
+
+    def test_a_node_that_was_missed_is_reported_and_can_be_restored_directly(self):
+        missed = self.replicas[0]
+        missed("CONFIG", "REWRITE")
+        missed.kill()
+        self.gives(self.cli("detach", "--yes"), DEGRADED, missed.addr, "detach --nodes")
+        missed.start()
+        self.assertEqual(settings(missed, MANAGED), MANAGED)
+        self.good(self.cli("detach", "--nodes", missed.addr), "3 of 3 nodes")
+        self.assert_restored(missed)
+
+    def test_node_remove_restores_the_node_or_fails(self):
+        for node in self.replicas:
+            node("CONFIG", "REWRITE")
+        self.good(self.cli("node", "remove", self.replicas[0].addr, "--yes"))
+        self.assert_restored(self.replicas[0])
+        self.deny(self.replicas[1], "config|rewrite")
+        self.gives(self.cli("node", "remove", self.replicas[1].addr, "--yes"), FAILED, "CONFIG REWRITE failed", "NOPERM")
+
+
+class Attached(MaintenanceTest):
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 15000}
+
+    def setUp(self):
+        self.cluster.wait_ok()
+        self.attach_and_wait()
+        self.primary = self.cluster.primary_of(0)
+        self.replica = self.cluster.replicas_of(self.primary)[0]
+
+    def test_detach_stops_cross_slot_writes_and_forgets_stored_settings(self):
+        client = self.start_proxy()
+        command = ("MSETNX", self.cluster.key(0), 1, self.cluster.key(1), 1)
+        client.ok("CONFIG", "SET", "maxmemory-samples", 7)
+        self.good(self.cli("detach", "--yes"))
+        wait_until(lambda: "require an attached cluster" in str(client(*command)), 15, "cross-slot writes to be rejected")
+        self.assertEqual(client.ok("KEYWAY", "NODECONFIG", "LIST"), [])
+        self.attach_and_wait()
+        wait_until(lambda: "require an attached cluster" not in str(client(*command)), 15, "cross-slot writes to resume")
+
+    def test_stored_settings_survive_a_restart_and_drift_is_reported(self):
+        client = self.start_proxy()
+        stored = ("notify-keyspace-events", "KEA", "Repl-Backlog-Size", "2mb")
+        client.ok("CONFIG", "SET", *stored, "slave-priority", 50, "masterauth", "", "slowlog-max-len", 77)
+        self.assertEqual(client.ok("CONFIG", "GET", "slowlog-max-len")[1], b"77")
+        expected = settings(self.primary, ["notify-keyspace-events", "repl-backlog-size"])
+        restart(self.replica)
+        wait_until(lambda: settings(self.replica, expected) == expected, 15, "the stored settings")
+        self.assertEqual(self.replica("CONFIG", "GET", "replica-priority")[1], b"100")
+        listed = client.ok("KEYWAY", "NODECONFIG", "LIST")
+        self.assertEqual(dict(zip(listed[::2], listed[1::2])), {b"notify-keyspace-events": b"KEA", b"repl-backlog-size": b"2mb"})
+        self.assertNotIn("setting-drift", self.findings())
+
+        self.primary("CONFIG", "SET", "notify-keyspace-events", "")
+        self.assertIn(self.primary.addr + " (notify-keyspace-events is '' instead of 'KEA')", self.findings()["setting-drift"])
+        self.assertEqual(client.ok("KEYWAY", "NODECONFIG", "DEL", "NOTIFY-KEYSPACE-EVENTS", "repl-backlog-size", "hz"), 2)
+        self.assertNotIn("setting-drift", self.findings())
+        with self.meta.raw() as leader:
+            self.assertIsInstance(leader("KEYWAY", "NODECONFIG", "SET", "requirepass", "x"), ReplyError)
+
+    def test_a_rejected_stored_setting_is_reported(self):
+        self.meta.leader().keyway("NODECONFIG", "SET", "no-such-setting", 1, "maxmemory-samples", 9)
+        restart(self.replica)
+        wait_until(lambda: self.warning("rejects a stored setting", "no-such-setting"), 30, "a warning")
+        self.good(self.cli("ops"), "no-such-setting")
+        self.assertEqual(self.replica("CONFIG", "GET", "maxmemory-samples")[1], b"9")
+        self.meta.leader().keyway("NODECONFIG", "DEL", "no-such-setting", "maxmemory-samples")
+        wait_until(lambda: not self.warning("rejects a stored setting"), 30, "the warning to end")
+
+    def test_a_primary_that_rejects_scripts_is_reported_and_fails_a_reshard(self):
+        self.deny(self.primary, "eval")
+        self.addCleanup(self.cli, "ops", "cancel")
+        error = "node %s rejected a step (NOPERM" % self.primary.addr
+        result = self.cli("reshard", "--from", self.primary.addr, "--to", self.cluster.primary_of(1).addr, "--slots", 2, "--yes")
+        self.gives(result, FAILED, "has made no progress", error)
+        self.good(self.cli("ops"), error)
+        self.assertTrue(self.warning("migration is stalled", error))
+        self.assertIn(error, self.meta.leader().log())
+
+        wait_until(lambda: self.warning(self.primary.addr + " cannot run scripts (NOPERM", "keyway-cli failover"), 30, "a warning")
+        self.gives(self.cli("doctor"), DEGRADED, "keyway-cli failover " + self.primary.addr)
+        self.primary("ACL", "SETUSER", "default", "+eval")
+        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "the migration to finish")
+        wait_until(lambda: not self.warning("cannot run scripts"), 30, "the warning to end")
+        self.assertNotIn("scripts-rejected", self.findings())
+
+    def test_a_rejected_failover_step_reaches_the_operator(self):
+        self.deny(self.primary, "client|pause")
+        wait_until(lambda: "%s rejected a step (NOPERM" % self.primary.addr in self.cli("failover", self.primary.addr).stdout, 30, "the error")
