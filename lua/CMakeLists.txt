@@ -12,3 +12,8 @@ foreach(step ${steps})
   get_filename_component(name ${step} NAME_WE)
   kw_embed(kw_lua kw_across_${name} lua/across/texts.h ${step})
 endforeach()
+
+# Embed the parts of the scripts for FENCED (see fence.h).
+foreach(name check gate record)
+  kw_embed(kw_lua kw_fence_${name}_text lua/fence.h ${CMAKE_CURRENT_SOURCE_DIR}/fence/${name}.lua)
+endforeach()

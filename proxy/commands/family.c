@@ -21,6 +21,7 @@
 #include "proxy/meta/families.h"
 #include "proxy/meta/follow.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/fence.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"

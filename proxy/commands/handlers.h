@@ -57,9 +57,6 @@ bool kw_database_number(const struct kw_session *session, const struct kw_arg *a
 #define ANSWERED(name, function, when, traits) kw_command_handler kw_cmd_##function;
 #include "cluster/catalog/serve_table.inc"
 
-/* fenced.c: how the keys begin in which the highest tokens are. A slot's hash tag follows. */
-#define KW_FENCE_PREFIX "keyway:fence:{"
-
 /* Parts of other commands. The first two write the error for too many arguments. */
 kw_command_handler kw_client_too_many, kw_acl_too_many, kw_cmd_keyway_clients, kw_cmd_keyway_slowlog_get,
     kw_cmd_keyway_databases, kw_cmd_keyway_scripts, kw_cmd_keyway_family_set, kw_cmd_keyway_family_del,

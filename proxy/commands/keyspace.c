@@ -19,6 +19,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/scan_cursor.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/fence.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/steps.h"

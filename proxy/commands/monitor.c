@@ -166,7 +166,7 @@ static void show_frame(struct kw_session *session, const struct kw_request_parse
 }
 
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_request *req) {
-    if (!req->frame.chunk || req->skip_total < 2) return;
+    if (!req->frame.chunk || req->skip_total < 2 || req->fence == KW_FENCED_COMMAND) return;
     const char *base = req->frame.chunk->data + req->frame.off;
     size_t left = req->frame.len;
     struct kw_request_parse parse;

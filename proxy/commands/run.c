@@ -20,6 +20,7 @@
 #include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/database.h"
+#include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/pause.h"
@@ -94,6 +95,10 @@ static void reject(struct kw_session *session, const struct kw_command *cmd, con
     }
     kw_transaction_spoil(session);
     answer(session, reply);
+}
+
+void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
+    reject(session, cmd, reply);
 }
 
 /* Fills worker->argv from the parsed request. False when memory is exhausted. */
@@ -415,9 +420,9 @@ static bool refuses_forward(struct kw_session *session, const struct kw_command 
 }
 
 __attribute__((noinline)) static bool refuses_names(struct kw_session *session, const struct kw_command *cmd,
-                                                    const struct kw_plan *plan) {
+                                                    const struct kw_plan *plan, size_t argc) {
     struct kw_str error = {0};
-    if (!kw_names_reserved(session, session->worker->argv, plan, &error)) return false;
+    if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
     reject(session, cmd, &error);
     kw_str_deinit(&error);
     return true;
@@ -475,7 +480,13 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
                       size_t argc, bool *queued) {
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
-    if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) note_script(session, cmd, argc);
+    if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
+        if (cmd->serving->handler == KW_HANDLER_fenced) {
+            *queued = session->transaction != NULL;
+            return kw_fenced_run(session, cmd, frame, argc);
+        }
+        note_script(session, cmd, argc);
+    }
     if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(session, cmd, worker->argv, argc, frame)) {
         note_queued(session, cmd, argc);
         *queued = true;
@@ -489,8 +500,8 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
-        if (KW_UNLIKELY(kw_names_may_be_reserved(session, &plan))) { /* with cross-slot always */
-            if (refuses_names(session, cmd, &plan)) break;
+        if (KW_UNLIKELY(kw_names_may_be_reserved(session, worker->argv, &plan))) { /* with cross-slot always */
+            if (refuses_names(session, cmd, &plan, argc)) break;
             if (roams(session, cmd, &plan, argc)) return run_across(session, cmd, argc, kw_across_command);
         }
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
@@ -501,7 +512,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
         if (plan.serve == KW_SERVE_SPLIT_SET && kw_server_limits(worker->server)->mset_atomic) {
             return run_refused(session, cmd, &plan, argc);
         }
-        if (!refuses_names(session, cmd, &plan)) split(session, cmd, frame, &plan, argc);
+        if (!refuses_names(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);
         break;
     case KW_PLAN_ANSWERED:
         if (must_wait(session, cmd, plan.kind)) return false;
@@ -637,6 +648,11 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     return taken;
 }
 
+bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc) {
+    return (cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc);
+}
+
 /* Runs a command of a user who has not all rights, or has limits. False: it is to be given again. */
 __attribute__((noinline)) static bool run_checked(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_frame_source *frame, size_t argc) {
@@ -708,7 +724,11 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     kw_key_positions_init(&keys);
     bool known = kw_command_keys_early(cmd, worker->argv, parse->argc, have, &keys) > 0;
     const struct kw_arg *key = known ? &worker->argv[keys.pos[0]] : NULL;
-    if (key && !session->pipeline.database && kw_space_owner(key->data, key->len)) key = NULL; /* it may be refused */
+    for (unsigned i = 0; key && !session->pipeline.database && i < keys.count; i++) {
+        const struct kw_arg *name = &worker->argv[keys.pos[i]];
+        /* A name that may be reserved takes the buffered path, which reports the error. */
+        if (!name->data || kw_space_owner(name->data, name->len) || kw_space_is_own(name->data, name->len)) key = NULL;
+    }
     if (key && worker->serves_locks && kw_recipe_claims(session, cmd, worker->argv, have)) key = NULL;
     struct kw_request *req = NULL;
     if (key && key->len < KW_REF_MIN) {

@@ -3,6 +3,7 @@
 #define KW_PROXY_COMMANDS_RUN_H
 
 #include <stdbool.h>
+#include <stddef.h>
 
 struct kw_frame_source;
 struct kw_intake;
@@ -13,5 +14,18 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
 
 /* Begins an upload, when a command with a large value is arriving. True when its bytes go to the node as they come. */
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
+
+struct kw_command;
+struct kw_str;
+
+/*
+ * Runs the command in worker->argv on behalf of a command that wraps it. Its arity and the user's permissions must have
+ * been checked. Returns false if it must wait.
+ */
+bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc);
+
+/* Sends the error `reply` for a command that did not run. A transaction that is open will fail at EXEC. */
+void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply);
 
 #endif

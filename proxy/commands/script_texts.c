@@ -21,6 +21,7 @@
 #include "lua/uses.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/transaction.h"
 #include "proxy/names/family.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/leader.h"
@@ -344,7 +345,7 @@ static enum kw_script_turn turn_of_exists(struct kw_session *session, const stru
 static uint64_t code_within_us(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                                size_t argc) {
     const struct kw_space *space = kw_space_of(session->pipeline.space);
-    if (session->user->restricts_scripts) return FUNCTIONS_US;
+    if (session->user->restricts_scripts || kw_transaction_is_fenced(session)) return FUNCTIONS_US;
     if (space && !kw_library_has(&argv[1])) {
         struct kw_family_found found;
         struct kw_str error = {0};

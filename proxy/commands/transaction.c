@@ -4,6 +4,8 @@
  */
 #include "proxy/commands/transaction.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
@@ -13,7 +15,9 @@
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/across.h"
 #include "proxy/commands/aside.h"
+#include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/run.h"
 #include "proxy/names/reserved.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
@@ -44,6 +48,8 @@ struct kw_transaction {
     bool calls_functions;
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
+    struct kw_fence fence;
+    bool implicit; /* it consists of one FENCED command outside MULTI, and ignores WATCH */
 };
 
 bool kw_transaction_begin(struct kw_session *session) {
@@ -81,6 +87,8 @@ void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
     kw_str_deinit(&session->transaction->frames);
     kw_str_deinit(&session->transaction->unfit);
+    kw_str_deinit(&session->transaction->fence.lock);
+    kw_str_deinit(&session->transaction->fence.token);
     kw_asides_free(session->transaction->asides);
     kw_free(session->transaction->commands);
     kw_free(session->transaction);
@@ -137,7 +145,7 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     }
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
     kw_hot_keys_see(&session->worker->hot_keys, &plan, argv);
-    if (kw_names_reserved(session, argv, &plan, error)) return false;
+    if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
@@ -218,9 +226,28 @@ static void count_commands(struct kw_session *session) {
     }
 }
 
+static void queue_implicit(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc, const struct kw_frame_source *frame) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str error = {0};
+    int slot = kw_fenced_slot(session, cmd, argv, argc, &error);
+    if (slot < 0) {
+        kw_command_reject(session, cmd, &error);
+    } else {
+        note_command(txn, cmd, slot);
+        txn->replicas = session->worker->names_durable;
+        append_frame(&txn->frames, cmd, argv, argc, frame);
+    }
+    kw_str_deinit(&error);
+}
+
 bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, const struct kw_frame_source *frame) {
     struct kw_transaction *txn = session->transaction;
+    if (txn->implicit) {
+        queue_implicit(session, cmd, argv, argc, frame);
+        return true;
+    }
     if (cmd->traits & KW_TRAIT_MULTI_NOW) return false;
     struct kw_str reply = {0};
     if (cmd->serving->how == KW_SERVE_WATCH) {
@@ -269,27 +296,54 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     return true;
 }
 
+/* Rewrites the frames of a fenced transaction. If that is impossible, sends the error and returns false. */
+static bool apply_fence(struct kw_session *session) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str reason = {0}, error = {0};
+    if (txn->slot < 0) {
+        kw_str_append_text(&reason, "a fenced transaction must have a key");
+    } else if (!txn->implicit && kw_transaction_is_spread(session)) {
+        kw_str_append_text(&reason,
+                           "the keys of a fenced transaction must be in one slot. Give them a common hash tag.");
+    } else if (txn->asides) {
+        kw_str_append_text(&reason, "commands that run on the proxy or on all shards cannot be fenced");
+    } else if (kw_fenced_rewrite(session, &txn->fence, (unsigned)txn->slot, &txn->frames, &reason)) {
+        return true;
+    }
+    kw_str_resp_error(&error, "%s %s",
+                      txn->implicit ? "ERR" : "EXECABORT Transaction discarded because of:", reason.data);
+    kw_stats_error(&session->worker->stats, error.data, error.len);
+    if (!txn->implicit) kw_watch_release(&session->pipeline);
+    kw_command_answer(session, &error);
+    kw_str_deinit(&error);
+    kw_str_deinit(&reason);
+    return false;
+}
+
 static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_worker *worker = session->worker;
     if (txn->brings_scripts) {
         kw_scripts_remember_all(worker->server->scripts, txn->frames.data, txn->frames.len);
     }
+    bool fenced = kw_transaction_is_fenced(session);
+    if (fenced && !apply_fence(session)) return;
     kw_str_append_text(&txn->frames, "*1\r\n$4\r\nEXEC\r\n");
     struct kw_request *req = kw_request_new(worker);
     req->cmd = cmd;
     req->slot = (int16_t)txn->slot;
     req->start_us = kw_worker_now_us(worker);
     req->flags |= KW_REQF_MULTIKEY;
-    req->skip_total = txn->count + 1;
+    req->skip_total = txn->count + 1 + fenced;
+    if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
     bool mended = txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
-    if (mended) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
+    if (mended || fenced) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
-    if (session->queued_write) kw_durable_mark(worker, req, txn->replicas);
-    if (kw_watch_holds(&session->pipeline)) {
+    if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
+    if (kw_watch_holds(&session->pipeline) && !txn->implicit) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
@@ -348,12 +402,13 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     } else if (kw_watch_is_lost(&session->pipeline)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
-    } else if (txn->count == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_has_marks(&session->pipeline)) {
+    } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_holds(&session->pipeline) &&
+               !kw_watch_has_marks(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
         if (session->rights_changed) check_again(session);
         count_commands(session);
-        if (kw_transaction_is_spread(session)) {
+        if (kw_transaction_is_spread(session) && !kw_transaction_is_fenced(session)) {
             if (txn->brings_scripts) {
                 kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
@@ -373,7 +428,8 @@ void kw_transaction_exec(struct kw_session *session, const struct kw_command *cm
 }
 
 bool kw_transaction_has_asides(const struct kw_session *session) {
-    return session->transaction && session->transaction->asides && !session->transaction->spoiled;
+    return session->transaction && session->transaction->asides && !session->transaction->spoiled &&
+           !kw_transaction_is_fenced(session);
 }
 
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
@@ -381,6 +437,40 @@ bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_co
     while ((turn = kw_asides_go_on(session->transaction->asides)) == KW_ASIDES_KEYS) run_queued(session, cmd);
     if (turn == KW_ASIDES_OVER) kw_transaction_discard(session);
     return turn == KW_ASIDES_OVER;
+}
+
+/* ---- FENCED ---- */
+
+bool kw_transaction_is_fenced(const struct kw_session *session) {
+    return session->transaction && session->transaction->fence.lock.len > 0;
+}
+
+bool kw_transaction_fence(struct kw_session *session, const struct kw_arg *lock, long long token,
+                          struct kw_str *error) {
+    if (kw_transaction_begin(session)) session->transaction->implicit = true;
+    struct kw_fence *fence = &session->transaction->fence;
+    long long earlier = 0;
+    if (!fence->lock.len && session->transaction->calls_functions) {
+        /* A fenced function runs as a script, and its code is fetched when it is queued. */
+        kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced FCALL in a transaction. Put FENCED in front of "
+                                 "the first FCALL.");
+        return false;
+    }
+    if (!fence->lock.len) {
+        kw_str_append(&fence->lock, lock->data, lock->len);
+        kw_str_printf(&fence->token, "%lld", token);
+        return true;
+    }
+    (void)kw_arg_int(&(struct kw_arg){fence->token.data, fence->token.len}, &earlier);
+    if (earlier == token && fence->lock.len == lock->len && memcmp(fence->lock.data, lock->data, lock->len) == 0)
+        return true;
+    kw_str_resp_error(error, "ERR All FENCED commands in a transaction must have the same lock and token");
+    return false;
+}
+
+void kw_transaction_end_implicit(struct kw_session *session, const struct kw_command *cmd) {
+    if (session->transaction && session->transaction->count > 0) send_all(session, cmd);
+    kw_transaction_discard(session);
 }
 
 /* ---- MULTI, EXEC, DISCARD, UNWATCH as commands ---- */

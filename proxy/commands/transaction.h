@@ -50,4 +50,14 @@ bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_co
 /* Goes through commands in RESP. `*words` is own, and those of the next one. Returns their number; 0: the end. */
 size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words);
 
+/*
+ * Protects the whole transaction with a fencing token (see fenced.h). Outside MULTI, this begins an implicit
+ * transaction for one command. Writes `error` and returns false if the transaction has a different lock or token.
+ */
+bool kw_transaction_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error);
+bool kw_transaction_is_fenced(const struct kw_session *session);
+
+/* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
+void kw_transaction_end_implicit(struct kw_session *session, const struct kw_command *cmd);
+
 #endif

@@ -31,7 +31,7 @@ static bool (*const ways[])(struct kw_mapping *mapping) = {
     [KW_NAMES_SCRIPT] = kw_map_script,     [KW_NAMES_FUNCTION] = kw_map_function,
     [KW_NAMES_PREFIXES] = kw_map_prefixes, [KW_NAMES_SORT] = kw_map_sort,
     [KW_NAMES_COPY] = kw_map_copy,         [KW_NAMES_SELECT] = kw_map_select,
-    [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = kw_map_fenced,
+    [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = pass,
 };
 
 /* A script that is not mapped could reach a family's key by its stored name, where the user's patterns match that. */
@@ -42,7 +42,8 @@ static bool rights_need_mapping(const struct kw_mapping *mapping) {
 
 static bool map(struct kw_mapping *mapping) {
     const struct kw_families *families = mapping->space->families;
-    if (families) {
+    /* The command that FENCED wraps is mapped after it has been unwrapped. */
+    if (families && kw_name_rule(mapping->cmd) != KW_NAMES_FENCED) {
         struct kw_family_found found;
         enum kw_family_way way =
             kw_family_way(families, mapping->cmd, mapping->argv, mapping->argc, &found, mapping->error);

@@ -99,24 +99,3 @@ bool kw_map_keys(struct kw_mapping *mapping) {
     kw_key_positions_deinit(&keys);
     return ok;
 }
-
-/* What is no command, or has no keys, is for FENCED itself to refuse. */
-bool kw_map_fenced(struct kw_mapping *mapping) {
-    const struct kw_arg *argv = mapping->argv + KW_FENCED_WORDS;
-    size_t argc = mapping->argc - KW_FENCED_WORDS;
-    const struct kw_command *inner = kw_command_resolve(argv, argc);
-    struct kw_key_positions keys;
-    bool ok = true;
-    kw_key_positions_init(&keys);
-    if (inner && kw_command_arity_ok(inner, argc) && kw_command_keys(inner, argv, argc, &keys) > 0) {
-        for (unsigned i = 0; i < keys.count; i++) keys.pos[i] += KW_FENCED_WORDS;
-        ok = kw_name_rule(inner) == KW_NAMES_KEYS && rewrite_keys(mapping, &keys);
-        if (!ok && !mapping->error->len) {
-            kw_str_resp_error(mapping->error,
-                              "ERR '%s' cannot be fenced in databases 1 to 15 or for keys in a key family",
-                              inner->name);
-        }
-    }
-    kw_key_positions_deinit(&keys);
-    return ok;
-}

@@ -49,7 +49,6 @@ bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd
 /* ---- The ways: a function for each rule of cluster/names/rules.h. */
 
 bool kw_map_keys(struct kw_mapping *mapping);
-bool kw_map_fenced(struct kw_mapping *mapping);
 
 /* served.c */
 bool kw_map_sort(struct kw_mapping *mapping);

@@ -1,6 +1,7 @@
 /* See reserved.h. */
 #include "proxy/names/reserved.h"
 
+#include "cluster/names/rules.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/thread/server.h"
@@ -14,8 +15,9 @@ bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *nam
             error,
             "ERR Key names that begin with '%s' are reserved for database %u. Use SELECT to access that database.",
             kw_space_of(database)->tag, database);
-    } else if (limits->cross_slot && kw_space_is_own(name->data, name->len)) {
-        kw_str_resp_error(error, "ERR Key names that begin with 'keyway:{' are reserved for Keyway");
+    } else if (kw_space_is_own(name->data, name->len)) {
+        kw_str_resp_error(error,
+                          "ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway");
     }
     return error->len > 0;
 }
@@ -25,14 +27,25 @@ static bool is_reserved(const struct kw_session *session, const struct kw_arg *n
     return name->data && !session->pipeline.database && kw_name_reserved(session, name, error);
 }
 
-bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_arg *argv, const struct kw_plan *plan,
-                              struct kw_str *error) {
+/* The BY and GET patterns of SORT name keys, although they are not key arguments. */
+static bool has_reserved_pattern(const struct kw_session *session, const struct kw_command *cmd,
+                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    if (kw_name_rule(cmd) != KW_NAMES_SORT) return false;
+    for (size_t i = 2; i + 1 < argc; i++) {
+        bool is_pattern = kw_arg_is(&argv[i], "by") || kw_arg_is(&argv[i], "get");
+        if (is_pattern && is_reserved(session, &argv[i + 1], error)) return true;
+    }
+    return false;
+}
+
+bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                              size_t argc, const struct kw_plan *plan, struct kw_str *error) {
     if (plan->slot < 0 || plan->serve == KW_SERVE_PUBLISH || plan->serve == KW_SERVE_SLOT) return false;
     if (!plan->keys) return is_reserved(session, &argv[1], error);
     for (unsigned i = 0; i < plan->key_count; i++) {
         if (is_reserved(session, &argv[plan->keys[i]], error)) return true;
     }
-    return false;
+    return has_reserved_pattern(session, cmd, argv, argc, error);
 }
 
 bool kw_names_reserved_anywhere(const struct kw_session *session, const struct kw_command *cmd,
@@ -43,5 +56,5 @@ bool kw_names_reserved_anywhere(const struct kw_session *session, const struct k
     (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are wrong, the planner has said so */
     for (unsigned i = 0; i < keys.count && !found; i++) found = is_reserved(session, &argv[keys.pos[i]], error);
     kw_key_positions_deinit(&keys);
-    return found;
+    return found || has_reserved_pattern(session, cmd, argv, argc, error);
 }

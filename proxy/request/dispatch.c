@@ -221,6 +221,7 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
 
 /* Sends a parked request; where `prefer` is given, by that link only (see order.h). True: it is not parked any more. */
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
+    if (req->fence && req->fence_query) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) return kw_exclusive_start(worker, req);
     struct kw_link *link = kw_route_link(worker, req, prefer);
     if (!link) {

@@ -14,6 +14,7 @@
 #include "base/resp_request.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
+#include "lua/fence.h"
 #include "lua/mapped_line.h"
 #include "lua/mapper.h"
 #include "lua/served.h"
@@ -287,8 +288,9 @@ static void map_transaction(struct pass *pass, struct sent *sent) {
     bool known = sent_next(sent);
     for (long long i = 0; i < count && !pass->failed; i++) {
         known = known && sent_next(sent);
-        map_reply(pass, known ? kw_command_resolve(sent->words, sent->parse.argc) : NULL, sent->words,
-                  sent->parse.argc);
+        size_t first = known ? kw_fence_wrapped_command(sent->words, sent->parse.argc) : 0;
+        size_t argc = first ? sent->parse.argc - first - 1 : sent->parse.argc;
+        map_reply(pass, known ? kw_command_resolve(sent->words + first, argc) : NULL, sent->words + first, argc);
     }
 }
 

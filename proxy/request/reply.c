@@ -24,6 +24,7 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/element_cursor.h"
 #include "proxy/request/exclusive.h"
+#include "proxy/request/fence.h"
 #include "proxy/request/functions.h"
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
@@ -233,6 +234,7 @@ static void pass_piece(struct kw_link *link, struct kw_request *req, struct kw_c
 
 /* Replies that are kept until they are whole, because they are changed. False: the request has to be sent again. */
 static bool change_whole(struct kw_link *link, struct kw_request *req) {
+    if (req->fence && req->reply_type != '-' && !kw_fence_check_reply(link, req)) return false;
     if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
         kw_pipeline_client.close(req->pipeline);
         return true;
@@ -245,6 +247,7 @@ static bool change_whole(struct kw_link *link, struct kw_request *req) {
         kw_dispatch_park(req, 0);
         return false;
     }
+    if (req->fence && req->pipeline && !kw_fence_unwrap_reply(req)) kw_pipeline_client.close(req->pipeline);
     return true;
 }
 

@@ -13,6 +13,7 @@
 #include "base/str.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/worker.h"
+#include "raft/client/leader_client.h"
 
 enum {
     FREE_REQUESTS_MAX = 16384,
@@ -56,6 +57,8 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 }
 
 void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_UNLIKELY(req->fence) && req->fence_query && worker->leader)
+        kw_leader_leave(worker->leader, req->fence_query);
     kw_frame_clear(worker, &req->frame);
     kw_outq_clear(&req->reply, worker->pool);
     if (req->group) kw_group_free(worker, req->group);

@@ -27,6 +27,7 @@ struct kw_pipeline;
 struct kw_link;
 struct kw_node;
 struct kw_group;
+struct kw_leader_call;
 
 /*                 name      may be followed by */
 #define KW_REQUEST_STATES(X)                                                                                           \
@@ -94,6 +95,9 @@ enum kw_guard {
     KW_GUARD_SPARED, /* this once it goes without one */
 };
 
+/* What a fenced request carries, which determines the form of its reply: see request/fence.h. */
+enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
+
 /* A command of the proxy itself whose whole reply is wanted. */
 struct kw_own_call {
     /* `text` is own; NULL: the link was lost before the reply was whole. Called once; may not use the link. */
@@ -127,7 +131,10 @@ struct kw_request {
     uint64_t sent_us;  /* when it was handed to the link */
     uint64_t retry_us; /* PARKED: it is not sent before this time */
     uint64_t link_end; /* how many bytes the link had queued in all, with its last one */
-    uint64_t until_us; /* with KW_REQF_UNBOUNDED: when its own timeout ends; 0: not known, UINT64_MAX: never */
+    union {
+        uint64_t until_us; /* with KW_REQF_UNBOUNDED: when its own timeout ends; 0: not known, UINT64_MAX: never */
+        struct kw_leader_call *fence_query; /* with `fence`: borrowed; set while the token is being verified */
+    };
     uint32_t reply_bytes;
     union {
         uint32_t part_index; /* of a part */
@@ -148,6 +155,7 @@ struct kw_request {
     uint8_t space;       /* whose names the frame has: see cluster/names/space.h */
     uint8_t guard;       /* enum kw_guard */
     uint8_t replicas;    /* with KW_REQF_DURABLE: how many must have what it writes */
+    uint8_t fence;       /* enum kw_fenced */
 };
 
 /*

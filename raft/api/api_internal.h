@@ -438,6 +438,9 @@ kw_api_handler kw_api_lock_acquire, kw_api_lock_renew, kw_api_lock_release, kw_a
 kw_api_handler kw_api_session_open, kw_api_session_keep, kw_api_session_close;
 kw_api_handler kw_api_lock_check, kw_api_lock_info, kw_api_lock_list, kw_api_session_list;
 
+/* ---- lock_holders.c */
+kw_api_handler kw_api_lock_holders;
+
 /* ---- lock_events.c */
 kw_lock_event_fn kw_api_lock_event;
 void kw_api_lock_events_send(struct kw_api *api);

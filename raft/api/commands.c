@@ -70,6 +70,7 @@ static const struct kw_api_row rows[] = {
     {"keyway|group", -6, WRITE, 0, kw_api_group, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
     {"keyway|help", 2, LOCAL, 0, kw_api_help, "", "Print this help."},
     {"keyway|initialized", 2, LOCAL, 0, kw_api_initialized, "", "Return OK if a cluster was ever attached or a backup was restored. Used by proxies."},
+    {"keyway|holders", 4, READ, KW_API_INSIST | KW_API_LOCKS, kw_api_lock_holders, "<name> <token>", "Return the fencing tokens of a lock's holders, or nil if the token is not among them. Used by proxies."},
     {"keyway|map", 2, READ, 0, kw_api_map, "", "Return the slot map in binary form."},
     {"keyway|meta", -3, GROUP, 0, NULL, NULL, NULL},
     {"keyway|meta|add", 5, WRITE, KW_API_NO_ID, kw_api_meta_add, "<id> <host:port[:raftport]>", "Add a metadata node that was started with 'join yes'."},

@@ -94,11 +94,11 @@ class Families(harness.ProxyTest):
             self.assertError(self.c(*command), "NOTAG Key 'board:7:top' has no hash tag, but family 'board' requires one. Use 'board:{7}:top'")
         self.assertError(self.c.pipeline([("MULTI",), ("GET", "{rq}:a"), ("EXEC",)])[-1], "EXECABORT")
 
-    def test_functions_and_fences(self):
+    def test_functions(self):
         self.c.ok("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1] .. 'b') end)")
         self.addCleanup(self.client().ok, "FUNCTION", "DELETE", "mine")
         self.assertEqual(self.c("FCALL", "f", 1, "rq:a"), 1)
-        self.assertEqual(self.c("FENCED", "l", 1, "INCR", "rq:ab"), 2)
+        self.assertEqual(self.c("INCR", "rq:ab"), 2)
         self.assertEqual(self.c("GET", "rq:ab"), b"2")
 
     def test_unknown_commands_are_refused(self):

@@ -304,12 +304,18 @@ class Fenced(LockProxyTest):
         super().setUp()
         self.cluster.flush()
 
+    def take(self, name):
+        """Takes the lock from its holder, and returns the new token."""
+        self.c.ok("LOCK", "FORCE", name)
+        return self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", LONG)
+
     def test_a_lower_token_is_refused(self):
-        self.assertEqual(self.c("FENCED", "l", 7, "SET", "k", "seven"), b"OK")
-        self.assertEqual(self.c("FENCED", "l", 7, "APPEND", "k", "!"), 6)
-        self.assertEqual(self.c("FENCED", "l", 9, "GET", "k"), b"seven!")
-        self.assertError(self.c("FENCED", "l", 7, "SET", "k", "late"), "STALETOKEN 7 is lower than 9")
-        self.assertEqual(self.c("FENCED", "other", 7, "SET", "k", "x"), b"OK")
+        other, first = self.take("fenced-other"), self.take("fenced")
+        self.assertEqual(self.c("FENCED", "fenced", first, "SET", "k", "seven"), b"OK")
+        self.assertEqual(self.c("FENCED", "fenced", first, "APPEND", "k", "!"), 6)
+        self.assertEqual(self.c("FENCED", "fenced", self.take("fenced"), "GET", "k"), b"seven!")
+        self.assertError(self.c("FENCED", "fenced", first, "SET", "k", "late"), "STALETOKEN Token %d does not hold" % first)
+        self.assertEqual(self.c("FENCED", "fenced-other", other, "SET", "k", "x"), b"OK")
         self.assertEqual(self.c("RANDOMKEY"), b"k")
         self.assertEqual(self.c("SCAN", 0, "COUNT", 1000), [b"0", [b"k"]])
 
@@ -326,7 +332,7 @@ class Fenced(LockProxyTest):
         ]  # fmt: skip
         for resp in (2, 3):
             self.c.ok("HELLO", resp)
-            for guard in ((), ("FENCED", "l", 1)):
+            for guard in ((), ("FENCED", "fenced", self.take("fenced"))):
                 self.cluster.flush()
                 replies = [self.c(*guard, *step.split()) for step in steps]
                 if not guard:
@@ -338,7 +344,7 @@ class Fenced(LockProxyTest):
         for words, error in (
             ("0 SET k v", "ERR The fencing token must be"),
             ("1 BLPOP k 0", "ERR 'blpop' cannot be fenced: blocking commands"),
-            ("1 EVAL return 0", "ERR 'eval' cannot be fenced: it is not allowed in scripts"),
+            ("1 EVAL return 0", "ERR 'eval' cannot be fenced: it has no key"),
             ("1 MSET a 1 b 2", "ERR 'mset' cannot be fenced: its keys are in different slots"),
             ("1 PUBLISH a b", "ERR 'publish' cannot be fenced"),
             ("1 DBSIZE x", "ERR wrong number of arguments for 'dbsize' command"),
@@ -348,11 +354,11 @@ class Fenced(LockProxyTest):
 
     def test_in_a_numbered_database(self):
         self.c.ok("SELECT", 3)
-        self.assertEqual(self.c("FENCED", "l", 9, "MSET", "a", 1, "b", 2), b"OK")
-        self.assertError(self.c("FENCED", "l", 7, "DEL", "b"), "STALETOKEN")
+        stale, token = self.take("fenced"), self.take("fenced")
+        self.assertEqual(self.c("FENCED", "fenced", token, "MSET", "a", 1, "b", 2), b"OK")
+        self.assertError(self.c("FENCED", "fenced", stale, "DEL", "b"), "STALETOKEN")
         self.assertEqual((self.c("MGET", "a", "b"), self.c("DBSIZE")), ([b"1", b"2"], 2))
         self.assertIsNone(self.client()("GET", "a"))
-        self.assertError(self.c("FENCED", "l", 9, "LMPOP", 1, "a", "LEFT"), "ERR 'lmpop' cannot be fenced")
 
     def count(self, mode, enough):
         """Holders in processes of their own, each frozen while it holds the lock until another has it."""
