@@ -121,6 +121,7 @@ static void print_directive(const struct kw_config_row *row, FILE *to) {
     if (row->unit) kw_str_printf(&value, " (%s)", row->unit);
 
     fprintf(to, "\n### `%s`\n\n", row->name);
+    KW_ASSERT(description.data); /* every directive has a description */
     print_paragraph(description.data, 0, PAGE_COLUMNS, to);
     fprintf(to, "\n- Value: %s%s\n- Default: ", row->type == KW_CONFIG_ENUM ? "one of " : "", value.data);
     if (row->value[0]) {

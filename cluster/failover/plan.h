@@ -28,7 +28,7 @@ struct kw_failover_node {
     uint64_t asked_ms;               /* since when a question for INFO is under way; 0: none is */
     const char *history; /* borrowed; a primary's replication ID, from before the restart if any; NULL: not known */
     bool restarted;      /* a primary whose new process may lack writes that its replicas have */
-    bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
+    bool restricted;     /* a replica that must not be promoted, because needed commands are denied */
 };
 
 enum {

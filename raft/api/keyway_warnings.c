@@ -10,8 +10,8 @@
 #include "base/clock.h"
 #include "cluster/failover/operation.h"
 #include "raft/api/api_internal.h"
-#include "raft/api/quota.h"
 #include "raft/api/keyway_health.h"
+#include "raft/api/quota.h"
 
 enum {
     FAR_BEHIND = 8 * 1024 * 1024, /* bytes that a replica lacks of what its primary had a second earlier */

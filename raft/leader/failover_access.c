@@ -58,7 +58,8 @@ enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover
     if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
     if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
-    if (!failover->memories[node].delegated && !prevents_failover(failover, (unsigned)node)) return KW_FAILOVER_BY_KEYWAY;
+    if (!failover->memories[node].delegated && !prevents_failover(failover, (unsigned)node))
+        return KW_FAILOVER_BY_KEYWAY;
     /* An election must not race with a promotion that is in flight. */
     return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
 }
@@ -140,7 +141,8 @@ static struct survey take_survey(const struct kw_failover *failover) {
             if (survey.rejections++ == 0) survey.rejecting = probe;
         } else if (kw_access_denies(&probe->access, survey.capabilities)) {
             if (survey.denials++ == 0) survey.denying = probe;
-        } else if (kw_failover_enabled(failover) && kw_tender_has_problem(failover->tender, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
+        } else if (kw_failover_enabled(failover) &&
+                   kw_tender_has_problem(failover->tender, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
     }

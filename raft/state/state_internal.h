@@ -31,7 +31,7 @@ struct kw_meta_state {
     void *listener_ctx;
     struct kw_ptable *recipe_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
     uint64_t entry_work;            /* work units that the current entry has used */
-    uint64_t entry_ms;     /* the leader's wall clock, as stored in the entry being applied */
+    uint64_t entry_ms;              /* the leader's wall clock, as stored in the entry being applied */
     uint64_t lock_op;               /* the request being applied, for the listener */
     struct kw_str scratch;          /* a value that is being written */
     struct kw_str stirred;          /* locks that a claim has left (lock_queue.c); empty between requests */

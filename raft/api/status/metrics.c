@@ -3,8 +3,8 @@
 
 #include "base/resp_cursor.h"
 #include "cluster/moves/operation.h"
-#include "raft/api/quota.h"
 #include "raft/api/keyway_health.h"
+#include "raft/api/quota.h"
 #include "raft/api/status/status.h"
 #include "raft/leader/tend.h"
 

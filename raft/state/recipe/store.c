@@ -85,7 +85,8 @@ static bool decode(struct kw_recipe_value *value, const struct kw_ptable_item *i
     if (item->value_len < HEADER) return false;
     unsigned type = (unsigned char)bytes[0];
     size_t at = HEADER;
-    *value = (struct kw_recipe_value){.type = type & ~(unsigned)(OWNED | PROVISIONAL), .deadline_ms = kw_get64(bytes + 1)};
+    *value =
+        (struct kw_recipe_value){.type = type & ~(unsigned)(OWNED | PROVISIONAL), .deadline_ms = kw_get64(bytes + 1)};
     if (type & OWNED) {
         size_t len = item->value_len > at ? (unsigned char)bytes[at] : 0;
         if (len == 0 || item->value_len - at <= len) return false;
