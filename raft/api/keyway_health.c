@@ -36,7 +36,7 @@ unsigned kw_api_unavailable_slots(const struct kw_api *api) {
     return count;
 }
 
-void kw_api_problems(const struct kw_api *api, struct kw_str *out) {
+void kw_api_health_problems(const struct kw_api *api, struct kw_str *out) {
     struct kw_str items = {0};
     kw_str_resp_array(out, kw_failover_problems(api->failover, &items));
     if (items.len) kw_str_append(out, items.data, items.len);

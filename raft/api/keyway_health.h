@@ -8,7 +8,7 @@
 unsigned kw_api_unavailable_slots(const struct kw_api *api);
 
 /* Appends a RESP array with the reasons why automatic failover may not work. */
-void kw_api_problems(const struct kw_api *api, struct kw_str *out);
+void kw_api_health_problems(const struct kw_api *api, struct kw_str *out);
 
 /* Appends a RESP string for each feature that is disabled because a node denies a command. Returns how many. */
 size_t kw_api_disabled_features(const struct kw_api *api, struct kw_str *out);

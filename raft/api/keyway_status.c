@@ -56,7 +56,7 @@ void kw_api_status(struct kw_api_call *call) {
     status_cluster(call);
     kw_api_pair_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
     kw_str_resp_text(call->out, "problems");
-    kw_api_problems(call->api, call->out);
+    kw_api_health_problems(call->api, call->out);
     kw_str_resp_text(call->out, "warnings");
     kw_api_warnings(call->api, call->out);
     kw_str_resp_text(call->out, "members");
