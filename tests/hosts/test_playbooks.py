@@ -84,7 +84,8 @@ def play(name, *words, refusal=None):
     environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
     environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
     environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
-    argv = ["ansible-playbook", "-vvv", "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
+    verbosity = "-vv" if name in BY_MITOGEN else "-vvv"  # At -vvv, Mitogen logs all module arguments despite no_log.
+    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
     assert_no_secrets(done.stdout, "the output of " + name)
     # Verbose output repeats the arguments of successful tasks, so look for the message only after the last failure starts.
@@ -141,9 +142,10 @@ def assert_no_crashes():
 
 def assert_no_secrets_on_hosts():
     """The journal has the arguments of every Ansible module, and every command line that sudo ran."""
+    as_deploy = ["setpriv", "--reuid=deploy", "--regid=deploy", "--clear-groups"]  # runuser would log the marker to the journal
     for host in (host for host in hosts.all_hosts() if host.pid()):
-        assert_no_secrets(hosts.text_of(*host.inside("journalctl", "--no-pager", "--all", "--output", "export")), "the journal of " + host.name)
-        exposed = hosts.text_of(*host.inside("runuser", "-u", "deploy", "--", "grep", "-rlsD", "skip", MARKER, "/etc", "/home", "/run", "/tmp", "/var/tmp", "/var/log"))
+        assert_no_secrets(hosts.text_of(*host.inside("journalctl", "--no-pager", "--all", "--output", "json")), "the journal of " + host.name)
+        exposed = hosts.text_of(*host.inside(*as_deploy, "grep", "-rlsD", "skip", MARKER, "/etc", "/home", "/run", "/tmp", "/var/tmp", "/var/log"))
         assert not exposed, "an ordinary user of %s can read secrets in:\n%s" % (host.name, exposed)
 
 
