@@ -280,6 +280,8 @@ class Shared(UsersTest):
     """Each test has a metadata service of its own, and two proxies."""
 
     def setUp(self):
+        for node in self.cluster.nodes:  # an earlier test's marker would tell the proxies that the users were lost
+            node("FUNCTION", "FLUSH")
         self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
@@ -332,7 +334,6 @@ class Shared(UsersTest):
 
     def test_without_the_service(self):
         ann, node = self.user("+@all ~*"), self.meta.leader()
-        self.admin.ok("FUNCTION", "FLUSH")  # the mark of an earlier test
         self.admin.ok("ACL", "SETUSER", "default", "-get")
         wait_until(lambda: all(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
         node.kill()
