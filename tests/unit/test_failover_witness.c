@@ -1,0 +1,52 @@
+/* Which replicas count toward the quorum of a failover with durable writes. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "cluster/failover/witness.h"
+
+/* Returns true if `candidate` may be promoted in a shard with one other replica. */
+static bool has_quorum(unsigned durable, const char *history, const struct kw_node_info *candidate,
+                       const struct kw_node_info *other) {
+    const struct kw_failover_node nodes[] = {
+        {.slots = 1, .history = history}, {.info = candidate, .info_ms = 1}, {.info = other, .info_ms = 1}};
+    const struct kw_failover_world world = {.nodes = nodes, .count = 3, .durable = durable};
+    return kw_witness_has_quorum(&world, 0, 1, 1);
+}
+
+#define REPLICA(...) (&(struct kw_node_info){.role = "slave", .link = "down", __VA_ARGS__})
+
+static void the_quorum_follows_the_level(void **state) {
+    (void)state;
+    const struct kw_node_info *ahead = REPLICA(.replid = "a", .offset = 9);
+    const struct kw_node_info *behind = REPLICA(.replid = "a", .offset = 5);
+    assert_true(has_quorum(1, NULL, ahead, behind));
+    assert_false(has_quorum(1, NULL, behind, ahead));
+    assert_false(has_quorum(1, NULL, ahead, NULL));
+    assert_true(has_quorum(2, NULL, ahead, NULL));
+    assert_false(has_quorum(1, NULL, ahead, REPLICA(.replid = "a", .syncing = 1)));
+    assert_false(has_quorum(1, NULL, ahead, REPLICA(.replid = "a", .link_down_s = -1)));
+}
+
+static void offsets_of_other_histories_do_not_count(void **state) {
+    (void)state;
+    const struct kw_node_info *stale = REPLICA(.replid = "a", .offset = 900);
+    const struct kw_node_info *continued = REPLICA(.replid = "b", .replid2 = "a", .offset = 5);
+    const struct kw_node_info *copied = REPLICA(.replid = "b", .offset = 5);
+    assert_true(has_quorum(1, NULL, continued, stale));
+    assert_false(has_quorum(1, "a", stale, continued));
+    assert_true(has_quorum(1, "b", copied, stale));
+    assert_false(has_quorum(1, "b", stale, copied));
+    assert_false(has_quorum(1, NULL, stale, copied));
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_quorum_follows_the_level),
+        cmocka_unit_test(offsets_of_other_histories_do_not_count),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
