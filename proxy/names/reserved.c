@@ -27,13 +27,13 @@ static bool is_reserved(const struct kw_session *session, const struct kw_arg *n
     return name->data && !session->pipeline.database && kw_name_reserved(session, name, error);
 }
 
-/* The BY and GET patterns of SORT name keys, although they are not key arguments. */
-static bool has_reserved_pattern(const struct kw_session *session, const struct kw_command *cmd,
-                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
-    if (kw_name_rule(cmd) != KW_NAMES_SORT) return false;
-    for (size_t i = 2; i + 1 < argc; i++) {
-        bool is_pattern = kw_arg_is(&argv[i], "by") || kw_arg_is(&argv[i], "get");
-        if (is_pattern && is_reserved(session, &argv[i + 1], error)) return true;
+/* The options of SORT and GEORADIUS can name keys that are not reported as keys, so every argument is checked. */
+static bool has_reserved_option(const struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    if (kw_name_rule(cmd) != KW_NAMES_SORT && cmd->extractor != KW_EXTRACT_GEORADIUS) return false;
+    for (size_t i = 2; i < argc; i++) {
+        if (argv[i].data && kw_space_is_own(argv[i].data, argv[i].len))
+            return kw_name_reserved(session, &argv[i], error);
     }
     return false;
 }
@@ -45,7 +45,7 @@ bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_
     for (unsigned i = 0; i < plan->key_count; i++) {
         if (is_reserved(session, &argv[plan->keys[i]], error)) return true;
     }
-    return has_reserved_pattern(session, cmd, argv, argc, error);
+    return has_reserved_option(session, cmd, argv, argc, error);
 }
 
 bool kw_names_reserved_anywhere(const struct kw_session *session, const struct kw_command *cmd,
@@ -56,5 +56,5 @@ bool kw_names_reserved_anywhere(const struct kw_session *session, const struct k
     (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are wrong, the planner has said so */
     for (unsigned i = 0; i < keys.count && !found; i++) found = is_reserved(session, &argv[keys.pos[i]], error);
     kw_key_positions_deinit(&keys);
-    return found || has_reserved_pattern(session, cmd, argv, argc, error);
+    return found || has_reserved_option(session, cmd, argv, argc, error);
 }

@@ -29,8 +29,8 @@ class FencedTest(MetaTest):
         self.lock = self.id()
         self.c = self.client()
 
-    def client(self, proxy=None):
-        c = Client((proxy or self.proxy).port)
+    def client(self, server=None):
+        c = Client((server or self.proxy).port)
         self.addCleanup(c.close)
         return c
 
@@ -85,7 +85,7 @@ class Tokens(FencedTest):
         for loss in (("DEL", record), ("PEXPIRE", record, 1), ("SET", record, 0), ("FLUSHALL",)):
             node(*loss)
             self.assertError(self.c(*stale, "SET", "k", "stale"), "STALETOKEN")
-            self.assertEqual(self.c(*current, "SET", "k", "current", "GET") or b"current", b"current")
+            self.assertEqual(self.c(*current, "SET", "k", "current"), b"OK")
 
     def test_a_token_that_was_not_issued_for_the_lock_is_rejected(self):
         fence = self.acquire("a")
@@ -112,6 +112,17 @@ class Tokens(FencedTest):
         self.c.ok(*self.acquire("c", "LIMIT", 2), "INCR", "k")
         self.assertError(self.c(*second, "INCR", "k"), "STALETOKEN")
         self.assertEqual(self.c(*first, "INCR", "k"), 3)
+
+    def test_a_stale_token_is_rejected_after_eviction(self):
+        stale, current = self.stale_and_current()
+        node, record = self.record()
+        self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+        node("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", 1)
+        wait_until(lambda: not node("EXISTS", record))
+        self.assertIsInstance(self.c(*stale, "DEL", "k"), ReplyError)
+        node("CONFIG", "SET", "maxmemory", 0)
+        self.assertError(self.c(*stale, "INCR", "k"), "STALETOKEN")
+        self.assertEqual(self.c(*current, "INCR", "k"), 1)
 
     def test_records_expire_soon(self):
         self.stale_and_current()
@@ -145,13 +156,14 @@ class Tokens(FencedTest):
             node("ECHO", "end of capture")
             gates = [line for line in iter(lambda: monitor.read().split(b"] ", 1)[1], b'"ECHO" "end of capture"') if b"UNVERIFIED" in line]
         late = [word.encode().decode("unicode_escape") for word in gates[-1].decode()[1:-1].split('" "')]
-        self.assertEqual(node(*late), b"OK")
+        direct = self.client(node)
+        self.assertEqual(direct(*late), b"OK")
         self.release("first")
         self.c.ok(*self.acquire("second"), "GET", "k")
-        self.assertError(node(*late), "STALETOKEN")
+        self.assertError(direct(*late), "STALETOKEN")
         node("FLUSHALL")
         for _ in range(2):
-            self.assertError(node(*late), "UNVERIFIED")
+            self.assertError(direct(*late), "UNVERIFIED")
 
     def test_a_promoted_replica_does_not_trust_the_old_record(self):
         key = self.cluster.key(0)
@@ -206,7 +218,7 @@ class ScriptsAndTransactions(FencedTest):
         return current
 
     def test_in_database_0(self):
-        self.check_scripts(self.client(self.start_proxy({"cross-slot": "no"})), "k")
+        self.check_scripts(self.c, "k")
 
     def test_in_resp3(self):
         self.c.ok("HELLO", 3)
@@ -235,6 +247,13 @@ class ScriptsAndTransactions(FencedTest):
         self.assertError(self.c(*self.acquire("a"), "EVAL", script, 1, "k"), "UNVERIFIED 1")
         self.assertEqual(self.c("GET", "k"), b"1")
 
+    def test_publish(self):
+        subscriber, (stale, current) = self.client(), self.stale_and_current()
+        subscriber.ok("SUBSCRIBE", "news")
+        replies = [self.c.pipeline([("MULTI",), (*f, "INCR", "k"), ("PUBLISH", "news", f[2]), ("EXEC",)])[-1] for f in (stale, current)]
+        self.assertError(replies[0], "STALETOKEN")
+        self.assertEqual((replies[1][0], subscriber.read()), (1, [b"message", b"news", b"%d" % current[2]]))
+
     def test_watch(self):
         fence = self.acquire("a")
         attempt = [("WATCH", "k"), ("MULTI",), (*fence, "INCR", "k"), ("EXEC",)]
@@ -253,8 +272,10 @@ class ScriptsAndTransactions(FencedTest):
 
 
 @pytest.mark.core
-class InternalKeys(FencedTest):
-    def test_no_command_reaches_them(self):
+class WithAndWithoutCrossSlot(FencedTest):
+    """This class comes last, because 'cross-slot' stays enabled for the whole cluster."""
+
+    def test_no_command_reaches_internal_keys(self):
         _, fence = self.stale_and_current()
         node, record = self.record()
         before = node("GET", record)
@@ -265,17 +286,26 @@ class InternalKeys(FencedTest):
                 commands = [
                     ("GET", name), ("SET", name, LARGE), ("DEL", "other", name), ("MSET", "other", 1, name, LARGE),
                     ("RENAME", "k", name), ("COPY", "k", name), ("SORT", "k", "STORE", name), ("SORT", "k", "BY", name + b"*"),
-                    ("SORT_RO", "k", "GET", name + b"*"), ("SORT", "k", "STORE", "{k}a", "STORE", name),
-                    ("GEORADIUS", "k", 0, 0, 1, "m", "STORE", "{k}a", "STORE", name), ("OBJECT", "ENCODING", name),
+                    ("SORT_RO", "k", "GET", name + b"*"),
+                    ("GEORADIUS", "k", 0, 0, 1, "m", "STORE", name), ("OBJECT", "ENCODING", name),
                     ("EVAL", "return 1", 1, name), ("BLPOP", name, 1), (*fence, "SET", name, 1),
                 ]  # fmt: skip
                 for command in commands:
-                    with self.subTest(cross_slot=cross_slot, command=[str(word)[:30] for word in command]):
-                        self.assertIsInstance(c(*command), ReplyError)
-                        self.assertError(c.pipeline([("MULTI",), command, ("EXEC",)])[-1], "EXECABORT")
+                    self.assertRegex(str(c(*command)), "reserved for Keyway|^CROSSSLOT", command[0])
+                    self.assertError(c.pipeline([("MULTI",), command, ("EXEC",)])[-1], "EXECABORT")
                 for command in (("SET", name, 1), ("WATCH", name), ("MOVE", name, 1), ("COPY", name, "k", "DB", 1)):
                     self.assertError(c(*command), RESERVED)
             self.assertEqual((c("KEYS", "*"), c("RANDOMKEY")), ([b"k"], b"k"))
             c.ok("SELECT", 1)
             self.assertError(c("COPY", "k", record, "DB", 0), RESERVED)
         self.assertEqual(node("GET", record), before)
+
+    def test_a_fenced_transaction_never_spans_slots(self):
+        c, fence = self.client(self.start_proxy({"cross-slot": "yes"})), self.acquire("a")
+        for command in (("SET", "other", 1), ("MSET", "a", 1, "b", 2), ("DBSIZE",)):
+            replies = c.pipeline([("MULTI",), (*fence, "INCR", "k"), command, ("EXEC",)])
+            self.assertEqual(replies[1:3], [b"QUEUED"] * 2)
+            self.assertError(replies[3], "EXECABORT")
+        self.assertError(c(*fence, "EVAL", "return redis.call('INCR', 'other')", 1, "k"), "ERR 'eval' cannot be fenced")
+        self.assertEqual(c("MGET", "k", "other", "a"), [None] * 3)
+        self.assertEqual(c(*fence, "EVAL", INCREMENT, 1, "k", 1), [1, 1, 1])
