@@ -301,6 +301,8 @@ class WithAndWithoutCrossSlot(FencedTest):
         self.assertEqual(node("GET", record), before)
 
     def test_a_fenced_transaction_never_spans_slots(self):
+        if "valkey_version" in self.cluster.nodes[0].info("server"):
+            self.skipTest("cross-slot writes require Redis")
         c, fence = self.client(self.start_proxy({"cross-slot": "yes"})), self.acquire("a")
         for command in (("SET", "other", 1), ("MSET", "a", 1, "b", 2), ("DBSIZE",)):
             replies = c.pipeline([("MULTI",), (*fence, "INCR", "k"), command, ("EXEC",)])
