@@ -2451,7 +2451,7 @@ DOC("List the consumers in a consumer group", "5.0.0", "stream", "O(1)", 0, NULL
 DOC("List the consumer groups of a stream", "5.0.0", "stream", "O(1)", 0, NULL, NULL, 78, 1, 1058, 1)
 DOC("Show helpful text about the different subcommands", "5.0.0", "stream", "O(1)", 0, NULL, NULL, 0, 0, 0, 0)
 DOC("Get information about a stream", "5.0.0", "stream", "O(1)", 0, NULL, NULL, 79, 2, 1059, 2)
-DOC("Runs a command unless its slot has seen a higher fencing token for the lock.", "0.1.0", "generic", NULL, 0, NULL, NULL, 0, 0, 0, 0)
+DOC("Runs a command, script or transaction only if the fencing token is still valid.", "0.1.0", "generic", NULL, 0, NULL, NULL, 0, 0, 0, 0)
 DOC("Inspects and manages the proxy and the cluster.", "0.1.0", "server", NULL, 0, NULL, NULL, 0, 0, 0, 0)
 DOC("A container for distributed lock commands.", "0.1.0", "generic", NULL, 0, NULL, NULL, 0, 0, 0, 0)
 DOC("Acquires one or more locks. Returns the fencing token, or nil.", "0.1.0", "generic", NULL, 0, NULL, NULL, 0, 0, 0, 0)

@@ -11,7 +11,7 @@ static const uint32_t first_version[] = {
     [3] = 0x000100, /* locks: the record LOCK, the table claims; locks and sessions are written by it alone */
     [4] = 0x000100, /* recipes: the record RECIPE, and its tables */
     [5] = 0x000100, /* the table users */
-    [6] = 0x000100, /* owners of lock sessions and of keys on the lock prefix, grant withdrawal, the token floor */
+    [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the table node-config */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 

@@ -64,7 +64,7 @@ def own_container(summary, group):
 # What Keyway adds. COMMAND tells of it by name only: its lists are those of one Redis.
 OWN = {
     "fenced": {"arity": -5, "flags": {"write", "denyoom", "noscript"}, "cats": {"write", "slow"},
-               "docs": {"summary": "Runs a command unless its slot has seen a higher fencing token for the lock.",
+               "docs": {"summary": "Runs a command, script or transaction only if the fencing token is still valid.",
                         "since": "0.1.0", "group": "generic"}},
     "keyway": {"arity": -2, "flags": {"admin", "noscript", "loading", "stale"}, "cats": {"admin", "slow", "dangerous"},
                "docs": {"summary": "Inspects and manages the proxy and the cluster.", "since": "0.1.0", "group": "server"}},

@@ -181,7 +181,7 @@ static void test_identity_damage(void **state KW_UNUSED) {
         text_write(KW_DISK_FILE_IDENTITY, damaged);
         refused(7, "main", KW_EPROTOCOL, KW_DISK_FILE_IDENTITY);
     }
-    snprintf(damaged, sizeof(damaged), "%sand more\n", text);
+    snprintf(damaged, sizeof(damaged), "%.1000sand more\n", text);
     text_write(KW_DISK_FILE_IDENTITY, damaged);
     refused(7, "main", KW_EPROTOCOL, KW_DISK_FILE_IDENTITY);
     snprintf(damaged, sizeof(damaged), "keyway-meta 2%s", text + strlen("keyway-meta 1"));

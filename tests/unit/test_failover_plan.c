@@ -76,9 +76,10 @@ uint64_t __wrap_kw_trouble_end(const char *subject) {
     return 0;
 }
 
-void __wrap_kw_tend(struct kw_prober *prober, const struct kw_probe *probe, bool ours);
-void __wrap_kw_tend(struct kw_prober *prober, const struct kw_probe *probe, bool ours) {
-    (void)prober, (void)probe, (void)ours;
+/* The simulated nodes have no settings to maintain. */
+void __wrap_kw_tender_tick(struct kw_tender *tender);
+void __wrap_kw_tender_tick(struct kw_tender *tender) {
+    (void)tender;
 }
 
 void __wrap_kw_lost_begin(void *lost, const void *from, const void *to, const void *last);

@@ -302,10 +302,10 @@ static void a_process_can_pretend_to_be_old(void **state) {
     assert_int_equal(kw_format_level(), 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     assert_int_equal(kw_record_check(&read), KW_EINVALID);
-    static const char *const none[] = {NULL, "", "0", "6", "x"};
+    static const char *const none[] = {NULL, "", "0", "99", "x"};
     for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_pretend(none[i]);
     assert_int_equal(kw_format_level(), 1);
-    kw_format_pretend("5");
+    kw_format_pretend("6");
     kw_str_deinit(&bytes);
 }
 
@@ -559,6 +559,10 @@ static void snapshot_5_bytes(struct kw_str *out) {
     snapshot_at(out, 5);
 }
 
+static void snapshot_6_bytes(struct kw_str *out) {
+    snapshot_at(out, 6);
+}
+
 /* The record of a type that has a sample; what its fields point to is in `scratch`. */
 static struct kw_record record_of(enum kw_record_type type, struct kw_str *scratch) {
     struct kw_record record = {.type = type, .request_id = "and an id for it"};
@@ -630,9 +634,10 @@ static const struct {
     const char *file;
     void (*write)(struct kw_str *out);
 } other_samples[] = {
-    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},        {"snapshot-1", snapshot_bytes},
-    {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
-    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes}, {"snapshot-5", snapshot_5_bytes},
+    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},
+    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
+    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes},
+    {"snapshot-5", snapshot_5_bytes}, {"snapshot-6", snapshot_6_bytes},
 };
 
 static void sample_bytes(struct kw_str *out, enum kw_record_type type) {
