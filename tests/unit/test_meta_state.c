@@ -738,7 +738,7 @@ static void load_survives_no_memory(void **state) {
     long failures = 0;
     bytes_of(&bytes, meta);
     /* The state that is being filled is made first, of memory that we chose: 2 for the map, 2 a table. */
-    for (long nth = 3 + 2 * (KW_META_TABLE_COUNT + 1);
+    for (long nth = 3 + 2 * (KW_META_TABLE_COUNT + 2);
          (rc = (kw_alloc_fail_nth(nth), load(other, bytes.data, bytes.len, why, sizeof(why)))) != 0; nth++) {
         assert_int_equal(rc, KW_ENOMEM);
         failures++;
