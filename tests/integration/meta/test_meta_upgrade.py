@@ -177,7 +177,8 @@ class Downgrade(UpgradeTest):
         self.hand_over(target, target.node(3))
         self.assertIn("written by a newer version", self.refused(target.node(3), "RESTORE", backup))
         self.hand_over(target, target.node(1))
-        self.assertIn("requires a newer version on all metadata nodes", self.refused(target.node(1), "RESTORE", backup))
+        too_old = "requires a newer version on all metadata nodes"  # reported once the old member has connected
+        wait_until(lambda: too_old in self.refused(target.node(1), "RESTORE", backup), what="the restore to be rejected")
         self.assertEqual(target.node(3).end(), 0)
         make_new(target.node(3))
         target.node(3).start()
