@@ -87,6 +87,14 @@ class Tokens(FencedTest):
             self.assertError(self.c(*stale, "SET", "k", "stale"), "STALETOKEN")
             self.assertEqual(self.c(*current, "SET", "k", "current"), b"OK")
 
+    def test_a_node_that_cannot_be_identified_rejects_fenced_writes(self):
+        _, current = self.stale_and_current()
+        node, _ = self.record()
+        node("ACL", "SETUSER", "keyway-client", "-cluster|myid")
+        self.addCleanup(node, "ACL", "SETUSER", "keyway-client", "+cluster|myid")
+        self.assertIn("CLUSTER MYID", self.c(*current, "SET", "k", 1).text)
+        self.assertIsNone(self.c("GET", "k"))
+
     def test_a_token_that_was_not_issued_for_the_lock_is_rejected(self):
         fence = self.acquire("a")
         other = self.c.ok("LOCK", "ACQUIRE", self.lock + "-other", "OWNER", "a", "PX", LONG)
