@@ -11,6 +11,7 @@
  */
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"
@@ -202,6 +203,22 @@ void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim) {
     kw_str_append(&state->scratch, claim->owner, claim->owner_len);
     kw_str_append(&state->scratch, claim->name, claim->name_len);
     put_id(state, KW_META_CLAIMS, claim->id, claim->version);
+}
+
+void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta) {
+    /* A write can move records, so collect the IDs first. */
+    uint64_t *ids = kw_calloc(kw_ptable_count(state->tables[KW_META_CLAIMS]) + 1, sizeof(*ids));
+    struct kw_claim claim;
+    size_t count = 0;
+    for (uint64_t cursor = 0; kw_claim_next(state, &cursor, &claim);) ids[count++] = claim.id;
+    for (size_t i = 0; i < count; i++) {
+        bool found = kw_claim_read(state, ids[i], &claim);
+        KW_ASSERT(found);
+        claim.version += delta;
+        if (claim.token) claim.token += delta;
+        kw_claim_write(state, &claim);
+    }
+    kw_free(ids);
 }
 
 void kw_claim_delete(struct kw_meta_state *state, uint64_t id) {

@@ -64,6 +64,8 @@ void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, 
 bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 /* The tables of locks are empty from now on: until their format level people could write there by hand. */
 void kw_lock_begin(struct kw_meta_state *state);
+/* Adds `delta` to the token and the version of every claim. The state's clock must have advanced by as much. */
+void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta);
 /* Tells the listener that another state was loaded. */
 void kw_lock_replaced(const struct kw_meta_state *state);
 /* lock_check.c: whether the locks of a loaded snapshot can have come about. */

@@ -621,9 +621,10 @@ static void tokens_grow_over_a_restore(void **state) {
     uint64_t last = take(old, "bob", "m");
     assert_true(kw_meta_restore_part(&part, &scratch, backup.data, backup.len, 0));
     assert_int_equal(next(meta, &part).code, 0);
-    assert_int_equal(token_of(meta, "ann", "l"), held);
+    uint64_t reissued = token_of(meta, "ann", "l");
+    assert_true(reissued > held && reissued > last);
     uint64_t token = take(meta, "cat", "m");
-    assert_true(token > last && token < UINT64_C(1) << 53);
+    assert_true(token > reissued && token < UINT64_C(1) << 53);
     kw_str_deinit(&backup);
     kw_str_deinit(&scratch);
     kw_meta_state_free(old);

@@ -373,5 +373,5 @@ class Runs(harness.unittest.TestCase):
             with MetaCluster(1) as other:
                 with other.raw() as c:
                     c.ok("KEYWAY", "RESTORE", backup)
-                    self.assertEqual(c("LOCK", "CHECK", "l7", "OWNER", "ann"), tokens[7])
+                    self.assertGreater(c("LOCK", "CHECK", "l7", "OWNER", "ann"), token)
                     self.assertGreater(c("LOCK", "ACQUIRE", "new", "OWNER", "ann", "PX", LONG), token)

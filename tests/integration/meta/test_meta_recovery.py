@@ -134,9 +134,12 @@ class Proxies(RecoveryTest):
         self.assertError(self.run_as(running, "ann", "SET", "lock:a", "bob", "NX", "PX", LEASE_MS), "NOQUORUM")
 
         self.restore()
+        reissued = self.node("LOCK", "CHECK", "account", "OWNER", "ann")
+        self.assertGreater(reissued, token)
         for proxy in [running] + started:
             self.wait_reply(b"paid", proxy, "ann", "GET", "order:1:state")
-            self.wait_reply(token, proxy, "ann", "LOCK", "CHECK", "account", "OWNER", "ann")
+            self.wait_reply(reissued, proxy, "ann", "LOCK", "CHECK", "account", "OWNER", "ann")
+            self.wait_reply("STALETOKEN", proxy, "ann", "FENCED", "account", token, "SET", "balance", "stale")
             self.wait_reply([b"slowlog-max-len", b"77"], proxy, "ann", "CONFIG", "GET", "slowlog-max-len")
             self.wait_reply(7, proxy, "ann", "EVALSHA", sha, 0)
             self.wait_reply("WRONGPASS", proxy, "late", "PING")
