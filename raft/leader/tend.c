@@ -27,6 +27,7 @@ enum {
     COMMAND_TIMEOUT_MS = 2000,
     BUSY_RETRY_MS = 200,
     ERROR_RETRY_MS = 2000,
+    MODE_CHECK_MS = 5000,
     PROBE_INTERVAL_MS = 5000,
     PROBE_RETRY_MS = 1000,
     RELEASE_TIMEOUT_MS = 3000,
@@ -45,7 +46,7 @@ struct process_state {
     bool stored_applied;
     bool aof_deferred;       /* see apply_stored_setting() */
     uint64_t stored_version; /* of the newest stored setting that was applied */
-    uint64_t mode_retry_ms, stored_retry_ms, probe_due_ms;
+    uint64_t mode_retry_ms, mode_check_ms, stored_retry_ms, probe_due_ms;
     unsigned probe_failures; /* consecutive */
 };
 
@@ -229,6 +230,7 @@ static void finish_mode_change(struct node *node) {
         node->error[0] = '\0';
     if (record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
+        process->mode_check_ms = kw_clock_ms() + MODE_CHECK_MS;
         process->rewrite_pending = false;
     }
     if (restoring && (node->error[0] || !node->interrupted)) node->release_pending = false;
@@ -257,6 +259,8 @@ static void change_mode(struct node *node, const redisReply *config) {
     if (node->target_mode == MODE_MANAGED) {
         kw_node_config_plan_manage(&plan, node->info.data, config);
         node->process.rewrite_pending = false;
+        /* `keyway-cli node remove` restores a node, and deletes its marker, before the node leaves the map. */
+        if (node->process.mode == MODE_MANAGED && plan.marker.len) plan.argc = 0;
     } else {
         kw_node_config_plan_restore(&plan, node->info.data, config);
         if (plan.argc > 0 && plan.file_affected) node->process.rewrite_pending = true;
@@ -386,7 +390,9 @@ static void advance(struct node *node) {
     bool releasing = tender->released || now_ms < tender->hold_until_ms;
     enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(tender->failover, probe);
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
-    bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending);
+    /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */
+    bool recheck = mode == MODE_MANAGED && now_ms >= node->process.mode_check_ms;
+    bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
         begin_mode_change(node, mode);
     } else if (needs_stored(node, probe, now_ms)) {

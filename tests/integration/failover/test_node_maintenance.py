@@ -168,6 +168,11 @@ class Attached(MaintenanceTest):
         with self.meta.raw() as leader:
             self.assertIsInstance(leader("KEYWAY", "NODECONFIG", "SET", "requirepass", "x"), ReplyError)
 
+    def test_a_changed_managed_setting_is_set_again(self):
+        client = self.start_proxy()
+        client.ok("CONFIG", "SET", "cluster-replica-no-failover", "no", "lua-time-limit", 5000)
+        wait_until(lambda: all(settings(node, MANAGED) == MANAGED for node in self.cluster.nodes), 30, "the managed settings")
+
     def test_a_rejected_stored_setting_is_reported(self):
         self.meta.leader().keyway("NODECONFIG", "SET", "no-such-setting", 1, "maxmemory-samples", 9)
         restart(self.replica)
