@@ -84,7 +84,10 @@ enum kw_failover_mode {
 /* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
 enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
 
-/* Returns true if the Redis node is down or loading. A node that only rejects this metadata node is available. */
+/*
+ * Returns true if the Redis node is down, is loading, or is a restarted primary that waits to be replaced. A node that
+ * only rejects this metadata node is available.
+ */
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
 
 /* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */

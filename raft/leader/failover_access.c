@@ -119,6 +119,8 @@ static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *f
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_failover_probe(failover, id);
     if (!probe) return false;
+    int node = kw_map_find(failover->map, id);
+    if (node >= 0 && failover->memories[node].process.restarted) return true;
     if (probe->health == KW_HEALTH_SILENT && probe->never_replied) return !find_protocol_mismatch(failover);
     return is_down(probe) || (probe->info_ms && probe->info.loading);
 }

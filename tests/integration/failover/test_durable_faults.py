@@ -184,6 +184,8 @@ class Quorum(Base):
         primary, ahead, _ = self.diverge()
         ahead.freeze()
         self.restart_empty(primary)
+        wait_until(lambda: int(primary.info("server")["uptime_in_seconds"]) >= 5, 30, "the restart to be in the past")
+        self.assertEqual(pairs(self.meta.leader().keyway("STATUS"))["unavailable_slots"], 16384)
         with self.meta.raw() as c:
             wait_until(lambda: "replicas" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the forced failover")
         self.assertIsNone(self.read(0))
