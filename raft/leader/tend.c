@@ -70,6 +70,7 @@ struct node {
     char error[ERROR_SIZE];            /* the first error reply */
     enum mode target_mode;
     uint64_t target_version;
+    bool aof_sent; /* the step includes a deferred 'appendonly' */
     struct kw_str info; /* own */
 };
 
@@ -307,7 +308,9 @@ static const struct kw_ptable *stored_settings(const struct node *node) {
 static void finish_stored(struct node *node) {
     struct process_state *process = &node->process;
     process->stored_applied = record_outcome(node, KW_PROBLEM_STORED_SETTINGS, &process->stored_retry_ms);
-    if (process->stored_applied) process->stored_version = node->target_version;
+    if (!process->stored_applied) return;
+    process->stored_version = node->target_version;
+    if (node->aof_sent) process->aof_deferred = false;
 }
 
 /*
@@ -339,7 +342,7 @@ static void begin_stored(struct node *node, const struct kw_probe *probe) {
     for (uint64_t cursor = 0; kw_ptable_next(stored_settings(node), &cursor, &item);) {
         apply_stored_setting(node, probe, &item);
     }
-    if (may_enable_aof(probe)) node->process.aof_deferred = false;
+    node->aof_sent = may_enable_aof(probe);
     complete_command(node);
 }
 
