@@ -53,8 +53,11 @@ static int stage(struct kw_config *cfg, struct change *changes, size_t at, const
     return 0;
 }
 
+/* An unchanged string must stay where it is: its `apply` does not run, so pointers to it would not be updated. */
 static void swap_all(struct kw_config *cfg, struct change *changes, size_t count) {
-    for (size_t i = 0; i < count; i++) kw_config_value_swap(cfg, changes[i].row, &changes[i].value);
+    for (size_t i = 0; i < count; i++) {
+        if (changes[i].changed) kw_config_value_swap(cfg, changes[i].row, &changes[i].value);
+    }
 }
 
 static bool hook_ran(const struct change *changes, size_t count, const struct kw_config_row *row) {

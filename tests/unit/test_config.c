@@ -501,6 +501,14 @@ static void test_bad_args(void **state) {
     assert_int_equal(load_args(f, (char *)path_in(f, "absent"), "--port", "1"), KW_EIO);
 }
 
+static void test_setting_the_same_string_keeps_its_address(void **state) {
+    struct fixture *f = *state;
+    assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
+    const char *borrowed = f->set.password;
+    assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
+    assert_ptr_equal(f->set.password, borrowed);
+}
+
 static void test_stdin(void **state) {
     struct fixture *f = *state;
     char *file = (char *)put_file(f, "k.conf", "port 1\ntimeout 1\nworkers 1\n");
@@ -988,6 +996,7 @@ int main(void) {
         CASE(test_include_loop_and_depth),
         CASE(test_args),
         CASE(test_bad_args),
+        CASE(test_setting_the_same_string_keeps_its_address),
         CASE(test_stdin),
         CASE(test_set),
         CASE(test_set_is_atomic),
