@@ -70,7 +70,7 @@ struct node {
     char error[ERROR_SIZE];            /* the first error reply */
     enum mode target_mode;
     uint64_t target_version;
-    bool aof_sent; /* the step includes a deferred 'appendonly' */
+    bool aof_sent;      /* the step includes a deferred 'appendonly' */
     struct kw_str info; /* own */
 };
 

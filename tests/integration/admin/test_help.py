@@ -6,6 +6,7 @@ Also checks the --help pages of keyway-cli and the reference page that is genera
 """
 
 import itertools
+import os
 import re
 import shlex
 import subprocess
@@ -19,7 +20,7 @@ from harness import ReplyError
 # What stands for a value, by its name and, where that matters, the words before it.
 VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<number>": "1", "<ranges>": "0-1", "<version>": "1", "<cursor>": "0", "<n>": "5", "<name> <pattern>": "f f:{*}:*", "<option> <value>": "tag warn", "<table>": "config", "<32 hex digits>": "ab" * 16,
           "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
-          "<id>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
+          "<id>": "1", "<token>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
           "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Answers that say that the form is wrong. Others are about the state of things: no such record, no quorum.
@@ -103,6 +104,8 @@ class CliHelp(harness.unittest.TestCase):
 
     def test_every_page_has_an_example_that_parses(self):
         """Runs each example with --help at the end, which parses the other arguments without acting on them."""
+        directory = harness.temp_dir("help")
+        os.close(os.open(os.path.join(directory, "credentials.conf"), os.O_CREAT, 0o600))
         for name, text in self.pages.items():
             shown = cli_reference.section(text, "Examples").replace("\\\n", "")
             examples = re.findall(r"^  (?:source <\()?keyway-cli ([^>)\n]*)", shown, re.M)
@@ -110,7 +113,7 @@ class CliHelp(harness.unittest.TestCase):
                 self.assertTrue(examples, "the page has no example")
                 for example in examples:
                     self.assertTrue(example.startswith(name), example)
-                    done = subprocess.run([self.program, *shlex.split(example), "--help"], capture_output=True, text=True)
+                    done = subprocess.run([self.program, *shlex.split(example), "--help"], capture_output=True, text=True, cwd=directory)
                     self.assertEqual((done.returncode, done.stderr), (0, ""), example)
 
     def test_usage_of_an_action_shows_the_options_that_only_it_has(self):

@@ -525,7 +525,8 @@ class Door(CliTest):
         self.gives(self.cli("detach", meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
 
     def test_addresses(self):
-        for address in ("", "127.0.0.1", "127.0.0.1:x", "127.0.0.1:99999", ":7380"):
+        self.gives(self.cli("status", meta=[""]), USAGE, "--meta requires a non-empty value")
+        for address in ("127.0.0.1", "127.0.0.1:x", "127.0.0.1:99999", ":7380"):
             self.gives(self.cli("status", meta=[address]), FAILED, "--meta value '%s': " % address)
         # A dead one first: the next is tried.
         self.gives(self.cli("status", meta=["127.0.0.1:%d" % free_port()] + self.meta.addresses()), DEGRADED, "leader 1")

@@ -28,8 +28,8 @@ def codes_on_page():
 
 
 def test_every_code_is_documented():
-    # WRONGTYPE is Redis's own error. The page mentions it without a row.
-    assert codes_in_sources() - codes_on_page() == {"WRONGTYPE"}
+    # WRONGTYPE is Redis's own error. The page mentions it without a row. UNVERIFIED never leaves the proxy.
+    assert codes_in_sources() - codes_on_page() == {"WRONGTYPE", "UNVERIFIED"}
 
 
 def test_every_documented_code_exists():
