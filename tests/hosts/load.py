@@ -19,7 +19,8 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 
 import harness  # noqa: E402
 
-CLIENTS, PAUSE_S, BATCH, PASSWORD = 4, 0.005, 500, "clients"
+CLIENTS, PAUSE_S, BATCH = 4, 0.005, 500
+PASSWORD = os.environ["LOAD_PASSWORD"]
 PATIENCE_S = float(os.environ.get("PATIENCE_S", "15"))  # a machine that dies tells nobody
 stop = threading.Event()
 

@@ -103,7 +103,7 @@ class Load:
         self.report.unlink(missing_ok=True)
         proxies = [ADDRESS + ":7379"] if virtual else ["%s:7379" % hosts.Host(name).address for name in ("h4", "h5")]
         argv = hosts.on_switch(sys.executable, str(pathlib.Path(__file__).with_name("load.py")), str(self.report), *proxies)
-        self.process = subprocess.Popen(argv, env={**os.environ, "PATIENCE_S": "1" if virtual else "15"})
+        self.process = subprocess.Popen(argv, env={**os.environ, "LOAD_PASSWORD": CLIENT_PASSWORD, "PATIENCE_S": "1" if virtual else "15"})
 
     def finish(self):
         self.process.send_signal(signal.SIGTERM)
