@@ -500,7 +500,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
-        if (KW_UNLIKELY(kw_names_may_be_reserved(session, worker->argv, &plan))) { /* with cross-slot always */
+        if (KW_UNLIKELY(kw_names_may_be_reserved(session, cmd, worker->argv, &plan))) { /* with cross-slot always */
             if (refuses_names(session, cmd, &plan, argc)) break;
             if (roams(session, cmd, &plan, argc)) return run_across(session, cmd, argc, kw_across_command);
         }

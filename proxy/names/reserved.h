@@ -30,24 +30,31 @@ bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_
 bool kw_names_reserved_anywhere(const struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc, struct kw_str *error);
 
-/*
- * A fast filter that is false for nearly all commands with one key. With cross-slot execution it is always true,
- * because the caller has more to check then.
- */
-static inline bool kw_names_may_be_reserved(const struct kw_session *session, const struct kw_arg *argv,
-                                            const struct kw_plan *plan) {
+static inline bool kw_name_may_be_internal(const struct kw_arg *name) {
     static const char prefix[] = "keyway:";
-    if (kw_server_limits(session->worker->server)->cross_slot || kw_space_may_own(plan->slot) || plan->keys)
-        return true;
-    return plan->slot >= 0 && argv[1].len >= sizeof(prefix) && argv[1].data &&
-           memcmp(argv[1].data, prefix, sizeof(prefix) - 1) == 0;
+    return name->len >= sizeof(prefix) && name->data && memcmp(name->data, prefix, sizeof(prefix) - 1) == 0;
+}
+
+/*
+ * A fast filter that is false for nearly all scripts and commands with one key. With cross-slot execution it is always
+ * true, because the caller has more to check then.
+ */
+static inline bool kw_names_may_be_reserved(const struct kw_session *session, const struct kw_command *cmd,
+                                            const struct kw_arg *argv, const struct kw_plan *plan) {
+    if (kw_server_limits(session->worker->server)->cross_slot || kw_space_may_own(plan->slot)) return true;
+    if (!plan->keys) return plan->slot >= 0 && kw_name_may_be_internal(&argv[1]);
+    if (plan->kind != KW_PLAN_FORWARD || !(cmd->flags & KW_CMD_NOSCRIPT)) return true;
+    for (unsigned i = 0; i < plan->key_count; i++) {
+        if (kw_name_may_be_internal(&argv[plan->keys[i]])) return true;
+    }
+    return false;
 }
 
 /* Whether the command has such a name. If so, `error` is the reply. */
 static inline bool kw_names_reserved(const struct kw_session *session, const struct kw_command *cmd,
                                      const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
                                      struct kw_str *error) {
-    return kw_names_may_be_reserved(session, argv, plan) &&
+    return kw_names_may_be_reserved(session, cmd, argv, plan) &&
            kw_names_reserved_slowly(session, cmd, argv, argc, plan, error);
 }
 
