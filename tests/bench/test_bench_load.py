@@ -110,7 +110,7 @@ class Generator(harness.ProxyTest):
     def check_result(self, result, requests):
         self.assertEqual((result["requests"], result["errors"], result["first_error"]), (requests, 0, ""))
         self.assertGreater(result["seconds"], 0)
-        self.assertAlmostEqual(result["per_second"], requests / result["seconds"], delta=result["per_second"] / 100)
+        self.assertAlmostEqual(result["per_second"], requests / result["seconds"], delta=result["per_second"] / 100 + 0.05)  # one decimal
         times = [result[name] for name in TIMES]
         self.assertEqual(times, sorted(times))
         self.assertGreater(times[0], 0)
