@@ -230,7 +230,7 @@ static void report_stuck(const struct progress *progress, const char *text) {
                     waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
 }
 
-/* Until nothing moves any more. KW_EXIT_LEFT: somebody has seen enough. KW_EXIT_FAILED: the migration is stuck. */
+/* Waits for the migration to finish. Returns KW_EXIT_LEFT on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
 static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
     struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
     bool runs = true;

@@ -34,7 +34,7 @@ struct kw_cli_redis_node {
  * reporting a user without a password.
  */
 bool kw_cli_login_complete(struct kw_cli_login *login);
-/* The same for the source of an import, which never receives the 'cluster-password' of the credentials file. */
+/* Completes the login to an import's source, which never gets the 'cluster-password' of the credentials file. */
 bool kw_cli_login_complete_source(struct kw_cli_login *login);
 
 /* Connects; each command waits `timeout_ms` at most. 0, or KW_EUNREACHABLE: then there is nothing to close. */

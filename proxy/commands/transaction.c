@@ -338,8 +338,9 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
-    bool mended = txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
-    if (mended || fenced) req->flags |= KW_REQF_NAMES; /* such a reply is kept until it is whole */
+    bool rewrites_reply =
+        txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
+    if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */

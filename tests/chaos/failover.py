@@ -286,7 +286,7 @@ class Run:
             node("CONFIG", "SET", "repl-diskless-sync-delay", 0)
 
     def power_failure(self):
-        """Two of the three primaries fall silent together."""
+        """Two of the three primaries stop responding at the same time."""
         nodes = self.rng.sample([node for node in self.cluster.nodes if self.is_primary(node)], 2)
         for node in nodes:
             node.freeze()

@@ -372,7 +372,7 @@ static void the_same_request_takes_it_once(void **state) {
     assert_int_equal(end_claim(meta, "ann", "l", token), 0); /* it was a sign of life */
     assert_int_equal(release(meta, "ann", "l"), 1);
     assert_int_equal(token_of(meta, "ann", "l"), 0);
-    assert_int_equal(ask_as(meta, &request, 1).version, 0); /* it is not taken anew */
+    assert_int_equal(ask_as(meta, &request, 1).version, 0); /* the lock is not acquired again */
     assert_int_equal(token_of(meta, "ann", "l"), 0);
 
     take(meta, "bob", "l");
