@@ -34,34 +34,26 @@ def kind_of(call):
     return next((kind for kind, calls in KINDS.items() if call in calls), "other")
 
 
-def wait_states(pid, letters):
-    """Waits until each thread of a process is in one of these states: "S" all idle, "Tt" all stopped."""
+def wait_asleep(pid):
+    """Waits until all threads of a process are asleep."""
     deadline = time.monotonic() + 20 * harness.TIME_SCALE
-    while True:
-        states = set()
-        for thread in os.listdir("/proc/%d/task" % pid):
-            with open("/proc/%d/task/%s/stat" % (pid, thread)) as f:
-                states.add(f.read().rsplit(")", 1)[1].split()[0])
-        if states <= set(letters):
-            return
+    while (states := harness.processes.thread_states(pid)) != {"S"}:
         if time.monotonic() > deadline:
-            raise harness.WaitTimeout("threads of %d are %s, waited for %s" % (pid, sorted(states), letters))
+            raise harness.WaitTimeout("the threads of process %d are in the states %s" % (pid, sorted(states)))
         time.sleep(0.0002)
 
 
 def stop(processes):
     for p in processes:
         p.send_signal(signal.SIGSTOP)
-    for p in processes:
-        wait_states(p.pid, "Tt")
 
 
 def go_on(processes):
-    """They go on, and have done by the end of it what there was for them to do."""
+    """Resumes the processes, and waits until they have finished their pending work."""
     for p in processes:
         p.send_signal(signal.SIGCONT)
     for p in processes:
-        wait_states(p.pid, "S")
+        wait_asleep(p.pid)
 
 
 class Meter(harness.Proxy):
@@ -90,7 +82,7 @@ class Meter(harness.Proxy):
         return super().start(wait)
 
     def wait_idle(self):
-        wait_states(self.pid, "S")
+        wait_asleep(self.pid)
 
     def round(self, talkers):
         """What all have to say at once, and all that they are answered. One alone is in step by itself."""

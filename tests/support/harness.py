@@ -15,6 +15,7 @@ Environment variables:
 """
 
 import binascii
+import contextlib
 import fcntl
 import functools
 import os
@@ -500,15 +501,28 @@ class Server:
         value = self.info("commandstats").get("cmdstat_" + command.lower(), "calls=0,")
         return int(re.match(r"calls=(\d+)", value).group(1))
 
-    def unread_bytes(self):
-        """Bytes that the kernel holds for this server and that it has not read yet (for frozen servers)."""
-        total = 0
+    def _receive_queues(self):
+        """Maps the address of each connected peer to the number of bytes that this server has not read yet."""
+        # The file is not a snapshot. It can repeat or omit a line while other tests open and close connections.
         with open("/proc/net/tcp") as f:
-            for line in f.readlines()[1:]:
-                fields = line.split()
-                if int(fields[1].split(":")[1], 16) == self.port and fields[3] == "01":
-                    total += int(fields[4].split(":")[1], 16)
-        return total
+            rows = [line.split() for line in f.readlines()[1:]]
+        ours = [row for row in rows if int(row[1].split(":")[1], 16) == self.port and row[3] == "01"]
+        return {row[2]: int(row[4].split(":")[1], 16) for row in ours}
+
+    def unread_bytes(self):
+        """Bytes that the kernel holds for this frozen server."""
+        return sum(self._receive_queues().values())
+
+    @contextlib.contextmanager
+    def receiving(self, size=1):
+        """On exit, waits until one connection to this frozen server has received `size` more bytes than on entry."""
+        before = self._receive_queues()
+        yield
+        wait_until(
+            lambda: any(unread >= before.get(peer, 0) + size for peer, unread in self._receive_queues().items()),
+            10,
+            "%d bytes to reach the frozen node" % size,
+        )
 
     def alive(self):
         return self.proc is not None and self.proc.poll() is None

@@ -28,6 +28,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 
 HOST = "127.0.0.1"
 SERVERS = ("keyway-proxy", "keyway-meta")
@@ -37,6 +38,7 @@ _CRASH_SIGNALS = {signal.SIGSEGV, signal.SIGABRT, signal.SIGBUS, signal.SIGILL, 
 _STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT, signal.SIGKILL}
 _SANITIZER_MARKERS = ("AddressSanitizer", "LeakSanitizer", "ThreadSanitizer", "UndefinedBehaviorSanitizer", "runtime error:")
 _LOG_LINES = 60
+_STOP_TIMEOUT = 60  # seconds
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -59,6 +61,11 @@ def read_logs(paths):
         with contextlib.suppress(OSError), open(path, errors="replace") as f:
             text += f.read()
     return text
+
+
+def thread_states(pid):
+    """The state letters of a process's threads, as in ps(1). Empty if the process no longer exists."""
+    return {stat.rsplit(")", 1)[1].split()[0] for path in glob.glob("/proc/%d/task/*/stat" % pid) if (stat := read_logs([path]))}
 
 
 def _tail(log, lines=_LOG_LINES):
@@ -102,6 +109,12 @@ class Process(subprocess.Popen):
             self.expect_exit()
             self.terminated |= sig != signal.SIGKILL
         super().send_signal(sig)
+        if sig == signal.SIGSTOP:
+            # The signal is asynchronous. Without this, a thread could still serve the test's next request.
+            deadline = time.monotonic() + _STOP_TIMEOUT
+            while not thread_states(self.pid) <= set("TtZX"):
+                assert time.monotonic() < deadline, "process %d did not stop" % self.pid
+                time.sleep(0.0002)
 
     def poll(self):
         return self._reaped(super().poll())

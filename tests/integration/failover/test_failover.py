@@ -41,9 +41,8 @@ class InFlight(Base):
         primary = self.cluster.primary_of(shard)
         self.replicated(primary)
         primary.freeze()
-        before = primary.unread_bytes()
-        client.send(data)
-        harness.wait_until(lambda: primary.unread_bytes() >= before + len(data), 10, "the proxy to send")
+        with primary.receiving(len(data)):
+            client.send(data)
         return primary
 
     def test_reads_in_flight_are_retried_silently(self):

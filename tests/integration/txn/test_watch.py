@@ -173,9 +173,8 @@ class WatchAndTrouble(harness.ProxyTest):
         c.pipeline([("MULTI",), ("INCR", key)])
         try:
             old.freeze()
-            before = old.unread_bytes()
-            c.cmd("EXEC")
-            wait_until(lambda: old.unread_bytes() > before, 10, "EXEC to be sent")
+            with old.receiving(len(harness.encode("MULTI") + harness.encode("INCR", key) + harness.encode("EXEC"))):
+                c.cmd("EXEC")
             old.kill()
             self.assertError(c.read(), "INDOUBT")
             self.assertEqual(c("WATCH", other), b"OK")
