@@ -97,9 +97,13 @@ class SystemCalls(Cost):
         for commands in BLOCKED:
             for _ in range(10):
                 self.client().send(harness.encode(*commands))
-        with self.client() as c:
-            wanted = b"blocked_clients:%d\r\n" % (10 * len(BLOCKED))
-            harness.wait_until(lambda: wanted in c.ok("INFO", "clients"), 10, "clients to be blocked")
+        # The proxy counts a client as blocked before its backend connection has logged in, so query the nodes.
+        harness.wait_until(
+            lambda: sum(int(node.info("clients")["blocked_clients"]) for node in self.cluster.nodes) == 10 * len(BLOCKED),
+            20,
+            "the clients to block on the nodes",
+        )
+        self.client().ok("GET", "key:1")  # the proxy has read all earlier replies by now
         self.check_quiet()
 
 
