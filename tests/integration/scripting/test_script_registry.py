@@ -78,14 +78,20 @@ class Registry(harness.ProxyTest):
 
     @pytest.mark.core
     def test_evaluated_here_and_called_there(self):
-        """Also at once, in another shard, and in a transaction."""
+        """EVAL shares its script in the background. It then runs on another proxy and shard, and in a transaction."""
         here, there = self.client(), self.there()
+        leader = self.meta.leader()
+
+        def evaluate(text):
+            here.ok("EVAL", text, 1, self.cluster.key(0))
+            wait_until(lambda: leader.keyway("SCRIPTS", "GET", sha1(text)) == text.encode(), 10, "the script to be shared")
+
         for n in range(20):
             text = "return 'evaluated %d'" % n
-            here.ok("EVAL", text, 1, self.cluster.key(0))
+            evaluate(text)
             self.assertEqual(there("EVALSHA", sha1(text), 1, self.cluster.key(1)), text[8:-1].encode())
         key = self.cluster.key(0)
-        here.ok("EVAL", "return 'in a transaction'", 1, key)
+        evaluate("return 'in a transaction'")
         self.nodes_forget()
         there.pipeline([("MULTI",), ("EVALSHA", sha1("return 'in a transaction'"), 1, key)])
         self.assertEqual(there("EXEC"), [b"in a transaction"])
