@@ -3,6 +3,9 @@
  * old row is dropped when its time comes, or when such rows are more than half of the heap. So an event costs an
  * addition to the heap, and nothing is looked up while the state is in the middle of a change.
  *
+ * Expiry is paced by the number of claims that it ends. Many leases can be due at once, for example after an election,
+ * and applying them together would delay heartbeats on every member for longer than the election timeout.
+ *
  * What can fail: an END record does not come through, because the leader is replaced or the log is full. Its row stays
  * for another try.
  */
@@ -20,9 +23,10 @@
 #include "raft/store/replica.h"
 
 enum {
-    AGAIN_MS = 1000, /* until an END is tried once more */
-    RUN_MAX = 1024,  /* deadlines that are looked at in one turn */
-    FEW = 1024,      /* rows that are never worth tidying up */
+    AGAIN_MS = 1000,       /* until an END is tried once more */
+    RUN_MAX = 1024,        /* a turn stops after it has checked this many deadlines, or expired this many claims */
+    EXPIRIES_PER_MS = 128, /* claims; applying them takes about half of that time */
+    FEW = 1024,            /* rows that are never worth tidying up */
     HEAP_CHILDREN = 2,
 };
 
@@ -72,7 +76,8 @@ struct kw_leases {
     struct kw_table waits;
     struct wait *answered; /* own */
     uint64_t led_since_ms;
-    uint64_t armed_ms; /* when the timer ends; 0: it does not run */
+    uint64_t armed_ms;  /* when the timer ends; 0: it does not run */
+    uint64_t resume_ms; /* the timer does not fire before this time */
     bool leads;
     bool replaced; /* another state was loaded: everything is to be noted anew */
     kw_lock_event_fn *listener;
@@ -212,7 +217,15 @@ static void end_all(struct kw_leases *leases, struct kw_lock_request *request) {
 /* The records that one run of the timer submits. */
 struct expiries {
     struct kw_lock_request ends, withdrawals;
+    uint64_t cost; /* the number of claims and sessions that they name, including the claims of those sessions */
 };
+
+static uint64_t expiry_cost(const struct kw_leases *leases, const struct deadline *row) {
+    struct kw_lock_session session;
+    bool is_session =
+        row->kind == SESSION && kw_lock_session_read(kw_replica_state(leases->replica), row->id, &session);
+    return is_session ? 1 + session.claims : 1;
+}
 
 static struct wait *wait_find(const struct kw_leases *leases, uint64_t id);
 
@@ -237,6 +250,7 @@ static void judge(struct kw_leases *leases, struct deadline row, uint64_t now, s
     struct kw_lock_request *request = row.kind == LEFT ? record_for_abandoned(leases, row.id, due) : &due->ends;
     if (!request) return;
     request->ends[request->end_count++] = (struct kw_lock_end){row.id, row.version, row.kind == SESSION};
+    due->cost += expiry_cost(leases, &row);
     if (request->end_count == KW_LOCK_ENDS_MAX) end_all(leases, request);
     row.due_ms = now + AGAIN_MS;
     push(leases, row);
@@ -246,6 +260,7 @@ static void on_timer(uv_timer_t *timer);
 
 static void arm(struct kw_leases *leases) {
     uint64_t due = leases->leads && leases->count ? leases->heap[0].due_ms : 0;
+    if (due && due < leases->resume_ms) due = leases->resume_ms;
     if (due == leases->armed_ms) return;
     leases->armed_ms = due;
     uint64_t now = kw_clock_ms();
@@ -260,11 +275,12 @@ static void on_timer(uv_timer_t *timer) {
     struct expiries due = {.ends = {.op = KW_LOCK_END}, .withdrawals = {.op = KW_LOCK_WITHDRAW}};
     uint64_t now = kw_clock_ms();
     leases->armed_ms = 0;
-    for (unsigned i = 0; i < RUN_MAX && leases->count && leases->heap[0].due_ms <= now; i++) {
+    for (unsigned i = 0; i < RUN_MAX && due.cost < RUN_MAX && leases->count && leases->heap[0].due_ms <= now; i++) {
         judge(leases, pop(leases), now, &due);
     }
     end_all(leases, &due.ends);
     end_all(leases, &due.withdrawals);
+    leases->resume_ms = now + due.cost / EXPIRIES_PER_MS;
     arm(leases);
 }
 

@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <stdio.h>
 #include <string.h>
 #include <uv.h>
 
@@ -164,6 +165,16 @@ static uint64_t claim_of(const char *owner, const char *name) {
     return kw_claim_id(&what, &who);
 }
 
+static uint64_t apply_request(const struct kw_lock_request *request) {
+    struct kw_str value = {0};
+    kw_lock_request_write(&value, request);
+    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
+    kw_record_encode(&world.log, &record, KW_FORMAT_LEVEL);
+    world.log_count++;
+    kw_str_deinit(&value);
+    return apply_log();
+}
+
 /* Applied, but the turn has not ended yet. `other`: a second lock, or NULL. */
 static uint64_t ask(enum kw_lock_op op, const char *owner, const char *name, const char *other, uint64_t wait_ms) {
     struct kw_lock_request request = {.op = op, .owner = arg(owner), .names = {arg(name)}, .name_count = 1};
@@ -171,13 +182,7 @@ static uint64_t ask(enum kw_lock_op op, const char *owner, const char *name, con
     if (op == KW_LOCK_ACQUIRE || op == KW_LOCK_RENEW) request.ttl_ms = LEASE;
     request.wait_ms = wait_ms;
     request.queue_max = 100;
-    struct kw_str value = {0};
-    kw_lock_request_write(&value, &request);
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_record_encode(&world.log, &record, KW_FORMAT_LEVEL);
-    world.log_count++;
-    kw_str_deinit(&value);
-    return apply_log();
+    return apply_request(&request);
 }
 
 static uint64_t take(const char *owner, const char *name) {
@@ -269,6 +274,40 @@ static void old_signs_of_life_take_no_memory(void **state) {
     assert_in_range(kw_leases_count(world.leases), 1, 1100);
     pass(LEASE + 2);
     assert_false(has("ann", "l"));
+}
+
+static size_t claim_count(void) {
+    return kw_ptable_count(kw_meta_state_table(world.state, KW_META_CLAIMS));
+}
+
+/* Acquires groups of locks that all expire at once. Checks that no 5 ms see the end of more than one group. */
+static void check_expiry_is_paced(bool in_sessions) {
+    enum { GROUPS = 4, GROUP_SIZE = 2048 };
+    char name[16];
+    struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = LEASE};
+    struct kw_lock_request acquire = {.op = KW_LOCK_ACQUIRE, .owner = arg("ann"), .name_count = 1};
+    acquire.ttl_ms = in_sessions ? 0 : LEASE;
+    for (unsigned i = 0; i < GROUPS * GROUP_SIZE; i++) {
+        if (in_sessions && i % GROUP_SIZE == 0) acquire.session = apply_request(&open);
+        snprintf(name, sizeof(name), "%u", i);
+        acquire.names[0] = arg(name);
+        apply_request(&acquire);
+    }
+    turn_end();
+    pass(LEASE);
+    assert_int_equal(claim_count(), GROUPS * GROUP_SIZE);
+    for (unsigned ms = 0; ms < 100; ms += 5) {
+        size_t before = claim_count();
+        pass(5);
+        assert_in_range(before - claim_count(), 0, GROUP_SIZE);
+    }
+    assert_int_equal(claim_count(), 0);
+}
+
+static void mass_expiry_is_paced(void **state) {
+    (void)state;
+    check_expiry_is_paced(true);
+    check_expiry_is_paced(false);
 }
 
 /* A node that has just loaded a snapshot watches what is in it. */
@@ -416,6 +455,7 @@ int main(void) {
         TEST(a_new_leader_gives_it_anew),
         TEST(an_end_that_was_lost_is_tried_again),
         TEST(old_signs_of_life_take_no_memory),
+        TEST(mass_expiry_is_paced),
         TEST(a_loaded_state_is_watched),
         TEST(who_waits_is_told),
         TEST(several_locks_are_kept),
