@@ -34,11 +34,12 @@ local function merge(old, new)
   return new_view(larger(old.floor, new.floor), larger(old.highest, new.highest), ' ' .. table.concat(kept))
 end
 
-local function write_record(nonce, view, ...)
-  return redis.pcall('SET', key, table.concat({ node_id, nonce, view.floor, view.highest, view.tokens }, ':'), ...)
+local function write_record(nonce, view, expires_at)
+  local body = table.concat({ nonce, view.floor, view.highest, view.tokens }, ':')
+  return redis.pcall('SET', key, checksum(key, expires_at, body) .. ':' .. body, 'PXAT', expires_at)
 end
 
-local record = read_record(key)
+local record, expires_at = read_record(key)
 if record and redis.call('PTTL', key) < MARGIN_MS then
   redis.pcall('DEL', key)
   record = read_record(key)
@@ -47,17 +48,20 @@ if lists(record, token) then
   return { ok = 'OK' }
 end
 
-local nonce, floor, highest, tokens = string.match(record or '', '^%x*:([%d.]+):(%d+):(%d+):([%d ]+)$')
+local nonce, floor, highest, tokens = string.match(record or '', '^([%d.]+):(%d+):(%d+):([%d ]+)$')
 if not nonce then
-  nonce = seed .. '.' .. table.concat(redis.call('TIME'), '.')
-  local written = write_record(nonce, new_view('0', '0', ' '), 'PX', LIFETIME_MS)
+  local time = redis.call('TIME')
+  local now_ms = time[1] * 1000 + math.floor(time[2] / 1000)
+  nonce = seed .. '.' .. table.concat(time, '.')
+  local written = write_record(nonce, new_view('0', '0', ' '), now_ms + LIFETIME_MS)
   return written.err and written or { err = 'UNVERIFIED ' .. nonce }
 end
 
 local view = new_view(floor, highest, tokens)
 if nonce == seen_nonce and holders ~= '' then
   view = merge(view, new_view(string.match(holders, '^(%d+) (%d+)(.*)$')))
-  local written = write_record(nonce, view, 'KEEPTTL')
+  -- Each version has its own expiry time, so that an earlier value fails the checksum if it is written back.
+  local written = write_record(nonce, view, expires_at - 1)
   if written.err or lists(view.tokens, token) then
     return written
   end

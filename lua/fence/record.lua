@@ -1,7 +1,7 @@
 -- The fence record of one lock in one slot: a cache of what the metadata service said about the lock's holders.
 --
--- It is the string "node:nonce:floor:highest: token token ... ". Only the listed tokens are accepted. A token is known
--- to be stale if it is below `floor`, or if it is at most `highest` and not listed.
+-- It is the string "checksum:nonce:floor:highest: token token ... ". Only the listed tokens are accepted. A token is
+-- known to be stale if it is below `floor`, or if it is at most `highest` and not listed.
 --
 -- The files in this directory are joined into one line (see fence.c), so comments must be on lines of their own.
 
@@ -13,11 +13,20 @@ if type(node_id) ~= 'string' then
   node_id = ''
 end
 
--- Returns the record, or nil. A record that another node wrote is ignored, because a failover may have lost updates.
+-- Covers the node, because a failover may have lost updates. Covers the key and its expiry time, so that a value that
+-- was copied from another lock or from an earlier version does not match. The checksum is not a secret.
+local function checksum(key, expires_at, body)
+  return redis.sha1hex(table.concat({ node_id, expires_at, #key, key, body }, ':'))
+end
+
+-- Returns the part of the record after the checksum, and its expiry time. Returns nil if it is missing or invalid.
 local function read_record(key)
-  local record = redis.pcall('GET', key)
-  if type(record) == 'string' and string.sub(record, 1, #node_id + 1) == node_id .. ':' then
-    return record
+  local value = redis.pcall('GET', key)
+  if type(value) == 'string' then
+    local body, expires_at = string.sub(value, 42), redis.call('PEXPIRETIME', key)
+    if string.sub(value, 1, 40) == checksum(key, expires_at, body) then
+      return body, expires_at
+    end
   end
 end
 

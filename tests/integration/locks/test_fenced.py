@@ -87,6 +87,47 @@ class Tokens(FencedTest):
             self.assertError(self.c(*stale, "SET", "k", "stale"), "STALETOKEN")
             self.assertEqual(self.c(*current, "SET", "k", "current"), b"OK")
 
+    def test_a_stale_token_is_rejected_after_a_script_overwrites_the_record(self):
+        """`record` lists the current token. `older` is its earlier value, and `foreign` is another lock's record."""
+        prelude = """
+            local record, foreign = 'keyway:' .. ARGV[1], 'keyway:' .. ARGV[2]
+            local older, dump, token = ARGV[3], ARGV[4], ARGV[5]
+            local call, scratch = redis.call, KEYS[1]
+        """
+        overwrites = [
+            "call('SET', record, 1, 'KEEPTTL')",
+            "call('SET', record, '', 'KEEPTTL')",
+            "call('SET', record, ' ' .. token .. ' ', 'KEEPTTL')",
+            "call('DEL', record) call('HSET', record, token, token)",
+            "call('RPUSH', scratch, older) call('SORT', scratch, 'ALPHA', 'STORE', record)",
+            "call('APPEND', record, token .. ' ')",
+            "call('SETRANGE', record, call('STRLEN', record) - #token - 1, token)",
+            "call('SET', record, older)",
+            "call('SET', record, older, 'KEEPTTL')",
+            "call('SET', record, older, 'EX', 3600)",
+            "call('RESTORE', record, 3600000, dump, 'REPLACE')",
+            "call('SET', scratch, older, 'EX', 3600) call('RENAME', scratch, record)",
+            "call('COPY', foreign, record, 'REPLACE')",
+            "call('RENAME', foreign, record)",
+        ]
+        node = self.cluster.owner(slot_of("k"))
+        for n, overwrite in enumerate(overwrites):
+            with self.subTest(overwrite):
+                node("FLUSHALL")
+                self.lock = "%s-%d" % (self.id(), n)
+                token = self.c.ok("LOCK", "ACQUIRE", self.lock, self.lock + "-foreign", "OWNER", "first", "PX", LONG)
+                self.c.ok("FENCED", self.lock, token, "GET", "k")
+                _, record = self.record()
+                older = node("GET", record), node("DUMP", record)
+                self.c.ok("FENCED", self.lock + "-foreign", token, "GET", "k")
+                self.release("first")
+                current = self.acquire("second")
+                self.c.ok(*current, "SET", "k", 1)
+                name = record.removeprefix(b"keyway:")
+                self.c.ok("EVAL", prelude + overwrite, 1, "{k}scratch", name, name + b"-foreign", *older, token)
+                self.assertError(self.c("FENCED", self.lock, token, "INCR", "k"), "STALETOKEN")
+                self.assertEqual(self.c(*current, "INCR", "k"), 2)
+
     def test_a_node_that_cannot_be_identified_rejects_fenced_writes(self):
         _, current = self.stale_and_current()
         node, _ = self.record()
