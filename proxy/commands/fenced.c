@@ -230,7 +230,10 @@ bool kw_fenced_run(struct kw_session *session, const struct kw_command *cmd, con
     return taken;
 }
 
-/* The command table requires a handler, but kw_fenced_run() takes the command first, because it may have to wait. */
+/*
+ * Never called. FENCED has an ANSWERED row in serve_table.inc so that it is not sent to a node, and each such row must
+ * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_fenced_run() instead.
+ */
 void kw_cmd_fenced(struct kw_command_call *call KW_UNUSED) {
     KW_ASSERT(false);
 }
