@@ -18,11 +18,11 @@ class FencedTest(MetaTest):
 
     @classmethod
     def setUpClass(cls):
-        pass
+        """Keeps MetaTest from starting a second service, which the shared proxy would not use."""
 
     @classmethod
     def tearDownClass(cls):
-        pass
+        """Keeps MetaTest from stopping the shared service after the first class."""
 
     def setUp(self):
         self.cluster.flush()
