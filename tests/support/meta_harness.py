@@ -218,6 +218,7 @@ class MetaCluster:
         if start:
             try:
                 self.start()
+                self.wait_format_level()
             except BaseException:
                 self.close(check=False)
                 raise
@@ -232,6 +233,15 @@ class MetaCluster:
             node.wait_ready()
         self.wait_leader()
         return self
+
+    def wait_format_level(self):
+        """Waits for the level that all members support. Until it is active, a new service rejects locks and other features."""
+
+        def active():
+            status = self.leader().status()
+            return status["format_level"] == min(member["format_level"] for member in status["members"])
+
+        wait_until(active, 30, "the format level to rise")
 
     def add_node(self, node_id=None, directives=None, env=None):
         """A further process that waits to be added (join yes), started; META ADD is the caller's."""

@@ -139,7 +139,6 @@ class OlderFormatLevel(MetaTest):
 
     def test_check_sees_earlier_commands_of_its_pipeline(self):
         with MetaCluster(1, env={**os.environ, "KEYWAY_META_FORMATS": "5"}) as meta, meta.raw() as c:
-            wait_until(lambda: c.ok("SESSION", "OPEN", "PX", LONG), 20, "the format level to allow locks")
             check = ("LOCK", "CHECK", "l", "OWNER", "ann")
             c.send(harness.encode("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG) + harness.encode(*check))
             token = c.read()

@@ -34,7 +34,6 @@ class QuotaTest(CliTest):
         self.meta = MetaCluster(1, {**CALM, "metrics-port": self.metrics_port, "down-after": 60000})
         self.addCleanup(self.meta.close)
         self.leader = self.meta.leader()
-        wait_until(lambda: self.leader.status()["format_level"] > 1, what="the format level to rise")
         self.leader.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "lock-prefix": "lock:", "request-timeout": LONG}
         self.proxy = Proxy(self.cluster.addresses(), {**settings, "workers": 1})
@@ -162,7 +161,6 @@ class Storage(QuotaTest):
         self.good(self.cli("meta", "backup", path))
         self.assertGreater(os.path.getsize(path), 0.8 * (quotas["lock-quota"] + quotas["lock-prefix-quota"]))
         with MetaCluster(1, {**CALM, **quotas}) as other:
-            wait_until(lambda: other.leader().status()["format_level"] > 1, what="the format level to rise")
             self.good(self.cli("meta", "restore", path, meta=other.addresses()))
             with other.raw(timeout=120) as restored:
                 self.assertEqual(restored("KEYWAY", "RECIPE", 0, "GET", "lock:ann:0"), b"x" * 60000)
