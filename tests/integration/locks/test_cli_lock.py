@@ -35,8 +35,8 @@ class LockCommand(CliTest):
         self.gives(self.cli("lock", "info", "nobody's"), HEALTHY, "free")
 
     def test_many_locks_are_all_listed(self):
-        for n in range(1100):
-            self.acquire(f"many:{n}", "ann")
+        for start in range(0, 1100, 100):
+            self.c.pipeline([("LOCK", "ACQUIRE", f"many:{n}", "OWNER", "ann", "PX", 10 * LONG) for n in range(start, start + 100)])
         rows = json.loads(self.cli("lock", "list", "--json").stdout)
         self.assertEqual(sum(row["name"].startswith("many:") for row in rows), 1100)
 

@@ -52,10 +52,10 @@ class Faults(unittest.TestCase):
             run.start_load()
             for name in random.Random(harness.SEED).sample(FAULTS, len(FAULTS)):
                 run.one_fault(name)
+            harness.wait_until(lambda: run.judge.renewed > 20, 60, "enough renewals to judge")
             run.end_load()
             self.assertTrue(run.verdict(), run.judge.failures)
         finally:
             run.close()
         self.assertEqual(run.judge.failures, [])  # close() records unplanned exits here
         self.assertGreater(len(run.judge.holds), 100)
-        self.assertGreater(run.judge.renewed, 20)

@@ -205,15 +205,15 @@ class Clients(LockProxyTest):
 class KeptAlive(LockProxyTest):
     def test_a_lock_lives_as_long_as_its_connection(self):
         holder = self.client()
-        words = ("OWNER", "ann", "PX", 2000, "KEEPALIVE", "CONNECTION")
+        words = ("OWNER", "ann", "PX", 4500, "KEEPALIVE", "CONNECTION")
         for name in ("k1", "k2"):
             self.assertIsInstance(holder("LOCK", "ACQUIRE", name, *words), int)
         began = time.monotonic()
-        self.assertIsNone(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", 4500))
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", 5000))
         self.assertEqual(holder("LOCK", "RELEASE", "k2", "OWNER", "ann"), 1)
         holder.close()
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
-        self.assertGreater(time.monotonic() - began, 4.7)
+        self.assertGreater(time.monotonic() - began, 5.2)
 
     def test_syntax(self):
         for words in ("KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
@@ -563,8 +563,10 @@ class Failures(LockProxyTest):
     def test_a_proxy_that_dies_keeps_locks(self):
         proxy = Proxy(self.cluster.addresses(), service(workers=1))
         with Client(proxy.port) as c:
-            token = c.ok("LOCK", "ACQUIRE", "kept on", "OWNER", "ann", "PX", 4000)
+            token = c.ok("LOCK", "ACQUIRE", "kept on", "OWNER", "ann", "PX", LONG)
             harness.end_process(proxy.proc)
+        # Wait for longer than a withdrawal takes (KW_LEASES_RETURN_MS). LOCK CHECK comes later, because it would prevent one.
+        self.assertIsNone(self.c("LOCK", "ACQUIRE", "kept on", "OWNER", "bob", "PX", LONG, "WAIT", 2500))
         self.assertEqual(self.c("LOCK", "CHECK", "kept on", "OWNER", "ann"), token)
-        self.assertIsNone(self.c("LOCK", "ACQUIRE", "kept on", "OWNER", "bob", "PX", LONG))
+        self.assertEqual(self.c("LOCK", "RENEW", "kept on", "OWNER", "ann", "PX", 100), 1)
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "kept on", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)

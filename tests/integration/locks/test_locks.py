@@ -319,12 +319,13 @@ class Failures(LockTest):
             wait_until(lambda: leader.info("raft")["queue_records"] != "0", 10, "the request to be under way")
             client.close()
             wait_until(lambda: int(leader.info("clients")["connected_clients"]) < clients, 10, "its client to have gone")
+            began = time.monotonic()
             for node in followers:
                 node.cont()
             self.assertIsInstance(self.raw(leader)("KEYWAY", "PUT", "config", "behind", "it"), int)
-            if req:
-                self.assertEqual(self.info("unheard")["holders"], 1)
             wait_until(lambda: self.info("unheard") is None, 10, "the lock to be free")
+            if req:
+                self.assertGreater(time.monotonic() - began, 1.9)
 
     def test_without_a_majority(self):
         node, *others = [self.meta.leader()] + self.meta.followers()
