@@ -265,16 +265,13 @@ static void a_script_that_fails_keeps_what_it_wrote(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
+/* Scripts that exceed the work limit are in test_recipe_limits.c. */
 static void a_refused_script_has_written_nothing(void **state KW_UNUSED) {
     static const char *const scripts[] = {
         "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], 'y') redis.call('xadd', KEYS[1], '*', 'a', 'b')",
         "redis.call('set', KEYS[1], 'y') redis.pcall('lpush', KEYS[1], 'a') return 1",
-        "redis.call('set', KEYS[1], 'y') while true do end",
-        "redis.call('set', KEYS[1], 'y') while true do pcall(function() while true do end end) end",
         "redis.call('set', KEYS[1], 'y') local s = 'x' while true do s = s .. s end",
-        "redis.call('set', KEYS[1], 'y') local t = {1} for i = 1, 20 do t = {t, t} end return t",
         "redis.call('set', KEYS[1], 'y') local t = {} t[1] = t return t",
-        "redis.call('set', KEYS[1], 'y') for i = 1, 1e6 do redis.call('get', KEYS[1]) end",
         "redis.call('set', KEYS[1], ('y'):rep(70000))",
     };
     struct kw_meta_state *meta = new_state("k");

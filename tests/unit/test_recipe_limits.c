@@ -1,6 +1,6 @@
 /*
- * The work limit and the storage quotas of the lock prefix. Without the limit, each expensive script still ends well
- * within a second. Set KEYWAY_TEST_VERBOSE to print the CPU time of each one, at format levels 5 and 6.
+ * The work limit and the storage quotas of the lock prefix. The tests compare charged work units, which are the same on
+ * every host. Set KEYWAY_TEST_VERBOSE to also print the CPU time of each expensive script.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -89,6 +89,8 @@ static const char *const expensive[] = {
     "for i = 1, 5000 do pcall(function() return i .. {} end) end",
     "for i = 1, 5000 do local t = {{}, {}} end",
     "for i = 1, 100000 do end",
+    "for i = 1, 1000 do pcall(function() for j = 1, 100000 do end end) end",
+    "for i = 1, 100000 do redis.call('get', 'k') end",
     "for i = 1, 100 do redis.call('zrevrange', 'k:set', 0, -1, 'withscores') end",
     "for i = 1, 100 do redis.call('zadd', 'k:set', i, 'a') end",
     "local t = {} for i = 1, 15 do t = {t, t} end return t",
@@ -102,34 +104,71 @@ static void fill_sorted_set(struct kw_meta_state *meta) {
     }
 }
 
-/* The least CPU time of a few runs, which excludes cold caches. */
-static uint64_t cpu_us(struct kw_meta_state *meta, const char *script) {
-    uint64_t least = UINT64_MAX;
-    for (unsigned i = 0; i < 3; i++) {
-        uint64_t start = kw_clock_thread_us();
+static void expensive_scripts_are_aborted_and_rolled_back(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    char script[256];
+    fill_sorted_set(meta);
+    for (size_t i = 0; i < KW_ARRAY_LEN(expensive); i++) {
+        snprintf(script, sizeof(script), "redis.call('set', 'k', 1) %s", expensive[i]);
+        uint64_t start_us = kw_clock_thread_us();
         RUN(meta, "", "eval", script, "0");
-        uint64_t used = kw_clock_thread_us() - start;
-        if (used < least) least = used;
+        unsigned long long used_us = kw_clock_thread_us() - start_us;
+        if (getenv("KEYWAY_TEST_VERBOSE")) print_message("%6llu us: %s\n", used_us, expensive[i]);
+        if (!strstr(reply.data, "execution limit")) fail_msg("%s: %.100s", expensive[i], reply.data);
+        assert_string_equal(RUN(meta, "", "exists", "k"), ":0\r\n");
     }
-    return least;
+    kw_meta_state_free(meta);
 }
 
-/* The bound is relative to an empty script, about 50 us, so that it also holds on slow hosts and under sanitizers. */
-static void expensive_scripts_are_aborted_early(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL), *old = new_state(KW_RECIPE_LIMITS_LEVEL - 1);
-    fill_sorted_set(meta);
-    fill_sorted_set(old);
-    uint64_t bound_us = 400 * cpu_us(meta, "return 1");
-    for (size_t i = 0; i < KW_ARRAY_LEN(expensive); i++) {
-        unsigned long long before_us = getenv("KEYWAY_TEST_VERBOSE") ? cpu_us(old, expensive[i]) : 0;
-        unsigned long long us = cpu_us(meta, expensive[i]);
-        if (before_us) print_message("%7llu us -> %5llu us: %s\n", before_us, us, expensive[i]);
-        if (!strstr(reply.data, "execution limit")) fail_msg("%s: %.100s", expensive[i], reply.data);
-        if (us > bound_us) fail_msg("%s took %llu us", expensive[i], us);
+enum { TEXT_BYTES = 4000, LIST_ITEMS = 200 };
+
+/* Returns the work of a script that runs `code` with a list t and the strings A.s, A.n (digits) and A.z (zeros). */
+static int64_t work_of(struct kw_meta_state *meta, const char *code) {
+    char script[256];
+    snprintf(script, sizeof(script),
+             "local A, t = {s = ('x'):rep(%d), n = ('0'):rep(%d), z = ('\\0'):rep(%d)}, {('x'):rep(%d):byte(1, -1)} %s",
+             TEXT_BYTES, TEXT_BYTES, TEXT_BYTES, LIST_ITEMS, code);
+    struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
+    struct kw_meta_result result = next(meta, &record);
+    struct kw_recipe_answer answer;
+    assert_true(kw_recipe_answer(meta, result.version, &answer));
+    if (answer.reply.data[0] == '-') fail_msg("%s: %.*s", code, (int)answer.reply.len, answer.reply.data);
+    return (int64_t)result.work;
+}
+
+/* Each call is compared with a call of `type` on the same arguments, which leaves only the function's own charge. */
+static void library_functions_are_charged_by_size(void **state KW_UNUSED) {
+    enum { TEXT = 3 * TEXT_BYTES, LIST_WORK = 100 * LIST_ITEMS };
+    static const struct {
+        const char *function, *arguments;
+        int64_t least;
+    } calls[] = {
+        {"tonumber", "A.n", TEXT},           {"math.abs", "A.n", TEXT},        {"math.ceil", "A.n", TEXT},
+        {"math.floor", "A.n", TEXT},         {"math.max", "A.n", TEXT},        {"math.min", "A.n", TEXT},
+        {"string.byte", "A.s", TEXT},        {"string.char", "A.n", TEXT},     {"string.format", "'%.99f', 0.1", 10000},
+        {"string.lower", "A.s", TEXT},       {"string.rep", "'', 4000", TEXT}, {"string.reverse", "A.s", TEXT},
+        {"string.sub", "A.s, 2", TEXT},      {"string.upper", "A.s", TEXT},    {"redis.sha1hex", "A.s", TEXT},
+        {"unpack", "t", LIST_WORK},          {"table.concat", "t", LIST_WORK}, {"table.insert", "t, 1, 0", LIST_WORK},
+        {"table.remove", "t, 1", LIST_WORK},
+    };
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    char call[64], baseline[64];
+    for (size_t i = 0; i < KW_ARRAY_LEN(calls); i++) {
+        snprintf(call, sizeof(call), "%s(%s)", calls[i].function, calls[i].arguments);
+        snprintf(baseline, sizeof(baseline), "type(%s)", calls[i].arguments);
+        int64_t work = work_of(meta, call) - work_of(meta, baseline);
+        if (work < calls[i].least) fail_msg("%s was charged only %lld units", call, (long long)work);
     }
-    assert_string_equal(RUN(meta, "", "exists", "k"), ":0\r\n");
     kw_meta_state_free(meta);
-    kw_meta_state_free(old);
+}
+
+static void operators_are_charged_by_their_operands(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    int64_t small = work_of(meta, "local c = t[1] < t[1]"), text = work_of(meta, "local c = A.s < A.s");
+    assert_true(text - small >= TEXT_BYTES / 8);
+    assert_true(work_of(meta, "local c = A.z < A.z") - text >= 20 * (int64_t)TEXT_BYTES);
+    assert_true(work_of(meta, "local c = A.n + A.n") - text >= 2 * (int64_t)TEXT_BYTES);
+    kw_meta_state_free(meta);
 }
 
 static void compilation_is_charged(void **state KW_UNUSED) {
@@ -257,7 +296,9 @@ static int deinit(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(expensive_scripts_are_aborted_early),
+        cmocka_unit_test(expensive_scripts_are_aborted_and_rolled_back),
+        cmocka_unit_test(library_functions_are_charged_by_size),
+        cmocka_unit_test(operators_are_charged_by_their_operands),
         cmocka_unit_test(compilation_is_charged),
         cmocka_unit_test(old_logs_keep_their_results),
         cmocka_unit_test(work_does_not_depend_on_addresses),
