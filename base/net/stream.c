@@ -207,10 +207,14 @@ struct sockaddr_storage kw_stream_local(const struct kw_stream *stream) {
     return address;
 }
 
+/* getpeername() fails once the peer has reset the connection. SO_PEERNAME does not, but it needs the exact size. */
 struct sockaddr_storage kw_stream_peer(const struct kw_stream *stream) {
     struct sockaddr_storage address = {0};
     int len = sizeof(address);
-    if (uv_tcp_getpeername(&stream->tcp, (struct sockaddr *)&address, &len)) address.ss_family = AF_UNSPEC;
+    if (uv_tcp_getpeername(&stream->tcp, (struct sockaddr *)&address, &len) == 0) return address;
+    socklen_t size =
+        kw_stream_local(stream).ss_family == AF_INET6 ? sizeof(struct sockaddr_in6) : sizeof(struct sockaddr_in);
+    if (getsockopt(kw_stream_fd(stream), SOL_SOCKET, SO_PEERNAME, &address, &size)) address.ss_family = AF_UNSPEC;
     return address;
 }
 

@@ -1,5 +1,8 @@
 """A client without credentials, or with limited permissions, cannot harm the other clients."""
 
+import socket
+import struct
+
 import pytest
 
 import harness
@@ -26,6 +29,18 @@ class Unauthenticated(harness.ProxyTest):
             for _ in range(64):  # more than the kernel's socket buffers hold
                 client.sock.sendall(pings)
         wait_until(lambda: "has not authenticated and is not reading" in self.protected.log(), what="the log line")
+
+    def test_failed_logins_of_a_disconnected_client_name_its_address(self):
+        """The proxy delays each guess, so it runs the later ones after the client has reset the connection."""
+        client, admin = self.connect(), self.connect()
+        admin.ok("AUTH", "secret")
+        client.send(b"".join(harness.encode("AUTH", "user%d" % n, "wrong") for n in range(3)))
+        self.assertError(client.read(), "WRONGPASS")
+        client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.close()
+        wait_until(lambda: admin("CLIENT", "LIST").count(b"\n") == 1, what="the connection to close")
+        self.assertNotIn("addr=?", repr(admin("ACL", "LOG")))
+        self.assertNotIn("client ?", self.protected.log())
 
     def test_a_pipeline_that_starts_with_auth_is_not_limited(self):
         client, count = self.connect(), 300000
