@@ -86,7 +86,7 @@ static void answered(struct kw_fingerprint *check) {
 }
 
 static void on_loaded(void *ctx, const redisReply *reply) {
-    if (reply && reply->type == REDIS_REPLY_ERROR && !strstr(reply->str, "already exists")) {
+    if (reply && reply->type == REDIS_REPLY_ERROR && !strstr(reply->str, "Library '" LIBRARY "' already exists")) {
         kw_log(KW_LOG_NOTICE, "Cannot record this proxy's key family and database settings on a shard: %.150s",
                reply->str);
     }

@@ -1,6 +1,8 @@
 /* See mark.h. A round sends one command to every primary, by links that are closed when all have answered or failed. */
 #include "proxy/users/mark.h"
 
+#include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include <hiredis/hiredis.h>
@@ -14,9 +16,13 @@
 
 #define LIBRARY KW_USERS_LIBRARY
 
+enum { RENAMED_AGAIN_MS = 200 };
+
 enum task { NOTHING, READ, WRITE, REMOVE };
 
-static const char code[] = "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)";
+#define CODE(function) "#!lua name=" LIBRARY "\nredis.register_function('" function "', function() end)"
+
+static char code[128] = CODE(LIBRARY);
 
 static struct {
     int argc;
@@ -46,6 +52,7 @@ struct kw_users_mark {
     unsigned count, waiting;
     unsigned missed; /* shards that could not tell */
     bool found;
+    bool name_taken;       /* another library has a function with the name of ours */
     char *user, *password; /* own */
     struct kw_control_link_auth auth;
 };
@@ -57,9 +64,17 @@ static void end_round(struct kw_users_mark *mark) {
     while (mark->count) kw_control_link_close(mark->shards[--mark->count].link, NULL, NULL);
 }
 
+/* A library needs a function, and all libraries share one namespace for them. Nobody can take a random name first. */
+static void rename_function(void) {
+    uint64_t suffix = 0;
+    if (uv_random(NULL, NULL, &suffix, sizeof(suffix), 0, NULL) != 0) return;
+    snprintf(code, sizeof(code), CODE(LIBRARY "_%016" PRIx64), suffix);
+}
+
 static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_users_mark *mark = ctx;
     if (mark->waiting == 0) return;
+    mark->name_taken |= reply && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "already exists");
     /* A node that is busy or loading will know later. Where functions are forbidden, there is no mark. */
     bool heard = reply && (reply->type != REDIS_REPLY_ERROR ||
                            (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
@@ -71,6 +86,9 @@ static void on_reply(void *ctx, const redisReply *reply) {
     if (mark->task == READ && any_heard) {
         mark->task = NOTHING;
         mark->fn(mark->ctx, mark->found);
+    } else if (mark->task == WRITE && mark->name_taken) {
+        rename_function();
+        uv_timer_start(&mark->timer, on_timer, RENAMED_AGAIN_MS, 0);
     } else if (mark->task == WRITE || mark->missed) {
         uv_timer_start(&mark->timer, on_timer, tasks[mark->task].again_ms, 0);
     }
@@ -103,7 +121,7 @@ static void on_timer(uv_timer_t *timer) {
     mark->auth.user = mark->user = kw_strdup(mark->settings->cluster_username);
     mark->auth.password = mark->password = kw_strdup(mark->settings->cluster_password);
     mark->missed = 0;
-    mark->found = false;
+    mark->found = mark->name_taken = false;
     for (unsigned i = 0; i < mark->topology->node_count; i++) {
         const struct kw_topo_node *node = &mark->topology->nodes[i];
         if (node->slot_count == 0) continue;

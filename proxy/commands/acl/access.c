@@ -2,6 +2,7 @@
 #include "proxy/commands/acl/access.h"
 
 #include <string.h>
+#include <strings.h>
 
 #include "base/alloc.h"
 #include "cluster/acl/category.h"
@@ -73,13 +74,19 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     return !verdict.denial;
 }
 
-/* Whether the first line of a library's code may name one of Keyway's own libraries. Quotes can disguise a name. */
+/*
+ * Whether the first line of a library's code may name one of Keyway's own libraries. Quotes can disguise a name, and
+ * FUNCTION LIST, with which proxies look for their libraries, ignores case.
+ */
 static bool may_name_internal_library(const struct kw_arg *code) {
     static const char *const signs[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, "\"", "'"};
     const char *newline = memchr(code->data, '\n', code->len);
     size_t len = newline ? (size_t)(newline - code->data) : code->len;
     for (size_t i = 0; i < KW_ARRAY_LEN(signs); i++) {
-        if (memmem(code->data, len, signs[i], strlen(signs[i]))) return true;
+        size_t sign_len = strlen(signs[i]);
+        for (size_t at = 0; at + sign_len <= len; at++) {
+            if (strncasecmp(code->data + at, signs[i], sign_len) == 0) return true;
+        }
     }
     return false;
 }

@@ -76,6 +76,7 @@ class InternalLibraries(harness.ProxyTest):
             ("FLUSH",),
             ("RESTORE", empty, "FLUSH"),
             ("LOAD", "REPLACE", self.library("keyway_names", "other")),
+            ("LOAD", self.library("KEYWAY_NAMES", "other")),
             ("LOAD", "REPLACE", self.library('keyway"_names"', "other")),
             ("LOAD", "REPLACE", self.library("keyway_names", "other") + " " * 2 * MEGABYTE),
         ):

@@ -163,6 +163,8 @@ class Proxies(RecoveryTest):
         self.assertError(self.run_as(proxy, None, "GET", "k"), "NOAUTH")
 
     def test_lost_users_keep_a_new_proxy_closed_until_the_marker_is_deleted(self):
+        """Another library has taken the name of the marker's function, which must not prevent the marker."""
+        self.shard("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('keyway_users', function() end)")
         self.attach()
         old = self.new_proxy()
         self.require_login(old)
