@@ -73,6 +73,7 @@ function(R,own,selectors,named,listed)
           local by,get,store=is(a[x],'by'),is(a[x],'get'),is(a[x],'store')
           if store then k=k or refused(p,need,a,x+1) end
           if s[3]%2==0 and (get or by and find(a[x+1],'*',1,true)) then return 4,x end
+          if s[3]%2==1 and (by or get) then k=k or refused(p,1,a,x+1) end
           x=x+((by or get or store) and 2 or 1)
         end
       elseif s[3]~=3 then k=0 end

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/error.h"
 
 enum { FENCED_WORDS = 3 }; /* in front of its command */
 
@@ -70,50 +71,44 @@ static void try_specs(struct trial *trial) {
     kw_key_positions_deinit(&flags);
 }
 
-static void try_sort(struct trial *trial) {
+/* A pattern can name any key. */
+static void try_sort_patterns(struct trial *trial) {
     const char *option = NULL;
-    size_t store = trial->argc;
-    for (size_t i = 2; i + 1 < trial->argc; i++) {
+    for (size_t i = 2; i + 1 < trial->argc && !option; i++) {
         const struct kw_arg *next = &trial->argv[i + 1];
         if (is(trial, i, "limit")) {
             i += 2;
         } else if (is(trial, i, "store")) {
-            store = ++i;
-        } else if (is(trial, i, "get")) {
-            if (!option) option = "GET";
             i++;
+        } else if (is(trial, i, "get")) {
+            option = "GET";
         } else if (is(trial, i, "by")) {
-            if (!option && memchr(next->data, '*', next->len)) option = "BY";
+            if (memchr(next->data, '*', next->len)) option = "BY";
             i++;
         }
     }
-    if (trial->cmd->flags & KW_CMD_WRITE) need_key(trial, store, KW_ACCESS_WRITE);
     if (option && !kw_selector_allows_key(trial->selector, NULL, KW_ACCESS_READ)) {
         deny(trial, KW_DENIED_PATTERN, (struct kw_arg){option, strlen(option)}, 0);
     }
 }
 
-static void try_georadius(struct trial *trial) {
-    for (size_t i = (size_t)-trial->cmd->arity; i < trial->argc; i++) {
-        if (is(trial, i, "store") || is(trial, i, "storedist")) need_key(trial, ++i, KW_ACCESS_WRITE);
+/* Checks the keys that options introduce, at the positions that routing and name mapping use. */
+static void try_option_keys(struct trial *trial, unsigned access) {
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    if (kw_command_keys(trial->cmd, trial->argv, trial->argc, &keys) == KW_ENOMEM) need_all_keys(trial, access);
+    for (unsigned i = 0; i < keys.count; i++) {
+        if (keys.pos[i] > 1) need_key(trial, keys.pos[i], access);
     }
-}
-
-static void try_xread(struct trial *trial) {
-    size_t at = 1;
-    while (at < trial->argc && !is(trial, at, "streams")) at += is(trial, at, "group") ? 3 : 1;
-    for (size_t i = 1; at + 2 * i < trial->argc; i++) need_key(trial, at + i, KW_ACCESS_READ);
+    kw_key_positions_deinit(&keys);
 }
 
 static void try_keys(struct trial *trial) {
+    enum kw_key_extractor extractor = (enum kw_key_extractor)trial->cmd->extractor;
     try_specs(trial);
-    switch (trial->cmd->extractor) {
-    case KW_EXTRACT_SORT:
-    case KW_EXTRACT_SORT_RO: try_sort(trial); break;
-    case KW_EXTRACT_GEORADIUS: try_georadius(trial); break;
-    case KW_EXTRACT_XREAD: try_xread(trial); break;
-    default: break;
-    }
+    if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_GEORADIUS) try_option_keys(trial, KW_ACCESS_WRITE);
+    if (extractor == KW_EXTRACT_XREAD) try_option_keys(trial, KW_ACCESS_READ);
+    if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_SORT_RO) try_sort_patterns(trial);
 }
 
 /* ---- Keyway's own commands: the name of a lock counts as a key */

@@ -244,12 +244,12 @@ void kw_key_positions_init(struct kw_key_positions *keys);
 void kw_key_positions_deinit(struct kw_key_positions *keys); /* frees the memory; call init before the next use */
 
 /*
- * Finds the positions of all keys. They are those that the server's COMMAND GETKEYS reports, but in ascending order,
- * and with the destination of a PFMERGE without sources, which GETKEYS refuses. Returns how many there are. 0 means
- * that the command has no keys, or is an EVAL that declares none. Returns KW_EINVALID where the keys cannot be
- * determined (wrong arity, bad numkeys, missing keyword, movable keys of a module), or KW_ENOMEM. After an error `out`
- * is empty. An argument that is not contiguous (data NULL) is taken for neither a keyword nor a number. Source:
- * getKeysFromCommandWithSpecs() in Redis's db.c.
+ * Finds the positions of all keys that the command uses, in ascending order. For ordinary requests they are the keys
+ * that COMMAND GETKEYS reports, plus the destination of a PFMERGE without sources. The options of SORT, GEORADIUS and
+ * XREAD are parsed by the command's syntax. Returns the number of keys. 0 means that the command has no keys, or is an
+ * EVAL that declares none. Returns KW_EINVALID where the keys cannot be determined (wrong arity, bad numkeys, missing
+ * keyword, movable keys of a module), or KW_ENOMEM. After an error `out` is empty. An argument that is not contiguous
+ * (data NULL) is taken for neither a keyword nor a number. Source: getKeysFromCommandWithSpecs() in Redis's db.c.
  */
 int kw_command_keys(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, struct kw_key_positions *out);
 

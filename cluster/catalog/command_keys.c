@@ -1,7 +1,8 @@
 /*
  * Finds the keys of a request. Most commands have their keys at fixed positions, and no argument is read. For others
  * the key specs are followed. Where these do not suffice (SORT, MIGRATE, a bad numkeys) the command's own extractor
- * decides, exactly as in the servers: getKeysFromCommandWithSpecs() in Redis's db.c.
+ * decides, exactly as in the servers: getKeysFromCommandWithSpecs() in Redis's db.c. Where an option introduces a key,
+ * the options are parsed one by one instead, because the value of an option can look like a keyword.
  *
  * All of this also works while a request is still arriving. A scan that needs an argument which has not come sets
  * `unseen` and ends.
@@ -21,7 +22,7 @@ struct scan {
     long argc; /* arguments that the request says it has */
     long have; /* arguments that have arrived */
     bool unseen;
-    bool to_the_letter; /* follow the key specs even where first_key and last_key would do */
+    bool to_the_letter; /* report what COMMAND GETKEYS reports, and follow the key specs even for simple keys */
     struct kw_key_positions *out;
     struct kw_key_positions *flags; /* may be NULL */
 };
@@ -215,6 +216,7 @@ static int extract_sort(struct scan *scan) {
             i += 1;
         } else if (i + 1 < scan->argc && arg_is(scan, i, "store")) {
             store = i + 1;
+            if (!scan->to_the_letter) i += 1;
         }
     }
     if (scan->unseen) return 0;
@@ -320,6 +322,25 @@ static int extract(struct scan *scan, enum kw_key_extractor how) {
     return 0;
 }
 
+/* ---- Option parsers. They follow the command's syntax, and return like extractors. */
+
+/* The options follow the required arguments. Every destination counts as a key. */
+static int parse_georadius(struct scan *scan, const struct kw_command *cmd) {
+    int failed = add_key(scan, 1, 0);
+    for (long i = -cmd->arity; i + 1 < scan->argc && !failed && !scan->unseen; i++) {
+        if (arg_is(scan, i, "store") || arg_is(scan, i, "storedist")) failed = add_key(scan, ++i, 0);
+    }
+    return failed;
+}
+
+/* Only GROUP has values that are not numbers, so options of newer servers need no special case. */
+static int parse_xread(struct scan *scan) {
+    for (long i = 1; i + 2 < scan->argc && !scan->unseen; i += arg_is(scan, i, "group") ? 3 : 1) {
+        if (arg_is(scan, i, "streams")) return add_range(scan, i + 1, i + (scan->argc - i - 1) / 2, 1, 0);
+    }
+    return 0;
+}
+
 /* ---- The whole request. */
 
 bool kw_command_has_keys(const struct kw_command *cmd) {
@@ -344,7 +365,11 @@ static int simple_keys(struct scan *scan, const struct kw_command *cmd) {
  */
 static int scan_keys(struct scan *scan, const struct kw_command *cmd) {
     clear(scan);
-    if (cmd->keys_simple && !scan->to_the_letter) return simple_keys(scan, cmd);
+    if (!scan->to_the_letter) {
+        if (cmd->keys_simple) return simple_keys(scan, cmd);
+        if (cmd->extractor == KW_EXTRACT_GEORADIUS) return parse_georadius(scan, cmd);
+        if (cmd->extractor == KW_EXTRACT_XREAD) return parse_xread(scan);
+    }
     bool variable = false;
     /* Variable flags do not change where the keys are. For a learned command there are only the specs. */
     if (real_specs(cmd, scan->to_the_letter, &variable) > 0 && (!variable || cmd->extractor == KW_EXTRACT_NONE)) {

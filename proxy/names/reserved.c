@@ -27,13 +27,12 @@ static bool is_reserved(const struct kw_session *session, const struct kw_arg *n
     return name->data && !session->pipeline.database && kw_name_reserved(session, name, error);
 }
 
-/* The options of SORT and GEORADIUS can name keys that are not reported as keys, so every argument is checked. */
+/* The patterns of SORT are not keys, but they read keys, so every argument is checked. */
 static bool has_reserved_option(const struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
-    if (kw_name_rule(cmd) != KW_NAMES_SORT && cmd->extractor != KW_EXTRACT_GEORADIUS) return false;
+    if (kw_name_rule(cmd) != KW_NAMES_SORT) return false;
     for (size_t i = 2; i < argc; i++) {
-        if (argv[i].data && kw_space_is_own(argv[i].data, argv[i].len))
-            return kw_name_reserved(session, &argv[i], error);
+        if (is_reserved(session, &argv[i], error)) return true;
     }
     return false;
 }

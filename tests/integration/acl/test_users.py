@@ -85,12 +85,16 @@ class Rights(UsersTest):
             self.assertError(c("EVAL", b"return redis.call('get','other') --" + value, 0), IN_SCRIPT)
         self.assertEqual(self.admin("EXISTS", "other"), 0)
 
+    def test_sort_patterns_in_scripts_cannot_name_internal_keys(self):
+        c = self.user("+@all -keys ~*")
+        self.assertError(c("EVAL", "return redis.pcall('sort',KEYS[1],'GET',ARGV[1])", 1, "{t}a", "keyway:{t}*"), IN_SCRIPT)
+
     def test_options_that_name_keys(self):
-        c = self.user("+@all ~{t}a ~by ~STREAMS")
+        c = self.user("+@all ~{t}a")
         for database in (0, 2):
             c.ok("SELECT", database)
-            for text in ("SORT {t}a STORE\0 {t}b", "SORT {t}a STORE by STORE {t}b", "GEORADIUS {t}a 0 0 1 m STORE {t}a STORE {t}b",
-                         "PFMERGE {t}b", "XREADGROUP COUNT 1 GROUP streams {t}a STREAMS {t}b 0"):  # fmt: skip
+            for text in ("SORT {t}a BY store STORE {t}b", "GEORADIUS {t}a 0 0 1 m STOREDIST {t}b", "PFMERGE {t}b {t}a",
+                         "XREADGROUP GROUP g {t}a COUNT 1 STREAMS {t}b 0"):  # fmt: skip
                 self.assertError(c(*text.split()), NO_KEY)
                 self.assertError(c("EVAL", "return redis.pcall(unpack(ARGV))", 1, "{t}a", *text.split()), IN_SCRIPT)
             for option in ("BY", "GET"):

@@ -182,6 +182,7 @@ class Databases(harness.ProxyTest):
         self.c.ok("SET", "a", 1)
         for command in (["GET", "{db3q}a"], ["MGET", "b", "{db3q}a"], ["SET", "{db3q}a", BIG], ["EVAL", "return 1", 1, "{db3q}a"]):
             self.assertError(self.other(*command), "ERR Key names that begin with '{db3q}'")
+        self.assertError(self.other("SORT", "list{db3q}", "GET", "{db3q}*"), "ERR Key names that begin with '{db3q}'")
         self.assertError(self.other.pipeline([("MULTI",), ("GET", "{db3q}a"), ("EXEC",)])[-1], "EXECABORT")
         self.assertEqual(self.c("GET", "a"), b"1")
 
@@ -286,6 +287,13 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("LRANGE", "sorted", 0, -1), [b"3", b"2", b"1"])
 
     # ---- what tells of keys
+
+    def test_option_values_that_look_like_keywords(self):
+        c = self.c
+        c.ok("GEOADD", "places", 0, 0, "home")
+        self.assertEqual(c("GEORADIUS", "places", 0, 0, 1, "km", "STORE", "storedist", "ASC"), 1)
+        self.assertEqual(c("ZCARD", "storedist"), 1)
+        self.assertEqual(c("EVAL", "return redis.call('SORT', KEYS[1], 'BY', 'store', 'ALPHA')", 1, "places"), [b"home"])
 
     def test_notifications(self):
         self.other.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
