@@ -148,6 +148,11 @@ void kw_node_config_plan_deinit(struct kw_node_config_plan *plan) {
 
 /* ---- stored settings */
 
+bool kw_node_config_is_progress_key(const void *key, size_t len) {
+    size_t prefix_len = strlen(KW_NODE_PROGRESS_PREFIX);
+    return len >= prefix_len && memcmp(key, KW_NODE_PROGRESS_PREFIX, prefix_len) == 0;
+}
+
 /* Copies the next character or alias of a name. Returns how many bytes it consumed. */
 static size_t append_canonical(struct kw_str *out, const char *text, size_t len) {
     static const char *const aliases[][2] = {
@@ -189,7 +194,8 @@ bool kw_node_config_is_storable(const struct kw_arg *name) {
     };
     struct kw_str canonical = {0};
     kw_node_config_canonical_name(&canonical, name);
-    bool storable = canonical.len > 0 && !kw_secret_name(canonical.data, canonical.len);
+    bool storable = canonical.len > 0 && !kw_secret_name(canonical.data, canonical.len) &&
+                    !kw_node_config_is_progress_key(canonical.data, canonical.len);
     for (size_t i = 0; storable && i < KW_ARRAY_LEN(per_node); i++) {
         storable = !kw_glob_match(per_node[i], strlen(per_node[i]), canonical.data, canonical.len, false);
     }

@@ -48,6 +48,10 @@ void kw_node_config_plan_deinit(struct kw_node_config_plan *plan);
 
 /* ---- stored settings */
 
+/* The table of stored settings also holds a progress record for each node. Its key is this prefix and the node ID. */
+#define KW_NODE_PROGRESS_PREFIX "node:"
+bool kw_node_config_is_progress_key(const void *key, size_t len);
+
 /* Replaces the contents of `out` with the setting's name in lowercase, with legacy aliases resolved. */
 void kw_node_config_canonical_name(struct kw_str *out, const struct kw_arg *name);
 

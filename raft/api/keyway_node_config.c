@@ -20,11 +20,17 @@ static struct kw_record make_record(enum kw_record_type type, const void *name, 
 void kw_api_node_config_list(struct kw_api_call *call) {
     const struct kw_ptable *table = stored_settings(call->api);
     struct kw_ptable_item item;
-    kw_str_resp_map(call->out, call->resp, kw_ptable_count(table));
+    struct kw_str pairs = {0};
+    size_t count = 0;
     for (uint64_t cursor = 0; kw_ptable_next(table, &cursor, &item);) {
-        kw_str_resp_bulk(call->out, item.key, item.key_len);
-        kw_str_resp_bulk(call->out, item.value, item.value_len);
+        if (kw_node_config_is_progress_key(item.key, item.key_len)) continue;
+        kw_str_resp_bulk(&pairs, item.key, item.key_len);
+        kw_str_resp_bulk(&pairs, item.value, item.value_len);
+        count++;
     }
+    kw_str_resp_map(call->out, call->resp, count);
+    if (count > 0) kw_str_append(call->out, pairs.data, pairs.len);
+    kw_str_deinit(&pairs);
 }
 
 /* Replies after the last record, with the number of settings that were written or deleted, or with the first error. */

@@ -5,12 +5,19 @@
  *   stored settings:  one CONFIG SET per setting, so that a rejected setting does not block the others
  *   script probe:     one EVAL
  *
- * Nothing here is replicated. Every step is idempotent, and a new leader repeats it.
+ * Every step is idempotent. Repeating the stored settings would still overwrite values that an operator has set on the
+ * node since, so the leader keeps a progress record for each node in the node-config table:
+ *
+ *     node:<node ID>  ->  <run ID> <1 if the managed settings are applied, otherwise 0> [<version> ...]
+ *
+ * The versions identify the stored settings that this process has not accepted yet. A new leader continues from the
+ * record if the run ID still matches. Otherwise, the node has restarted or joined, and it gets all stored settings.
  */
 #include "raft/leader/tend.h"
 
 #include <hiredis/hiredis.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -33,19 +40,30 @@ enum {
     RELEASE_TIMEOUT_MS = 3000,
     RELEASE_HOLD_MS = 5000,
     CATCH_UP_MS = 10000, /* for this long, a proxy's CONFIG SET may miss a node that has restarted or joined */
+    SAVE_RETRY_MS = 1000,
     ERROR_SIZE = 256,
+    PROGRESS_KEY_SIZE = sizeof(KW_NODE_PROGRESS_PREFIX) + KW_TOPO_ID_LEN,
 };
 
 enum mode { MODE_UNKNOWN, MODE_MANAGED, MODE_RESTORED };
+
+/* A stored setting that a server process has not accepted yet. */
+struct due_setting {
+    uint64_t version;
+    bool sent; /* its reply is outstanding */
+};
 
 /* What is known about one server process. A restart resets it. */
 struct process_state {
     char run_id[KW_RUN_ID_LEN + 1];
     enum mode mode;
     bool rewrite_pending;
-    bool stored_applied;
-    bool aof_deferred;       /* see apply_stored_setting() */
-    uint64_t stored_version; /* of the newest stored setting that was applied */
+    bool configured;         /* this or an earlier leader has applied the managed settings */
+    bool stored_applied;     /* the last step for the stored settings succeeded */
+    bool aof_deferred;       /* see may_enable_aof() */
+    uint64_t stored_version; /* stored settings up to this version are either applied or in `due` */
+    struct due_setting *due; /* own; in the order in which they are sent */
+    size_t due_count;
     uint64_t mode_retry_ms, mode_check_ms, stored_retry_ms, probe_due_ms;
     unsigned probe_failures; /* consecutive */
 };
@@ -59,7 +77,7 @@ struct node {
     struct kw_control_link *link; /* own; NULL: none */
     bool in_map, reconnect, closing;
     bool release_pending;
-    uint64_t catch_up_until_ms;
+    uint64_t catch_up_until_ms, hold_until_ms, save_retry_ms;
     struct process_state process;
     struct kw_str problems[KW_PROBLEM_KINDS]; /* own; the node's errors, empty if there is none */
 
@@ -69,8 +87,6 @@ struct node {
     bool interrupted;                  /* the connection failed or the node was busy */
     char error[ERROR_SIZE];            /* the first error reply */
     enum mode target_mode;
-    uint64_t target_version;
-    bool aof_sent;      /* the step includes a deferred 'appendonly' */
     struct kw_str info; /* own */
 };
 
@@ -81,7 +97,9 @@ struct kw_tender {
     struct kw_table nodes;
     kw_tender_released_fn *released; /* NULL: no release is running */
     void *released_ctx;
-    uint64_t release_deadline_ms, hold_until_ms;
+    uint64_t release_deadline_ms, sweep_ms;
+    enum { STATE_STALE, STATE_AWAITED, STATE_CURRENT } state; /* whether the previous leader's writes are applied */
+    bool freed;                                               /* while STATE_AWAITED; the callback frees the memory */
 };
 
 static void advance(struct node *node);
@@ -152,9 +170,116 @@ bool kw_tender_has_problem(const struct kw_tender *tender, const char *id, enum 
     return node && node->problems[kind].len > 0;
 }
 
+/* ---- progress records */
+
+static const struct kw_ptable *stored_settings(const struct kw_tender *tender) {
+    return kw_meta_state_table(kw_replica_state(tender->options->replica), KW_META_NODE_CONFIG);
+}
+
+static size_t progress_key(char key[PROGRESS_KEY_SIZE], const char *id) {
+    return (size_t)snprintf(key, PROGRESS_KEY_SIZE, KW_NODE_PROGRESS_PREFIX "%s", id);
+}
+
+/* Appends what follows the run ID in the node's record. Returns false if there is no record for its current process. */
+static bool read_progress(const struct kw_tender *tender, const struct kw_probe *probe, struct kw_str *out) {
+    char key[PROGRESS_KEY_SIZE];
+    struct kw_ptable_item item;
+    size_t run_id_len = strlen(probe->info.run_id);
+    if (run_id_len == 0 || !kw_ptable_get(stored_settings(tender), key, progress_key(key, probe->id), &item))
+        return false;
+    if (item.value_len <= run_id_len || memcmp(item.value, probe->info.run_id, run_id_len) != 0) return false;
+    kw_str_append(out, (const char *)item.value + run_id_len, item.value_len - run_id_len);
+    return true;
+}
+
+static void add_due(struct process_state *process, uint64_t version, bool sent) {
+    process->due = kw_realloc(process->due, (process->due_count + 1) * sizeof(*process->due));
+    process->due[process->due_count++] = (struct due_setting){.version = version, .sent = sent};
+}
+
+static void load_progress(struct node *node, const struct kw_probe *probe) {
+    struct process_state *process = &node->process;
+    struct kw_str text = {0};
+    char *rest;
+    if (!read_progress(node->tender, probe, &text)) return;
+    process->configured = strtoull(text.data, &rest, 10) != 0;
+    process->stored_version = kw_ptable_newest(stored_settings(node->tender));
+    for (uint64_t version; (version = strtoull(rest, &rest, 10)) != 0;) add_due(process, version, false);
+    kw_str_deinit(&text);
+}
+
+/* Writes the record if it is out of date. A write that fails, as it does below format level 6, is repeated later. */
+static void save_progress(struct node *node) {
+    const struct process_state *process = &node->process;
+    char key[PROGRESS_KEY_SIZE];
+    struct kw_str value = {0};
+    struct kw_ptable_item item;
+    bool attempted = process->stored_applied || process->stored_version > 0;
+    if (!attempted || node->finish || kw_clock_ms() < node->save_retry_ms) return;
+    kw_str_printf(&value, "%s %d", process->run_id, process->configured);
+    for (size_t i = 0; i < process->due_count; i++) {
+        kw_str_printf(&value, " %llu", (unsigned long long)process->due[i].version);
+    }
+    struct kw_record record = {.type = KW_RECORD_PUT,
+                               .table = KW_META_NODE_CONFIG,
+                               .expect = KW_EXPECT_ANY,
+                               .key = key,
+                               .key_len = progress_key(key, node->id),
+                               .value = value.data,
+                               .value_len = value.len};
+    bool saved = kw_ptable_get(stored_settings(node->tender), key, record.key_len, &item) &&
+                 item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0;
+    if (!saved) {
+        node->save_retry_ms = kw_clock_ms() + SAVE_RETRY_MS;
+        (void)kw_replica_submit(node->tender->options->replica, &record, NULL, NULL);
+    }
+    kw_str_deinit(&value);
+}
+
+/* Deletes the records of nodes that have left the map. */
+static void sweep_progress(struct kw_tender *tender) {
+    const size_t prefix_len = strlen(KW_NODE_PROGRESS_PREFIX);
+    struct kw_ptable_item item;
+    if (kw_clock_ms() < tender->sweep_ms) return;
+    tender->sweep_ms = kw_clock_ms() + SAVE_RETRY_MS;
+    for (uint64_t cursor = 0; kw_ptable_next(stored_settings(tender), &cursor, &item);) {
+        if (!kw_node_config_is_progress_key(item.key, item.key_len)) continue;
+        if (kw_table_find(&tender->nodes, (const char *)item.key + prefix_len, item.key_len - prefix_len)) continue;
+        struct kw_record record = {.type = KW_RECORD_DELETE,
+                                   .table = KW_META_NODE_CONFIG,
+                                   .expect = item.version,
+                                   .key = item.key,
+                                   .key_len = item.key_len};
+        (void)kw_replica_submit(tender->options->replica, &record, NULL, NULL);
+    }
+}
+
+static void on_state_current(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_tender *tender = ctx;
+    if (tender->freed) {
+        kw_free(tender);
+        return;
+    }
+    tender->state = !code && next_node(tender, NULL) ? STATE_CURRENT : STATE_STALE;
+    if (tender->state == STATE_CURRENT) kw_tender_tick(tender);
+}
+
+/* A new leader may not have applied the latest progress records yet. Returns true once it has. */
+static bool await_state(struct kw_tender *tender) {
+    if (tender->state == STATE_STALE && next_node(tender, NULL) &&
+        kw_replica_read(tender->options->replica, on_state_current, tender) == 0) {
+        tender->state = STATE_AWAITED;
+    }
+    return tender->state == STATE_CURRENT;
+}
+
 bool kw_tender_has_configured(const struct kw_tender *tender, const struct kw_probe *probe) {
     const struct node *node = find_node(tender, probe->id);
-    return node && node->process.mode == MODE_MANAGED && strcmp(node->process.run_id, probe->info.run_id) == 0;
+    struct kw_str text = {0};
+    if (node && strcmp(node->process.run_id, probe->info.run_id) == 0) return node->process.configured;
+    bool configured = read_progress(tender, probe, &text) && strtoull(text.data, NULL, 10) != 0;
+    kw_str_deinit(&text);
+    return configured;
 }
 
 /* ---- steps */
@@ -231,6 +356,7 @@ static void finish_mode_change(struct node *node) {
         node->error[0] = '\0';
     if (record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
+        process->configured = !restoring;
         process->mode_check_ms = kw_clock_ms() + MODE_CHECK_MS;
         process->rewrite_pending = false;
     }
@@ -268,6 +394,7 @@ static void change_mode(struct node *node, const redisReply *config) {
     }
     if (plan.argc > 0) {
         node->process.mode = MODE_UNKNOWN;
+        node->process.configured = false;
         send_command(node, on_mode_set, plan.argc, plan.argv, NULL);
     } else {
         rewrite_if_pending(node);
@@ -301,16 +428,24 @@ static void begin_mode_change(struct node *node, enum mode mode) {
 
 /* ---- stored settings */
 
-static const struct kw_ptable *stored_settings(const struct node *node) {
-    return kw_meta_state_table(kw_replica_state(node->tender->options->replica), KW_META_NODE_CONFIG);
-}
-
 static void finish_stored(struct node *node) {
     struct process_state *process = &node->process;
     process->stored_applied = record_outcome(node, KW_PROBLEM_STORED_SETTINGS, &process->stored_retry_ms);
-    if (!process->stored_applied) return;
-    process->stored_version = node->target_version;
-    if (node->aof_sent) process->aof_deferred = false;
+}
+
+/* Replies arrive in order, so this one is for the first setting that is still outstanding. */
+static void on_stored_reply(void *ctx, const redisReply *reply) {
+    struct node *node = ctx;
+    struct process_state *process = &node->process;
+    bool accepted = check_reply(node, reply);
+    for (size_t i = 0; i < process->due_count; i++) {
+        if (!process->due[i].sent) continue;
+        process->due[i].sent = false;
+        if (accepted)
+            memmove(&process->due[i], &process->due[i + 1], (--process->due_count - i) * sizeof(*process->due));
+        break;
+    }
+    after_reply(node);
 }
 
 /*
@@ -321,28 +456,38 @@ static bool may_enable_aof(const struct kw_probe *probe) {
     return kw_node_info_is_replica(&probe->info) && strcmp(probe->info.link, "up") == 0;
 }
 
-static void apply_stored_setting(struct node *node, const struct kw_probe *probe, const struct kw_ptable_item *item) {
-    const struct kw_arg name = {item->key, item->key_len};
-    const char *argv[] = {"CONFIG", "SET", item->key, item->value_len ? item->value : ""};
-    const size_t lens[] = {strlen(argv[0]), strlen(argv[1]), item->key_len, item->value_len};
-    bool is_aof = kw_arg_is(&name, "appendonly");
-    bool due = item->version > node->process.stored_version || (is_aof && node->process.aof_deferred);
-    if (!due || !kw_node_config_is_storable(&name)) return;
-    if (is_aof && !may_enable_aof(probe)) {
-        node->process.aof_deferred = true;
-    } else {
-        send_command(node, on_plain_reply, KW_ARRAY_LEN(argv), argv, lens);
-    }
+static bool is_due(const struct process_state *process, const struct kw_ptable_item *item) {
+    bool due = item->version > process->stored_version;
+    for (size_t i = 0; !due && i < process->due_count; i++) due = process->due[i].version == item->version;
+    return due && kw_node_config_is_storable(&(struct kw_arg){item->key, item->key_len});
 }
 
+static void apply_stored_setting(struct node *node, const struct kw_probe *probe, const struct kw_ptable_item *item) {
+    const char *argv[] = {"CONFIG", "SET", item->key, item->value_len ? item->value : ""};
+    const size_t lens[] = {strlen(argv[0]), strlen(argv[1]), item->key_len, item->value_len};
+    unsigned pending = node->pending;
+    if (kw_arg_is(&(struct kw_arg){item->key, item->key_len}, "appendonly") && !may_enable_aof(probe)) {
+        node->process.aof_deferred = true;
+    } else {
+        send_command(node, on_stored_reply, KW_ARRAY_LEN(argv), argv, lens);
+    }
+    add_due(&node->process, item->version, node->pending > pending);
+}
+
+/* Rebuilds the list of due settings, which drops those that were changed or deleted in the meantime. */
 static void begin_stored(struct node *node, const struct kw_probe *probe) {
+    const struct kw_ptable *table = stored_settings(node->tender);
+    struct process_state *process = &node->process, before = *process;
     struct kw_ptable_item item;
     begin_step(node, finish_stored);
-    node->target_version = kw_ptable_newest(stored_settings(node));
-    for (uint64_t cursor = 0; kw_ptable_next(stored_settings(node), &cursor, &item);) {
-        apply_stored_setting(node, probe, &item);
+    process->due = NULL;
+    process->due_count = 0;
+    process->aof_deferred = false;
+    process->stored_version = kw_ptable_newest(table);
+    for (uint64_t cursor = 0; kw_ptable_next(table, &cursor, &item);) {
+        if (is_due(&before, &item)) apply_stored_setting(node, probe, &item);
     }
-    node->aof_sent = may_enable_aof(probe);
+    kw_free(before.due);
     complete_command(node);
 }
 
@@ -351,7 +496,8 @@ static bool needs_stored(const struct node *node, const struct kw_probe *probe, 
     const struct process_state *process = &node->process;
     if (now_ms < process->stored_retry_ms) return false;
     if (!process->stored_applied || (process->aof_deferred && may_enable_aof(probe))) return true;
-    return now_ms < node->catch_up_until_ms && kw_ptable_newest(stored_settings(node)) > process->stored_version;
+    return now_ms < node->catch_up_until_ms &&
+           kw_ptable_newest(stored_settings(node->tender)) > process->stored_version;
 }
 
 /* ---- script probe */
@@ -390,7 +536,7 @@ static void advance(struct node *node) {
     const struct kw_probe *probe = running_probe(node);
     if (!probe || node->finish || node->reconnect || !node->link || !kw_control_link_is_up(node->link)) return;
     uint64_t now_ms = kw_clock_ms();
-    bool releasing = tender->released || now_ms < tender->hold_until_ms;
+    bool releasing = tender->released || now_ms < node->hold_until_ms;
     enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(tender->failover, probe);
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
     /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */
@@ -436,19 +582,24 @@ static void connect_to(struct node *node, const struct kw_probe *probe) {
 
 static void note_new_process(struct node *node, const struct kw_probe *probe) {
     if (node->process.run_id[0]) node->catch_up_until_ms = kw_clock_ms() + CATCH_UP_MS;
+    kw_free(node->process.due);
     node->process = (struct process_state){.probe_due_ms = kw_clock_ms() + PROBE_INTERVAL_MS};
     memcpy(node->process.run_id, probe->info.run_id, sizeof(node->process.run_id));
+    load_progress(node, probe);
     node->reconnect = true; /* without waiting for the old connection's backoff */
 }
 
 void kw_tender_tick(struct kw_tender *tender) {
-    for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
+    bool current = await_state(tender);
+    for (struct node *node = next_node(tender, NULL); node && current; node = next_node(tender, node)) {
         const struct kw_probe *probe = running_probe(node);
         if (!probe) continue;
         if (strcmp(node->process.run_id, probe->info.run_id) != 0) note_new_process(node, probe);
         if (node->reconnect || !node->link) connect_to(node, probe);
+        save_progress(node);
         advance(node);
     }
+    if (current) sweep_progress(tender);
     check_release(tender);
 }
 
@@ -457,9 +608,9 @@ void kw_tender_tick(struct kw_tender *tender) {
 static void end_release(struct kw_tender *tender, const struct kw_str *failures) {
     kw_tender_released_fn *released = tender->released;
     tender->released = NULL;
-    tender->hold_until_ms = next_node(tender, NULL) ? kw_clock_ms() + RELEASE_HOLD_MS : 0;
     for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
         node->release_pending = false;
+        node->hold_until_ms = kw_clock_ms() + RELEASE_HOLD_MS;
     }
     if (released) released(tender->released_ctx, failures);
 }
@@ -519,6 +670,7 @@ static void remove_node(struct node *node) {
     disconnect(node);
     for (size_t i = 0; i < KW_PROBLEM_KINDS; i++) kw_str_deinit(&node->problems[i]);
     kw_str_deinit(&node->info);
+    kw_free(node->process.due);
     kw_free(node);
 }
 
@@ -557,6 +709,7 @@ static void follow_map(struct kw_tender *tender, const struct kw_map *map) {
 void kw_tender_follow(struct kw_tender *tender, const struct kw_map *map) {
     struct node *next;
     for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) node->in_map = false;
+    if (!map && tender->state == STATE_CURRENT) tender->state = STATE_STALE;
     if (map && !map->standalone) follow_map(tender, map);
     for (struct node *node = next_node(tender, NULL); node; node = next) {
         next = next_node(tender, node);
@@ -577,5 +730,6 @@ struct kw_tender *kw_tender_new(uv_loop_t *loop, const struct kw_failover *failo
 void kw_tender_free(struct kw_tender *tender) {
     kw_tender_follow(tender, NULL);
     kw_table_deinit(&tender->nodes);
-    kw_free(tender);
+    tender->freed = true;
+    if (tender->state != STATE_AWAITED) kw_free(tender);
 }

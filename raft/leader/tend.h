@@ -2,7 +2,7 @@
  * Maintains the Redis nodes while this metadata node leads:
  *
  * - Applies the settings that failover needs, and restores the previous values (cluster/topology/node_config.h).
- * - Applies the stored settings to nodes that restart or join. A new leader applies them to all nodes.
+ * - Applies the stored settings to nodes that restart or join. A leader change alone applies nothing.
  * - Checks that every primary can run scripts.
  *
  * A step that fails is retried, and is reported as a problem until it succeeds. Each node gets its own connection, so
@@ -60,7 +60,7 @@ unsigned kw_tender_problem(const struct kw_tender *tender, enum kw_node_problem 
 /* Returns true if node `id` has the problem. */
 bool kw_tender_has_problem(const struct kw_tender *tender, const char *id, enum kw_node_problem kind);
 
-/* Returns true if this leader has applied the settings that failover needs to the node's current process. */
+/* Returns true if a leader has applied the settings that failover needs to the node's current process. */
 bool kw_tender_has_configured(const struct kw_tender *tender, const struct kw_probe *probe);
 
 /* Returns the tender of `failover`, borrowed, or NULL if `failover` is NULL. */

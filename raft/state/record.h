@@ -37,7 +37,7 @@ enum {
     X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
     X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
     X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */         \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 1000, 6)   /* Redis setting -> value, from CONFIG SET on a proxy */
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)  /* Redis setting -> value, and progress (leader/tend.c) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count, level) KW_META_##name,

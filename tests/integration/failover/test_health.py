@@ -201,6 +201,23 @@ class DeniedCommands(HealthTest):
         self.wait_setting(replica, "yes")
         self.wait_status(HEALTHY)
 
+    def test_a_new_leader_fails_over_after_config_was_revoked(self):
+        """Redis Cluster's own failover is off and cannot be turned on again, so the shard must not be left to it."""
+        self.start_meta(directives={"cluster-username": "meta"})
+        primary, replica = nodes = self.start_cluster()
+        (meta,) = self.meta.nodes
+        for node in nodes:
+            node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all")
+        self.attach_and_wait()
+        for node in nodes:
+            key = b"node:" + node("CLUSTER", "MYID")
+            wait_until(lambda: (meta.keyway("GET", "node-config", key) or b"").endswith(b" 1"), what="the progress record")
+            node("ACL", "SETUSER", "meta", "-config")
+        meta.restart()
+        self.wait_status(DEGRADED, "lacks permissions on 2 Redis nodes")
+        primary.kill()
+        wait_until(lambda: is_primary(replica), what="the promotion")
+
     def test_renamed_commands_disable_only_what_needs_them(self):
         self.start_meta()
         primary, replica = self.start_cluster(config={"include": self.write_config('rename-command MIGRATE ""')})

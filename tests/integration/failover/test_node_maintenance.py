@@ -168,6 +168,32 @@ class Attached(MaintenanceTest):
         with self.meta.raw() as leader:
             self.assertIsInstance(leader("KEYWAY", "NODECONFIG", "SET", "requirepass", "x"), ReplyError)
 
+    def progress(self, node):
+        """Returns the words that follow the run ID in the leader's record of the node's current process."""
+        words = (self.meta.leader().keyway("GET", "node-config", b"node:" + node("CLUSTER", "MYID")) or b"").decode().split()
+        return words[1:] if words[:1] == [node.info("server")["run_id"]] else None
+
+    def test_a_new_leader_changes_only_the_nodes_that_restarted(self):
+        leader, name = self.meta.leader(), "maxmemory-samples"
+        leader.keyway("NODECONFIG", "SET", "no-such-setting", 1, name, 9)
+        self.addCleanup(leader.keyway, "NODECONFIG", "DEL", "no-such-setting", name)
+        overridden = self.cluster.replicas_of(self.cluster.primary_of(1))[0]
+        restart(overridden)
+        wait_until(lambda: len(self.progress(overridden) or []) == 2, 30, "only the rejected setting to remain")
+        overridden("CONFIG", "SET", name, 3)
+        wait_until(lambda: self.progress(self.primary), 30, "the record of the primary")
+        self.primary("CONFIG", "SET", name, 3)
+
+        leader.kill()
+        restart(self.replica)
+        overridden("CONFIG", "RESETSTAT")
+        self.meta.start()
+        wait_until(lambda: settings(self.replica, [name]) == {name: b"9"}, 30, "the stored setting on the restarted node")
+        wait_until(lambda: "failed_calls=0" not in overridden.info("commandstats").get("cmdstat_config|set", "failed_calls=0"), 30, "a retry")
+        for node in (self.primary, overridden):
+            self.assertEqual(settings(node, [name]), {name: b"3"})
+        self.assertIn("setting-drift", self.findings())
+
     def test_a_changed_managed_setting_is_set_again(self):
         client = self.start_proxy()
         client.ok("CONFIG", "SET", "cluster-replica-no-failover", "no", "lua-time-limit", 5000)
