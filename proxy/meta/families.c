@@ -258,7 +258,12 @@ static void act(struct kw_families_follow *follow) {
     } else if (!change && follow->entered) {
         enter(follow, KW_FAMILIES_SETTLED, "", 0);
     }
+    follow->loaded = true;
     open_once(follow);
+}
+
+bool kw_families_are_loaded(const struct kw_families_follow *follow) {
+    return follow->loaded;
 }
 
 /* ---- Start and end. */

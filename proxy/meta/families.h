@@ -43,6 +43,8 @@ struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_met
                                                   const struct kw_family_hooks *hooks);
 /* The service tells of something new, or can be reached again. */
 void kw_families_told(struct kw_families_follow *follow);
+/* Returns true once all workers have received the families from the service. */
+bool kw_families_are_loaded(const struct kw_families_follow *follow);
 /* No metadata node answers. */
 void kw_families_unreachable(struct kw_families_follow *follow);
 /* Asks nothing any more. Before the client is closed. */

@@ -47,6 +47,7 @@ struct kw_families_follow {
     char *in_force; /* own; the lines of those in force here */
     bool judged;    /* the configuration agrees with the whole */
     bool open;      /* clients may come */
+    bool loaded;    /* the service's families have been in force here at least once */
     bool leaving;   /* the process ends */
     bool asked, ask_again;
     bool busy;        /* a phase is being entered */

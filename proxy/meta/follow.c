@@ -56,6 +56,7 @@ struct kw_follow {
     struct kw_flush *flush;              /* own */
     bool asked;                          /* the cluster-wide settings were requested, and there is no reply yet */
     bool ask_again;                      /* they have changed since that request */
+    bool settings_loaded;                /* they were applied at least once */
     bool followed;                       /* some node was followed before */
     unsigned durable_sent;               /* the level of "durable" that is being registered; 0: none */
     bool durable_stale;                  /* its record may have been deleted or lost */
@@ -85,6 +86,10 @@ void kw_follow_topology(const struct kw_topology *topology) {
 
 bool kw_follow_rejects_service(const struct kw_follow *follow) {
     return follow->facts.empty;
+}
+
+bool kw_follow_is_loaded(const struct kw_follow *follow) {
+    return follow->settings_loaded && kw_families_are_loaded(follow->families);
 }
 
 static void log_empty_service(const char *node) {
@@ -287,6 +292,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
                "settings.",
                kw_error_text(err));
     } else {
+        follow->settings_loaded = true;
         kw_meta_client_report(follow->client, report.data);
         for (size_t i = 0; i < KW_ARRAY_LEN(said); i++) say(follow, &said[i]);
         if (kw_live_has(follow->live, KW_ACROSS_SETTING)) follow->server->may_lock = true;
@@ -335,13 +341,15 @@ static void watch_leader(const struct kw_meta_client_facts *facts) {
 
 static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
+    bool found_empty = facts->empty && !follow->facts.empty;
     watch_leader(facts);
-    if (facts->empty && !follow->facts.empty) log_empty_service(facts->node);
+    if (found_empty) log_empty_service(facts->node);
     /* A node without a leader does not hear of fences either. */
     kw_discovery_need_majority(follow->discovery, !facts->up || facts->overdue || facts->leader_id == 0);
     uv_mutex_lock(&follow->lock);
     follow->facts = *facts;
     uv_mutex_unlock(&follow->lock);
+    if (found_empty) on_users(follow); /* before kw_families_unreachable() admits clients */
     if (facts->up) kw_follow_record_durable(follow);
 }
 

@@ -65,6 +65,9 @@ void kw_follow_topology(const struct kw_topology *topology);
 /* Returns true while the service is rejected because it is empty. Main thread. */
 bool kw_follow_rejects_service(const struct kw_follow *follow);
 
+/* Returns true once the key families and the cluster-wide settings from the service are in force. Main thread. */
+bool kw_follow_is_loaded(const struct kw_follow *follow);
+
 /* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out);
 

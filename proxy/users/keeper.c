@@ -19,7 +19,7 @@
 #include "proxy/users/mark.h"
 #include "proxy/users/publish.h"
 
-enum { AGAIN_MS = 200, MARK_POLL_MS = 1000 };
+enum { AGAIN_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
 
 struct kw_keeper {
     struct kw_server *server;           /* borrowed; server->users is in force */
@@ -92,14 +92,43 @@ static void finish(struct kw_keeper *keeper, const char *error) {
     change->done(change);
 }
 
+static void on_again(uv_timer_t *timer) {
+    kw_keeper_refresh(timer->data);
+}
+
+static bool denies_all(const struct kw_keeper *keeper) {
+    const struct kw_users *current = keeper->server->users;
+    return current->state == KW_USERS_PROVISIONAL && !current->default_user->enabled;
+}
+
+/* Rejects all clients with LOADING until users are adopted. Returns false if that was already the case. */
+static bool deny_all(struct kw_keeper *keeper) {
+    if (denies_all(keeper)) return false;
+    struct kw_acl_context context = context_of(keeper);
+    struct kw_users *users = copy_of(keeper, keeper->server->users);
+    users->state = KW_USERS_PROVISIONAL;
+    kw_users_change_default(users, "off", &context);
+    kw_users_publish(keeper->server, users);
+    settle(keeper);
+    return true;
+}
+
 static void go_on(struct kw_keeper *keeper) {
     if (keeper->busy || keeper->closed || !(keeper->stale || keeper->changes)) return;
+    /* Adopting the users admits the clients, so it comes last. Without the families, keys would get the wrong names. */
+    if (denies_all(keeper) && !keeper->changes && !kw_follow_is_loaded(keeper->server->follow)) {
+        bool soon = kw_follow_has_leader(keeper->server->follow);
+        uv_timer_start(&keeper->again, on_again, soon ? LOAD_POLL_MS : AGAIN_MS, 0);
+        return;
+    }
     keeper->busy = true;
     keeper->stale = false;
     kw_users_record_read(&keeper->record, keeper->server->follow);
 }
 
 void kw_keeper_refresh(struct kw_keeper *keeper) {
+    /* A proxy that never read the lost metadata knows neither the users nor the key families. */
+    if (keeper->configured && !keeper->closed && kw_follow_rejects_service(keeper->server->follow)) deny_all(keeper);
     keeper->stale = true;
     go_on(keeper);
 }
@@ -120,31 +149,12 @@ void kw_keeper_change(struct kw_keeper *keeper, struct kw_users_change *change) 
 
 /* ---- the metadata service */
 
-static void on_again(uv_timer_t *timer) {
-    kw_keeper_refresh(timer->data);
-}
-
-/* Rejects all clients with LOADING until users are adopted. Returns false if that was already the case. */
-static bool deny_all(struct kw_keeper *keeper) {
-    const struct kw_users *current = keeper->server->users;
-    if (current->state == KW_USERS_PROVISIONAL && !current->default_user->enabled) return false;
-    struct kw_acl_context context = context_of(keeper);
-    struct kw_users *users = copy_of(keeper, current);
-    users->state = KW_USERS_PROVISIONAL;
-    kw_users_change_default(users, "off", &context);
-    kw_users_publish(keeper->server, users);
-    settle(keeper);
-    return true;
-}
-
 static void fail(struct kw_keeper *keeper, const char *error) {
     while (keeper->changes) finish(keeper, error);
     keeper->busy = false;
     keeper->no_record = false;
     if (keeper->closed) return;
     uv_timer_start(&keeper->again, on_again, AGAIN_MS, 0);
-    /* A proxy that never read the lost metadata knows neither the users nor the key families. */
-    if (keeper->configured && kw_follow_rejects_service(keeper->server->follow)) deny_all(keeper);
     kw_keeper_stop_waiting(keeper);
 }
 

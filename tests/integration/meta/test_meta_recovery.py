@@ -1,7 +1,13 @@
 """Recovery from the loss of all metadata: proxies fail closed, a restore works while they run, and tokens increase."""
 
+import contextlib
 import os
+import select
+import socket
+import socketserver
 import subprocess
+import threading
+import unittest
 
 import harness
 from harness import ReplyError, wait_until
@@ -12,16 +18,34 @@ JAVASCRIPT_MAX = 2**53 - 1
 REJECTED = "Ignoring the metadata service"
 
 
-class RecoveryTest(harness.ProxyTest):
+class FamilyGate(socketserver.ThreadingTCPServer):
+    """Relays connections to a metadata node. Requests for the key families fail until `is_open` is set."""
+
+    REQUEST = b"FAMILY\r\n$5\r\nSTATE\r\n"
+    daemon_threads = True
+
+    def __init__(self, port):
+        super().__init__(("127.0.0.1", 0), None)
+        self.port, self.is_open, self.failures = port, False, 0
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, client, _address):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port)) as node:
+            while data := (source := select.select([client, node], [], [])[0][0]).recv(65536):
+                if not self.is_open and self.REQUEST in data:
+                    data = data.replace(self.REQUEST, self.REQUEST.replace(b"STATE", b"OTHER"))
+                    self.failures += 1
+                (client if source is node else node).sendall(data)
+
+    def close(self):
+        self.shutdown()
+        self.server_close()
+
+
+class RecoveryTest(unittest.TestCase):
     """Each test has its own metadata service."""
 
-    @classmethod
-    def setUpClass(cls):
-        pass
-
-    @classmethod
-    def tearDownClass(cls):
-        pass
+    assertError = harness.ProxyTest.assertError
 
     def setUp(self):
         self.meta = MetaCluster(1)
@@ -144,6 +168,24 @@ class Proxies(RecoveryTest):
             self.wait_reply(7, proxy, "ann", "EVALSHA", sha, 0)
             self.wait_reply("WRONGPASS", proxy, "late", "PING")
             self.assertError(self.run_as(proxy, None, "GET", "order:1:state"), "NOAUTH")
+
+    def test_a_waiting_proxy_serves_only_with_the_restored_families(self):
+        self.attach()
+        old = self.new_proxy()
+        self.wait_reply(b"OK", old, None, "KEYWAY", "FAMILY", "SET", "orders", "order:{*}:*")
+        self.wait_reply(b"OK", old, None, "SET", "order:1:state", "paid")
+        self.back_up()
+        old.stop()
+        self.lose_metadata()
+        gate = FamilyGate(self.node.port)
+        self.addCleanup(gate.close)
+        proxy = self.new_proxy({"meta-nodes": "127.0.0.1:%d" % gate.server_address[1]}, wait=False)
+        self.wait_reply("LOADING", proxy, None, "GET", "order:1:state")
+        self.restore()
+        wait_until(lambda: gate.failures >= 3, 30, "the proxy to keep requesting the families")
+        self.assertError(self.run_as(proxy, None, "GET", "order:1:state"), "LOADING")
+        gate.is_open = True
+        self.wait_reply(b"paid", proxy, None, "GET", "order:1:state")
 
     def test_the_redis_nodes_reveal_the_loss_to_a_new_proxy(self):
         self.attach()
