@@ -1,7 +1,7 @@
 /*
  * See access.h. A check is a short sequence of commands:
  *
- *   AUTH - (rejected: AUTH as the default user) - the script - (script denied: INFO, CLUSTER NODES)
+ *   AUTH - (rejected: AUTH as the default user) - the script - CONFIG GET (script failed: INFO, CLUSTER NODES)
  *
  * Redis keeps a connection authenticated after its password changes, so only a new AUTH reveals stale credentials.
  */
@@ -15,8 +15,8 @@
 #include "base/base.h"
 #include "base/secret.h"
 
-/* The rows that are also checked without the script. */
-enum { ROW_INFO, ROW_NODES, ROW_SCRIPT };
+/* The rows that the code below refers to. */
+enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET };
 
 /* The arguments only satisfy the arity and key checks. The script runs none of these commands. */
 static const struct {
@@ -26,8 +26,8 @@ static const struct {
     [ROW_INFO] = {"INFO", "", KW_CAN_MONITOR},
     [ROW_NODES] = {"CLUSTER NODES", "", KW_CAN_MONITOR},
     [ROW_SCRIPT] = {"EVAL_RO", "script 0", KW_CAN_PROMOTE},
-    {"CONFIG SET", "name value", KW_CAN_CONFIGURE},
-    {"CONFIG GET", "name", KW_CAN_CONFIGURE},
+    [ROW_CONFIG_SET] = {"CONFIG SET", "name value", KW_CAN_CONFIGURE},
+    [ROW_CONFIG_GET] = {"CONFIG GET", "name", KW_CAN_CONFIGURE},
     {"EVAL", "script 0", KW_CAN_PROMOTE},
     {"TIME", "", KW_CAN_PROMOTE},
     {"CLUSTER FAILOVER", "TAKEOVER", KW_CAN_PROMOTE},
@@ -104,6 +104,11 @@ static bool record_denial(struct check *check, const redisReply *reply, unsigned
     return denied;
 }
 
+static void record_script_error(struct check *check, const char *error) {
+    check->access.denied |= UINT64_C(1) << ROW_SCRIPT;
+    snprintf(check->access.script_error, sizeof(check->access.script_error), "%s", error);
+}
+
 static void on_nodes(void *ctx, const redisReply *reply) {
     record_denial(ctx, reply, ROW_NODES);
     finish(ctx, reply != NULL);
@@ -115,19 +120,36 @@ static void on_info(void *ctx, const redisReply *reply) {
     send_next(ctx, on_nodes, KW_ARRAY_LEN(argv), argv);
 }
 
+/* With this setting off, a replica rejects scripts while its primary is down, which is when a promotion needs one. */
+static void on_stale_data(void *ctx, const redisReply *reply) {
+    bool found = reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str;
+    if (found && strcmp(reply->element[1]->str, "no") == 0)
+        record_script_error(ctx, "during a failover, unless you set 'replica-serve-stale-data yes'");
+    finish(ctx, reply && !is_error(reply, "BUSY "));
+}
+
 static void on_script(void *ctx, const redisReply *reply) {
     struct check *check = ctx;
-    if (record_denial(check, reply, ROW_SCRIPT)) {
+    bool listed = reply && reply->type == REDIS_REPLY_ARRAY;
+    bool retry = !reply || is_error(reply, "BUSY ") || is_error(reply, "LOADING ") || is_error(reply, "NOAUTH ");
+    if (!listed && !retry) {
+        /* Whatever the reason, a node that cannot run this script cannot run the one that promotes it. */
+        if (!record_denial(check, reply, ROW_SCRIPT))
+            record_script_error(check, reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
         const char *argv[] = {"INFO", "server"};
         send_next(check, on_info, KW_ARRAY_LEN(argv), argv);
         return;
     }
-    bool listed = reply && reply->type == REDIS_REPLY_ARRAY;
     for (size_t i = 0; listed && i < reply->elements; i++) {
         unsigned long long row = (unsigned long long)reply->element[i]->integer;
         if (row < KW_ARRAY_LEN(commands)) check->access.denied |= UINT64_C(1) << row;
     }
-    finish(check, listed || (reply && check->access.login_error[0]));
+    if (listed && !(check->access.denied >> ROW_CONFIG_GET & 1)) {
+        const char *argv[] = {"CONFIG", "GET", "replica-serve-stale-data"};
+        send_next(check, on_stale_data, KW_ARRAY_LEN(argv), argv);
+    } else {
+        finish(check, listed || (reply && check->access.login_error[0]));
+    }
 }
 
 static void send_script(struct check *check) {
@@ -187,6 +209,7 @@ void kw_access_print_denied(struct kw_str *out, const struct kw_access *access, 
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         if (!is_denied(access, i, capabilities)) continue;
         kw_str_printf(out, "%s%s", separator, commands[i].name);
+        if (i == ROW_SCRIPT && access->script_error[0]) kw_str_printf(out, " (%s)", access->script_error);
         separator = ", ";
     }
 }

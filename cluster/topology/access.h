@@ -1,7 +1,7 @@
 /*
  * Checks whether a Redis node accepts the metadata service's credentials, and which of the commands that the service
- * needs it denies, by ACL or by renaming. The check changes nothing on the node: it sends AUTH, and a read-only script
- * that calls redis.acl_check_cmd().
+ * needs it denies, by ACL or by renaming. The check changes nothing on the node: it sends AUTH, CONFIG GET, and a
+ * read-only script that calls redis.acl_check_cmd().
  *
  * Runs on the event loop's thread.
  */
@@ -29,8 +29,9 @@ enum { KW_ACCESS_ERROR_SIZE = 128 };
 
 /* The result of a check. All zero means full access. */
 struct kw_access {
-    char login_error[KW_ACCESS_ERROR_SIZE]; /* why the node rejects new connections; empty if it accepts them */
-    uint64_t denied;                        /* one bit per denied command; opaque */
+    char login_error[KW_ACCESS_ERROR_SIZE];  /* why the node rejects new connections; empty if it accepts them */
+    char script_error[KW_ACCESS_ERROR_SIZE]; /* why scripts fail, unless they are simply denied */
+    uint64_t denied;                         /* one bit per denied command; opaque */
 };
 
 /*

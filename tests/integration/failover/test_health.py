@@ -230,6 +230,25 @@ class DeniedCommands(HealthTest):
         primary.kill()
         wait_until(lambda: is_primary(replica), what="the promotion")
 
+    def test_an_unexpected_error_in_the_access_check_is_reported(self):
+        self.start_meta()
+        renames = 'rename-command EVAL_RO ""\nrename-command ECHO EVAL_RO'
+        (node,) = self.start_cluster(replicas=0, config={"include": self.write_config(renames)})
+        self.meta.leader().keyway("ATTACH", node("CLUSTER", "NODES"))
+        self.wait_status(DEGRADED, node.addr + " denies EVAL_RO (ERR wrong number of arguments")
+
+    def test_a_replica_that_serves_no_stale_data_is_left_to_redis(self):
+        """It would reject the script that promotes it."""
+        self.start_meta()
+        _, replica = self.start_cluster()
+        self.attach_and_wait()
+        replica("CONFIG", "SET", "replica-serve-stale-data", "no")
+        self.wait_status(DEGRADED, replica.addr + " denies", "replica-serve-stale-data yes")
+        self.wait_setting(replica, "no")
+        replica("CONFIG", "SET", "replica-serve-stale-data", "yes")
+        self.wait_setting(replica, "yes")
+        self.wait_status(HEALTHY)
+
     def write_config(self, text):
         path = harness.temp_dir("config") + "/redis.conf"
         with open(path, "w", encoding="utf-8") as file:
