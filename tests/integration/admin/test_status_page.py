@@ -98,6 +98,19 @@ class Installation(harness.ProxyTest):
         self.open(port_of(leader)).wait_text("#operations", "25%", "100 of 400 slots", "%s → %s" % (source.addr, target.addr))
         self.assertEqual(Scrape(port_of(leader), LOGIN)("keyway_meta_slots_to_move"), 300)
 
+    def test_page_is_degraded_without_failover_and_down_without_a_primary(self):
+        cluster, meta = harness.Cluster(1), meta_harness.MetaCluster(1, {"metrics-port": free_port(), "down-after": 15000})
+        self.addCleanup(cluster.stop)
+        self.addCleanup(meta.close)
+        (node,) = cluster.nodes
+        node("ACL", "SETUSER", "default", "-cluster|failover")
+        meta.wait_leader().keyway("ATTACH", node("CLUSTER", "NODES"))
+        page = self.open(port_of(meta.leader()))
+        page.wait_text("body", "Degraded", node.addr + " denies CLUSTER FAILOVER")
+        node.kill()
+        page.wait_text("#verdict", "Down")
+        page.wait_text("body", "No working primary for 16,384 slots")
+
     def test_page_of_a_proxy_without_anything_says_so_and_notices_its_end(self):
         port = free_port()
         proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
