@@ -32,47 +32,22 @@ static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg 
     return map;
 }
 
-/* ATTACH text [REPLACE] */
-void kw_api_attach(struct kw_api_call *call) {
-    bool replace = call->arg_count == 2 && kw_arg_is(&call->args[1], "replace");
-    if (call->arg_count > 1 && !replace) {
-        kw_api_syntax(call);
-        return;
-    }
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
-    const struct kw_map *now = kw_meta_state_map(kw_api_state(call->api));
-    struct kw_map *fresh = map_of_text(call, &call->args[0]);
-    if (!fresh) return;
-    if (now->node_count > 0 && !replace && !kw_map_shares_a_node(now, fresh)) {
-        kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
-    } else {
-        struct kw_str bytes = {0};
-        kw_map_encode(&bytes, fresh);
-        struct kw_record record = {
-            .type = KW_RECORD_MAP, .expect = now->version, .value = bytes.data, .value_len = bytes.len};
-        if (!kw_map_shares_a_node(now, fresh)) kw_api_node_config_clear(call->api);
-        kw_api_submit(call, &record, kw_api_answer_version);
-        kw_str_deinit(&bytes);
-    }
-    kw_map_unref(fresh);
-}
-
 #define MIGRATION_RUNNING                                                                                              \
     "ERR a slot migration is in progress. Run KEYWAY CANCEL move, then retry when KEYWAY OPS is empty"
 
+/* A DETACH, or an ATTACH that replaces the cluster. The old nodes are restored before `record` is submitted. */
 struct detach {
     struct kw_api_pending *pending;
     struct kw_record record;
     bool report;
+    struct kw_str map;      /* own; the value of `record`, if it attaches a cluster */
     struct kw_str failures; /* own; a RESP array */
 };
 
 static void finish_detach(struct detach *detach) {
     kw_api_pending_done(detach->pending);
     kw_str_deinit(&detach->failures);
+    kw_str_deinit(&detach->map);
     kw_free(detach);
 }
 
@@ -93,9 +68,10 @@ static void on_released(void *ctx, const struct kw_str *failures) {
     struct detach *detach = ctx;
     struct kw_api *api = detach->pending->api;
     if (!failures || !api->replica) {
-        kw_str_resp_error(&detach->pending->reply, "ERR the leader changed, or another DETACH is running. Try again");
+        kw_str_resp_error(&detach->pending->reply,
+                          "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
         finish_detach(detach);
-    } else if (kw_api_moves_run(kw_api_state(api))) {
+    } else if (detach->record.type == KW_RECORD_DETACH && kw_api_moves_run(kw_api_state(api))) {
         kw_str_resp_error(&detach->pending->reply, MIGRATION_RUNNING);
         finish_detach(detach);
     } else {
@@ -105,6 +81,47 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         int err = kw_replica_submit(api->replica, &detach->record, on_detached, detach);
         if (err) on_detached(detach, err, NULL);
     }
+}
+
+/* The old cluster is often gone, so this does not wait for unreachable nodes. The log lists them. */
+static void replace_cluster(struct kw_api_call *call, const struct kw_map *fresh) {
+    struct detach *detach = kw_calloc(1, sizeof(*detach));
+    detach->pending = kw_api_later(call);
+    kw_map_encode(&detach->map, fresh);
+    detach->record = (struct kw_record){.type = KW_RECORD_MAP, .value = detach->map.data, .value_len = detach->map.len};
+    kw_api_request_id(detach->record.request_id, call, 0);
+    kw_tender_release(kw_failover_tender(call->api->failover), false, on_released, detach);
+}
+
+/* ATTACH text [REPLACE] */
+void kw_api_attach(struct kw_api_call *call) {
+    bool replace = call->arg_count == 2 && kw_arg_is(&call->args[1], "replace");
+    if (call->arg_count > 1 && !replace) {
+        kw_api_syntax(call);
+        return;
+    }
+    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
+        return;
+    }
+    const struct kw_map *now = kw_meta_state_map(kw_api_state(call->api));
+    struct kw_map *fresh = map_of_text(call, &call->args[0]);
+    if (!fresh) return;
+    bool other = now->node_count > 0 && !kw_map_shares_a_node(now, fresh);
+    if (other && !replace) {
+        kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
+    } else if (other) {
+        replace_cluster(call, fresh);
+    } else {
+        struct kw_str bytes = {0};
+        kw_map_encode(&bytes, fresh);
+        struct kw_record record = {
+            .type = KW_RECORD_MAP, .expect = now->version, .value = bytes.data, .value_len = bytes.len};
+        if (now->node_count == 0) kw_api_node_config_clear(call->api);
+        kw_api_submit(call, &record, kw_api_answer_version);
+        kw_str_deinit(&bytes);
+    }
+    kw_map_unref(fresh);
 }
 
 /* DETACH [REPORT]. The nodes are restored first, so that a leader crash cannot leave them without any failover. */
@@ -130,5 +147,5 @@ void kw_api_detach(struct kw_api_call *call) {
     struct detach *detach = kw_calloc(1, sizeof(*detach));
     *detach = (struct detach){.pending = kw_api_later(call), .record = {.type = KW_RECORD_DETACH}, .report = report};
     kw_api_request_id(detach->record.request_id, call, 0);
-    kw_tender_release(kw_failover_tender(call->api->failover), on_released, detach);
+    kw_tender_release(kw_failover_tender(call->api->failover), true, on_released, detach);
 }

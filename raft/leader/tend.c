@@ -97,6 +97,7 @@ struct kw_tender {
     struct kw_table nodes;
     kw_tender_released_fn *released; /* NULL: no release is running */
     void *released_ctx;
+    bool release_waits; /* also for nodes that are not known to be running */
     uint64_t release_deadline_ms, sweep_ms;
     enum { STATE_STALE, STATE_AWAITED, STATE_CURRENT } state; /* whether the previous leader's writes are applied */
     bool freed;                                               /* while STATE_AWAITED; the callback frees the memory */
@@ -641,20 +642,22 @@ static void check_release(struct kw_tender *tender) {
     struct kw_str failures = {0};
     if (!tender->released) return;
     for (const struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
-        if (node->release_pending && kw_clock_ms() < tender->release_deadline_ms) return;
+        bool awaited = node->release_pending && (tender->release_waits || running_probe(node));
+        if (awaited && kw_clock_ms() < tender->release_deadline_ms) return;
     }
     list_unrestored(tender, &failures);
     end_release(tender, &failures);
     kw_str_deinit(&failures);
 }
 
-void kw_tender_release(struct kw_tender *tender, kw_tender_released_fn *done, void *ctx) {
+void kw_tender_release(struct kw_tender *tender, bool wait_for_all, kw_tender_released_fn *done, void *ctx) {
     if (!tender || tender->released) {
         done(ctx, NULL);
         return;
     }
     tender->released = done;
     tender->released_ctx = ctx;
+    tender->release_waits = wait_for_all;
     tender->release_deadline_ms = kw_clock_ms() + RELEASE_TIMEOUT_MS;
     for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
         node->release_pending = true;

@@ -43,10 +43,10 @@ void kw_tender_tick(struct kw_tender *tender);
  * Restores the previous settings on all nodes, within 3 seconds. `done` runs once, possibly before this returns.
  * `failures` is a RESP array with a message for each node that was not restored, borrowed for the call. It is NULL if
  * the leadership was lost or another release is running. If the cluster stays attached, the nodes are managed again a
- * few seconds later.
+ * few seconds later. Unless `wait_for_all` is set, a node that is not known to be running fails without a wait.
  */
 typedef void kw_tender_released_fn(void *ctx, const struct kw_str *failures);
-void kw_tender_release(struct kw_tender *tender, kw_tender_released_fn *done, void *ctx);
+void kw_tender_release(struct kw_tender *tender, bool wait_for_all, kw_tender_released_fn *done, void *ctx);
 
 /* Records and logs the error with which node `id` fails. `error` is copied. NULL clears the problem. */
 void kw_tender_report(struct kw_tender *tender, const char *id, enum kw_node_problem kind, const char *error);

@@ -120,6 +120,27 @@ class Detach(MaintenanceTest):
         self.good(self.cli("detach", "--nodes", missed.addr), "3 of 3 nodes")
         self.assert_restored(missed)
 
+    def test_attaching_another_cluster_restores_the_old_nodes(self):
+        other = Cluster(primaries=1)
+        self.addCleanup(other.stop)
+        self.replicas[0]("CONFIG", "REWRITE")
+        self.good(self.cli("attach", other.nodes[0].addr, "--replace"))
+        for node in self.cluster.nodes:
+            self.assert_restored(node)
+        wait_until(lambda: settings(other.nodes[0], MANAGED) == MANAGED, 30, "the managed settings")
+        self.good(self.cli("detach", "--yes"))
+
+    def test_a_shard_gets_the_settings_when_it_joins_and_is_restored_when_it_leaves(self):
+        self.meta.leader().keyway("NODECONFIG", "SET", "maxmemory-samples", 9)
+        node = harness.Server(cluster=True, config={name: value.decode() for name, value in ORIGINAL.items()}).start()
+        self.addCleanup(node.kill)
+        self.good(self.cli("shard", "add", node.addr, "--empty", "--yes"))
+        expected = {**MANAGED, "maxmemory-samples": b"9"}
+        wait_until(lambda: settings(node, expected) == expected, 30, "the managed and stored settings")
+        self.good(self.cli("shard", "remove", node.addr, "--yes"))
+        self.assertEqual(settings(node, ORIGINAL), ORIGINAL)
+        wait_until(lambda: self.meta.leader().keyway("COUNT", "node-config") == 4, 30, "one setting and three progress records")
+
     def test_node_remove_restores_the_node_or_fails(self):
         for node in self.replicas:
             node("CONFIG", "REWRITE")
