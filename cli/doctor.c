@@ -99,6 +99,7 @@ static void look(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_look_at_nodes(doctor);
     kw_cli_doctor_look_at_shards(doctor);
     kw_cli_doctor_check_settings(doctor);
+    kw_cli_doctor_check_resync_delay(doctor);
     kw_cli_doctor_check_scripts(doctor);
     kw_cli_doctor_sort(doctor);
 }

@@ -30,6 +30,7 @@ enum kw_cli_fault {
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
     KW_FAULT_SAME_MACHINE, /* from here on only advice */
+    KW_FAULT_EARLY_RESYNC,
     KW_FAULT_EVICTS,
     KW_FAULT_NO_LIMIT,
     KW_FAULT_UNEVEN_SLOTS,
@@ -86,6 +87,7 @@ void kw_cli_doctor_look_at_nodes(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_look_at_shards(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_look_at_keys(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor);
 
 /* By address, so that two looks read alike. */

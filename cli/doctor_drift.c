@@ -1,11 +1,16 @@
-/* Checks that every node has the stored Redis settings, and that every primary can run scripts. */
+/* Checks that every node has the right Redis settings, and that every primary can run scripts. */
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "cli/doctor.h"
 #include "cli/reply.h"
+#include "cluster/failover/witness.h"
 #include "cluster/topology/node_config.h"
 #include "lua/script_probe.h"
+
+enum { SAFE_SYNC_DELAY_S = 5 };
 
 static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
     struct kw_cli_fleet *fleet = &doctor->fleet;
@@ -42,6 +47,50 @@ void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
         check_setting(doctor, kw_cli_reply_text(stored->element[i]), kw_cli_reply_text(stored->element[i + 1]));
     }
     freeReplyObject(stored);
+}
+
+static bool uses_durable(struct kw_cli_meta_link *meta) {
+    bool found = false;
+    for (unsigned level = 1; level <= KW_DURABLE_MAX && !found; level++) {
+        char key[KW_DURABLE_KEY_SIZE];
+        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+        redisReply *reply = kw_cli_meta_ask(meta, KW_CLI_META_ANY, "GET", "families", key, NULL);
+        if (reply == NULL) return false;
+        found = reply->type == REDIS_REPLY_STRING;
+        freeReplyObject(reply);
+    }
+    return found;
+}
+
+static bool ends_delay_early(const char *name, const char *value) {
+    if (strcmp(name, "repl-diskless-sync") == 0) return strcmp(value, "yes") != 0;
+    if (strcmp(name, "repl-diskless-sync-delay") == 0) return strtoll(value, NULL, 10) < SAFE_SYNC_DELAY_S;
+    return strcmp(name, "repl-diskless-sync-max-replicas") == 0 && strcmp(value, "0") != 0;
+}
+
+void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
+    struct kw_cli_fleet *fleet = &doctor->fleet;
+    if (fleet->meta == NULL || !uses_durable(fleet->meta)) return;
+    for (unsigned i = 0; i < fleet->count; i++) {
+        if (fleet->nodes[i].link != NULL)
+            (void)redisAppendCommand(fleet->nodes[i].link, "CONFIG GET repl-diskless-sync*");
+        kw_cli_fleet_flush(&fleet->nodes[i]);
+    }
+    for (unsigned i = 0; i < fleet->count; i++) {
+        redisReply *reply = fleet->nodes[i].link != NULL ? kw_cli_fleet_reply(&fleet->nodes[i]) : NULL;
+        if (reply == NULL) continue;
+        bool early = false;
+        for (size_t at = 0; at + 1 < kw_cli_list_len(reply); at += 2) {
+            early |= ends_delay_early(kw_cli_reply_text(reply->element[at]), kw_cli_reply_text(reply->element[at + 1]));
+        }
+        if (early) {
+            kw_cli_doctor_add_node(
+                doctor, KW_FAULT_EARLY_RESYNC, i, "",
+                "CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay %d repl-diskless-sync-max-replicas 0",
+                SAFE_SYNC_DELAY_S);
+        }
+        freeReplyObject(reply);
+    }
 }
 
 static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_fleet_node *node, unsigned slot) {

@@ -133,23 +133,6 @@ static unsigned weakest_durable(const struct kw_failover *failover) {
     return kw_durability_weakest(kw_replica_state(failover->options.replica));
 }
 
-/* With durable writes, a restarted primary counts as down until it is replaced or accept_restarts() accepts it. */
-static void track_processes(struct kw_failover *failover) {
-    bool compares = weakest_durable(failover) && kw_failover_enabled(failover);
-    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
-        struct kw_failover_process *process = &failover->memories[i].process;
-        if (!probe || !failover->memories[i].slots || kw_node_info_is_replica(&probe->info)) {
-            *process = (struct kw_failover_process){0};
-            continue;
-        }
-        process->restarted = compares && process->run_id[0] && strcmp(process->run_id, probe->info.run_id) != 0;
-        if (process->restarted) continue;
-        memcpy(process->run_id, probe->info.run_id, sizeof(process->run_id));
-        memcpy(process->history, probe->info.replid, sizeof(process->history));
-    }
-}
-
 /*
  * A restarted primary stays once too few replicas have its earlier data to form a quorum. Until then it has too few
  * replicas of its own to acknowledge a durable write, so the two outcomes exclude each other.
@@ -158,8 +141,8 @@ static void accept_restarts(struct kw_failover *failover, const struct kw_failov
     for (unsigned i = 0; i < world->count; i++) {
         const struct kw_failover_node *node = &world->nodes[i];
         if (!node->restarted || !node->info || kw_witness_quorum_is_possible(world, i)) continue;
-        failover->memories[i].process = (struct kw_failover_process){0};
-        if (!failover->leads) continue;
+        if (kw_failover_is_replacing(failover, node->id)) continue;
+        kw_failover_accept_restart(failover, i);
         kw_log(KW_LOG_WARNING,
                "failover: Primary %s restarted, and too few replicas still have its earlier data to replace it. Any "
                "writes that it had not saved to disk are lost.",
@@ -169,9 +152,9 @@ static void accept_restarts(struct kw_failover *failover, const struct kw_failov
 
 static void review_restarts(struct kw_failover *failover) {
     bool any = false;
-    track_processes(failover);
+    kw_failover_track_processes(failover);
     for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->memories[i].process.restarted;
-    if (!any || !failover->prober) return;
+    if (!any || !failover->leads || !failover->prober) return;
     struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
     struct kw_failover_world world = {
         .nodes = nodes, .count = failover->map->node_count, .durable = weakest_durable(failover)};
@@ -301,7 +284,8 @@ static void conclude(struct kw_failover *failover) {
         count_lost(failover, from, to);
     } else {
         /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
-        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED) failover->memories[from].process.run_id[0] = '\0';
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED)
+            kw_failover_accept_restart(failover, (unsigned)from);
         kw_str_append_text(&why, failover->cancelled ? failover->cancelled : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);

@@ -12,11 +12,15 @@
 #include "raft/state/map.h"
 #include "raft/store/replica.h"
 
-/* The process of a primary. Followers track it too, so that a new leader recognizes a restart. */
+/* The process of a primary (failover_restart.c). Followers track it too. */
 struct kw_failover_process {
     char run_id[KW_RUN_ID_LEN + 1];  /* "": not known, or the node is not a primary */
     char history[KW_RUN_ID_LEN + 1]; /* the replication ID of that run */
     bool restarted;                  /* another run has replaced it, and has not been accepted yet */
+    bool suspect;                    /* it is down or has restarted, or has not reported its run ID since it returned */
+    uint64_t down_ms;                /* when it was last seen down */
+    uint64_t version;                /* of the replicated record that was last loaded; 0: there is none */
+    uint64_t save_ms;                /* when this node last submitted that record */
 };
 
 /* What this leader remembers of a Redis node. */
@@ -87,6 +91,15 @@ void kw_failover_news(void *ctx, const struct kw_probe *probe);
 void kw_failover_take_map(struct kw_failover *failover);
 /* Replaced primaries that are back become replicas. */
 void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
+
+/* ---- restarted primaries (failover_restart.c) */
+
+/* Updates `process` for every node. The leader also stores it in the replicated state. */
+void kw_failover_track_processes(struct kw_failover *failover);
+/* Lets the current process of the primary at `index` serve, even if it has restarted. */
+void kw_failover_accept_restart(struct kw_failover *failover, unsigned index);
+/* Returns true if the running failover has chosen a replica to replace the primary `id`. */
+bool kw_failover_is_replacing(const struct kw_failover *failover, const char *id);
 
 /* ---- access to the Redis nodes (failover_access.c) */
 

@@ -57,6 +57,7 @@ struct due_setting {
 struct process_state {
     char run_id[KW_RUN_ID_LEN + 1];
     enum mode mode;
+    bool held; /* the resync hold is applied */
     bool rewrite_pending;
     bool configured;         /* this or an earlier leader has applied the managed settings */
     bool stored_applied;     /* the last step for the stored settings succeeded */
@@ -87,6 +88,7 @@ struct node {
     bool interrupted;                  /* the connection failed or the node was busy */
     char error[ERROR_SIZE];            /* the first error reply */
     enum mode target_mode;
+    bool target_held;
     struct kw_str info; /* own */
 };
 
@@ -358,6 +360,7 @@ static void finish_mode_change(struct node *node) {
     if (record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
         process->configured = !restoring;
+        process->held = node->target_held;
         process->mode_check_ms = kw_clock_ms() + MODE_CHECK_MS;
         process->rewrite_pending = false;
     }
@@ -385,10 +388,11 @@ static void on_mode_set(void *ctx, const redisReply *reply) {
 static void change_mode(struct node *node, const redisReply *config) {
     struct kw_node_config_plan plan;
     if (node->target_mode == MODE_MANAGED) {
-        kw_node_config_plan_manage(&plan, node->info.data, config);
+        kw_node_config_plan_manage(&plan, node->info.data, config, node->target_held);
         node->process.rewrite_pending = false;
         /* `keyway-cli node remove` restores a node, and deletes its marker, before the node leaves the map. */
-        if (node->process.mode == MODE_MANAGED && plan.marker.len) plan.argc = 0;
+        if (node->process.mode == MODE_MANAGED && plan.marker.len && node->target_held == node->process.held)
+            plan.argc = 0;
     } else {
         kw_node_config_plan_restore(&plan, node->info.data, config);
         if (plan.argc > 0 && plan.file_affected) node->process.rewrite_pending = true;
@@ -417,11 +421,12 @@ static void on_info(void *ctx, const redisReply *reply) {
     after_reply(node);
 }
 
-static void begin_mode_change(struct node *node, enum mode mode) {
+static void begin_mode_change(struct node *node, enum mode mode, bool held) {
     const char *info[] = {"INFO", "server", "commandstats"}, *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     begin_step(node, finish_mode_change);
     node->target_mode = mode;
+    node->target_held = held;
     send_command(node, on_info, KW_ARRAY_LEN(info), info, NULL);
     send_command(node, on_config, KW_ARRAY_LEN(query), query, NULL);
     complete_command(node);
@@ -542,9 +547,13 @@ static void advance(struct node *node) {
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
     /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */
     bool recheck = mode == MODE_MANAGED && now_ms >= node->process.mode_check_ms;
+    bool held = mode == MODE_MANAGED && kw_failover_wants_hold(tender->failover, node->id);
+    recheck |= held != node->process.held;
     bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
-        begin_mode_change(node, mode);
+        begin_mode_change(node, mode, held);
+    } else if (held) {
+        return; /* a stored setting could undo the hold */
     } else if (needs_stored(node, probe, now_ms)) {
         begin_stored(node, probe);
     } else if (node->slot >= 0 && now_ms >= node->process.probe_due_ms) {

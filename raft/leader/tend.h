@@ -2,6 +2,7 @@
  * Maintains the Redis nodes while this metadata node leads:
  *
  * - Applies the settings that failover needs, and restores the previous values (cluster/topology/node_config.h).
+ * - Holds back resynchronization in a shard whose primary may have lost durable writes.
  * - Applies the stored settings to nodes that restart or join. A leader change alone applies nothing.
  * - Checks that every primary can run scripts.
  *

@@ -271,19 +271,17 @@ class Run:
     def is_primary(self, node):
         return any(n["role"] == "primary" and n["address"] == node.addr for n in self.nodes())
 
-    def restart_truncated(self, nodes):
-        """Restarts primaries without the end of their append-only files, and with the deployment guide's sync delay."""
+    def restart_truncated(self, nodes, sync_delay=0):
+        """Restarts primaries without the end of their append-only files."""
         for node in nodes:
             node.kill()
         for node in nodes:
             for path in glob.glob(os.path.join(node.dir, "appendonlydir", "*.incr.aof")):
                 os.truncate(path, os.path.getsize(path) // 2)
-            config, node.config = node.config, {**node.config, "repl-diskless-sync-delay": 5}
+            config, node.config = node.config, {**node.config, "repl-diskless-sync-delay": sync_delay}
             node.start()
             node.config = config
         time.sleep(3)  # a restarted primary rejects commands for 2 seconds
-        for node in nodes:
-            node("CONFIG", "SET", "repl-diskless-sync-delay", 0)
 
     def power_failure(self):
         """Two of the three primaries stop responding at the same time."""
@@ -301,7 +299,7 @@ class Run:
             node.freeze()
         thaw = threading.Timer(self.rng.uniform(0, 2.5), lambda: [node.thaw() for node in replicas])
         thaw.start()
-        self.restart_truncated([primary])
+        self.restart_truncated([primary], sync_delay=2)  # a frozen replica cannot be held
         thaw.join()
 
     def kill_leader(self):

@@ -1,6 +1,8 @@
 """`durable` keeps every acknowledged write: after retries, with lagging replicas, and when primaries restart empty."""
 
+import json
 import select
+import subprocess
 
 import pytest
 
@@ -9,6 +11,15 @@ from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 BLOCKED = b"may have durable writes that the others lack"
+HOLD_SETTINGS = ("masteruser", "masterauth", "repl-diskless-sync-delay")
+
+
+def hold_settings(node):
+    return [node("CONFIG", "GET", name)[1] for name in HOLD_SETTINGS]
+
+
+def is_held(node):
+    return hold_settings(node)[0].startswith(b"keyway-hold:")
 
 
 class Retries(harness.ProxyTest):
@@ -77,11 +88,7 @@ class Base(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        pass
-
-    @classmethod
-    def tearDownClass(cls):
-        pass
+        """Skips the shared cluster and proxy."""
 
     def setUp(self):
         self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000)
@@ -111,6 +118,10 @@ class Base(harness.ProxyTest):
     def read(self, shard):
         with self.proxy.client() as c:
             return c("GET", self.cluster.key(shard, "w"))
+
+    def cli(self, *words):
+        argv = [harness.bin_path("keyway-cli"), *words, "--meta", self.meta.leader().addr]
+        return subprocess.run(argv, env={"KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
 
     def blocked(self):
         return any(BLOCKED in text for text in pairs(self.meta.leader().keyway("STATUS"))["warnings"])
@@ -180,6 +191,43 @@ class Quorum(Base):
             self.assertEqual(c.read(60), b"new")
         wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
 
+    @pytest.mark.core
+    def test_replicas_do_not_copy_a_restarted_primary(self):
+        """The primary's configuration starts a copy at once. The hold also outlives the leader that applied it."""
+        primary, ahead, behind = self.diverge()
+        ahead.freeze()
+        primary.kill()
+        behind.thaw()
+        wait_until(lambda: is_held(behind), 30, "the reachable replica to be held")
+        primary.start()
+        wait_until(lambda: primary.error_count("WRONGPASS"), 30, "the held replica to be turned away")
+        wait_until(lambda: is_held(primary), 30, "the restarted primary to be held")
+        self.meta.leader().kill()
+        ahead.thaw()
+        wait_until(lambda: primary.info("stats")["sync_full"] != "0", 30, "the other replica to request a copy")
+        self.meta.heal()
+        wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
+        self.assertEqual(self.read(0), b"new")
+        wait_until(self.healthy, 60, "the shard to recover")
+        wait_until(lambda: all(hold_settings(node) == [b"", b"", b"0"] for node in self.cluster.nodes), 30, "the previous settings")
+
+    def test_detach_releases_the_hold(self):
+        primary = self.primary(0)
+        replica, other = self.cluster.replicas_of(primary)
+        self.write(0, "value")
+        findings = json.loads(self.cli("doctor", "--json").stdout)["findings"]
+        self.assertIn("early-resync", [finding["code"] for finding in findings])
+        replica("CONFIG", "SET", "masteruser", "app", "masterauth", "secret", "repl-diskless-sync-delay", 7)
+        other.freeze()
+        primary.kill()
+        wait_until(lambda: is_held(replica), 30, "the replica to be held")
+        self.assertEqual(hold_settings(replica), [b"keyway-hold:app", b"secret", b"1000007"])
+        self.meta.leader().kill()
+        other.kill()
+        subprocess.run([harness.bin_path("keyway-cli"), "detach", "--nodes", replica.addr, "--yes"], env={}, capture_output=True, timeout=120)
+        self.assertEqual(hold_settings(replica), [b"app", b"secret", b"7"])
+        self.meta.heal()
+
     def test_force_releases_a_restarted_primary_without_reachable_replicas(self):
         primary, ahead, _ = self.diverge()
         ahead.freeze()
@@ -209,6 +257,24 @@ class PowerFailure(Base):
             node.start()
         wait_until(self.healthy, 60, "the shards to recover")
         self.assertEqual([self.read(0), self.read(1)], [b"kept", b"kept"])
+
+
+class MetadataRestart(Base):
+    PRIMARIES = 1
+    META_DIRECTIVES = {"down-after": 60000}
+
+    def test_a_restart_is_detected_after_the_whole_service_restarts(self):
+        primary = self.primary(0)
+        self.write(0, "kept")
+        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id), 30, "the run ID to be stored")
+        self.meta.leader().kill()
+        primary.kill()
+        primary.config = {**primary.config, "repl-diskless-sync-delay": 600}  # no leader is running to hold the replica
+        primary.start()
+        self.meta.heal()
+        wait_until(lambda: self.primary(0) is not primary, 30, "the replica to be promoted")
+        self.assertEqual(self.read(0), b"kept")
+        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id) is None, 30, "the record to go")
 
 
 class Registration(Base):
