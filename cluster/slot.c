@@ -14,8 +14,9 @@
 enum { SLICES = 8, POLYNOMIAL = 0x1021 };
 
 static uint16_t crc_table[SLICES][256];
+static char slot_tags[KW_SLOT_COUNT][KW_SLOT_TAG_LEN];
 
-__attribute__((constructor)) static void fill_tables(void) {
+static void fill_crc_tables(void) {
     for (unsigned byte = 0; byte < 256; byte++) {
         unsigned crc = byte << 8;
         for (int bit = 0; bit < 8; bit++) {
@@ -49,6 +50,20 @@ static unsigned crc16(const unsigned char *at, size_t len) {
         crc = ((crc << 8) & 0xffffU) ^ crc_table[0][(crc >> 8) ^ *at];
     }
     return crc;
+}
+
+/* Spreads each 14-bit number over the low four bits of four characters. No two of these tags share a slot. */
+__attribute__((constructor)) static void fill_tables(void) {
+    fill_crc_tables();
+    for (unsigned number = 0; number < KW_SLOT_COUNT; number++) {
+        unsigned char tag[KW_SLOT_TAG_LEN];
+        for (unsigned i = 0; i < KW_SLOT_TAG_LEN; i++) tag[i] = (unsigned char)('@' | (number >> (12 - 4 * i) & 0xf));
+        memcpy(slot_tags[crc16(tag, sizeof(tag)) % KW_SLOT_COUNT], tag, sizeof(tag));
+    }
+}
+
+const char *kw_slot_tag(unsigned slot) {
+    return slot_tags[slot];
 }
 
 void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag_len) {

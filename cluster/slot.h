@@ -19,6 +19,16 @@ unsigned kw_slot_of_key(const char *key, size_t len);
  */
 void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag_len);
 
+/*
+ * Returns a hash tag that maps to `slot`, for the names of Keyway's internal keys. The result has KW_SLOT_TAG_LEN
+ * characters between '@' and 'O', is not terminated, and is static. Proxies must agree on it, so never change it.
+ *
+ * CRC16 is linear, and so is this mapping: tag(a ^ b) is the bytewise XOR of tag(a), tag(b) and tag(0). The scripts on
+ * the nodes rely on this to compute a tag from two small tables.
+ */
+enum { KW_SLOT_TAG_LEN = 4 };
+const char *kw_slot_tag(unsigned slot);
+
 /* Whether a part of the name decides its slot. */
 static inline bool kw_slot_has_tag(const char *key, size_t len) {
     const char *tag;

@@ -5,14 +5,14 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "lua/across/texts.h"
+#include "cluster/slot.h"
 
 /* MEMORY USAGE takes a key, but does not count as a keyspace miss or publish a keyspace event. */
 static const char script[] = "redis.call('PING') redis.call('MEMORY', 'USAGE', KEYS[1]) return 1";
 
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot) {
     *probe = (struct kw_script_probe){.argv = {"EVAL", script, "1", probe->key}};
-    snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_ACROSS_TAG, kw_across_tag(slot));
+    snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
 }
 
 bool kw_script_probe_is_inconclusive(const char *error) {

@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 #include "base/resp_request.h"
-#include "lua/across/texts.h"
+#include "cluster/slot.h"
 #include "lua/fence.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
@@ -32,7 +32,7 @@ struct gate {
 };
 
 void kw_fence_record_name(struct kw_str *out, const struct kw_arg *lock, unsigned slot) {
-    kw_str_printf(out, KW_FENCE_PREFIX "%.*s}", (int)KW_ACROSS_TAG, kw_across_tag(slot));
+    kw_str_printf(out, KW_FENCE_PREFIX "%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
     kw_str_append(out, lock->data, lock->len);
 }
 
@@ -128,7 +128,7 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
 }
 
 static void query_holders(struct kw_worker *worker, struct kw_request *req) {
-    const size_t prefix_len = strlen(KW_FENCE_PREFIX) + KW_ACROSS_TAG + 1;
+    const size_t prefix_len = strlen(KW_FENCE_PREFIX) + KW_SLOT_TAG_LEN + 1;
     struct kw_leader_client *leader = kw_worker_leader(worker);
     struct gate gate = read_gate(req);
     const struct kw_arg *record = &gate.argv[GATE_RECORD];

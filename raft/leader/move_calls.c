@@ -14,7 +14,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/moves/plan.h"
-#include "lua/across/texts.h"
+#include "cluster/slot.h"
 #include "raft/leader/expiry.h"
 
 /* Where a slot moves, Redis 7.4 and 8.0 look for a key in the slot of the command before: PING has none. */
@@ -182,7 +182,7 @@ void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, 
 
 void kw_move_spare(char out[40], unsigned first_slot) {
     /* As the token of a lock that has no name. */
-    snprintf(out, 40, "keyway:fence:{%.*s}", (int)KW_ACROSS_TAG, kw_across_tag(first_slot));
+    snprintf(out, 40, "keyway:fence:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(first_slot));
 }
 
 void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_auth *auth) {
