@@ -407,9 +407,10 @@ def slot_of(key):
 
 
 class Server:
-    """One redis-server process; standalone unless a Cluster made it."""
+    """One redis-server process; standalone unless a Cluster made it. With `module`, it loads keyway.so."""
 
-    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL):
+    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=False):
+        self.module = module
         self.program = program or redis_server()
         self.machine = machine
         self.dir = directory or temp_dir("server")
@@ -446,6 +447,8 @@ class Server:
             argv += ["--" + name, str(value)]
         if self.cluster:
             argv += ["--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
+        if self.module:
+            argv += ["--loadmodule", os.path.abspath(bin_path("keyway.so"))]
         return argv
 
     def spawn(self):
@@ -473,6 +476,13 @@ class Server:
 
     def start(self):
         return self.spawn().wait_ready()
+
+    def restart(self, module=None):
+        """Kills the server and starts it again. `module` changes whether it loads keyway.so from now on."""
+        self.kill()
+        if module is not None:
+            self.module = module
+        return self.start()
 
     def __enter__(self):
         return self.start()
@@ -589,9 +599,12 @@ class Cluster:
     """
     N primaries, each with R replicas: nodes[0..N-1] begin as primaries with even shares of the slots, and
     replicas_of(primary) are theirs. Roles change in tests; owner(slot) and primary_of(shard) ask the nodes.
+    Every node loads keyway.so unless `module` is False.
     """
 
-    def __init__(self, primaries=3, replicas=0, node_timeout=1000, config=None, password=None, program=None, machines=None):
+    def __init__(
+        self, primaries=3, replicas=0, node_timeout=1000, config=None, password=None, program=None, machines=None, module=True
+    ):
         self.dir = temp_dir("cluster")
         self.primaries, self.replicas = primaries, replicas
         self.nodes = []
@@ -606,7 +619,7 @@ class Cluster:
             directory = os.path.join(self.dir, str(i))
             os.mkdir(directory)
             machine = machines[i] if machines else LOCAL
-            self.nodes.append(Server(program, directory, settings, password, cluster=True, machine=machine))
+            self.nodes.append(Server(program, directory, settings, password, cluster=True, machine=machine, module=module))
         for node in self.nodes:
             node.spawn()
         for node in self.nodes:
@@ -1100,6 +1113,7 @@ class ProxyTest(unittest.TestCase):
     NODE_TIMEOUT = 15000  # cluster-node-timeout in milliseconds; lower it only to test Redis's own failure detection
     NODE_CONFIG = {}
     NODE_PASSWORD = None
+    MODULE = True  # whether the nodes load keyway.so
     DIRECTIVES = {}
     TEST_TIMEOUT = 120  # seconds per test, multiplied by TIME_SCALE
 
@@ -1121,7 +1135,7 @@ class ProxyTest(unittest.TestCase):
         """An empty cluster as the class attributes describe it. It returns to the pool after the last test of the class."""
         cluster = CLUSTER_POOL.acquire(
             primaries=cls.PRIMARIES, replicas=cls.REPLICAS, node_timeout=cls.NODE_TIMEOUT, config=cls.NODE_CONFIG,
-            password=cls.NODE_PASSWORD, program=cls.PROGRAM,
+            password=cls.NODE_PASSWORD, program=cls.PROGRAM, module=cls.MODULE,
         )  # fmt: skip
         at_end(lambda: CLUSTER_POOL.release(cluster))
         return cluster

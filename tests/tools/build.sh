@@ -43,5 +43,5 @@ build_programs() {
         if pkg-config --exists cmocka; then options+=(-DKEYWAY_TESTS=ON); fi
         build_configure build "${options[@]}" -DKEYWAY_META=ON || return 1
     fi
-    ninja -C build --quiet keyway-proxy keyway-meta keyway-cli >&2
+    ninja -C build --quiet keyway-proxy keyway-meta keyway-cli keyway-module >&2
 }

@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 rooms='
-base
+base module
 base/tls
 base/net base/metrics
 base/http
@@ -42,7 +42,7 @@ for room in $rooms; do
 done
 
 grep -rnE --include='*.[ch]' --include='*.inc' '^[[:space:]]*#[[:space:]]*include[[:space:]]*"' \
-    base cluster lua raft proxy cli | awk -v rooms="$rooms" -v cli="$cli" '
+    base cluster lua raft proxy cli module | awk -v rooms="$rooms" -v cli="$cli" '
 # The innermost room that a path lies in.
 function room_of(path) {
     sub(/\.[a-z]+$/, "", path)
@@ -67,6 +67,7 @@ BEGIN {
     to = room_of(name)
     if (name !~ /\//) bad = "is not named from the top of the tree"
     else if (from == to) bad = ""
+    else if (to == "module") bad = "only the server loads the module"
     else if (from == "cli") bad = (to in for_cli) ? "" : "cli may not use " to
     else bad = (to in row) && row[to] < row[from] ? "" : from " may not use " to
     if (bad != "") { print at[1] ":" at[2] ": \"" name "\": " bad; found++ }

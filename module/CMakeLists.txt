@@ -1,0 +1,22 @@
+# keyway.so runs inside Redis or Valkey. It uses no other part of Keyway, and no library except libc.
+file(GLOB sources CONFIGURE_DEPENDS *.c)
+
+# kw_module(TARGET FILE_NAME)
+# Does not use kw_flags, because a server cannot load code that is built with -fPIE or that needs a sanitizer runtime.
+function(kw_module target name)
+  add_library(${target} MODULE ${sources})
+  set_target_properties(${target} PROPERTIES PREFIX "" OUTPUT_NAME ${name} C_VISIBILITY_PRESET hidden
+    LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
+  target_include_directories(${target} PRIVATE ${PROJECT_SOURCE_DIR})
+  target_compile_definitions(${target} PRIVATE _GNU_SOURCE)
+  get_target_property(options kw_flags INTERFACE_COMPILE_OPTIONS)
+  list(FILTER options EXCLUDE REGEX "^-fPIE$|sanitize")
+  target_compile_options(${target} PRIVATE ${options})
+  target_link_options(${target} PRIVATE -Wl,-z,relro,-z,now,-z,noexecstack)
+endfunction()
+
+kw_module(keyway-module keyway)
+if(lto_link_flags)
+  target_compile_options(keyway-module PRIVATE ${lto_link_flags})
+  target_link_options(keyway-module PRIVATE ${lto_link_flags})
+endif()

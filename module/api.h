@@ -1,0 +1,113 @@
+/*
+ * The part of the Redis module API that keyway.so uses. Valkey exports the same functions under the same names.
+ * The server passes a lookup function when it loads the module, so the module does not link against the server.
+ */
+#ifndef KW_MODULE_API_H
+#define KW_MODULE_API_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+typedef struct rm_context rm_context;
+typedef struct rm_string rm_string;
+typedef struct rm_key rm_key;
+typedef struct rm_dict rm_dict;
+typedef struct rm_reply rm_reply;
+typedef struct rm_info rm_info;
+typedef struct rm_command rm_command; /* the command that a filter is inspecting */
+
+typedef struct {
+    uint64_t id, version;
+} rm_event;
+
+/* The leading fields of the data of RM_EVENT_CLIENT. */
+typedef struct {
+    uint64_t version, flags, id;
+} rm_client_info;
+
+typedef int rm_command_fn(rm_context *context, rm_string **argv, int argc);
+typedef int rm_key_event_fn(rm_context *context, int type, const char *event, rm_string *key);
+typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, void *data);
+typedef void rm_filter_fn(rm_command *command);
+
+enum { RM_OK, RM_ERROR };
+enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_LOADING = 1 << 13 };
+enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
+enum { RM_ON_LOADED = 1 << 12 };
+enum { RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
+enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
+enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
+enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
+enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
+enum { RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_ERROR = 1, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
+enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
+
+#define RM_REQUIRED_API(X)                                                                                             \
+    X(void, SetModuleAttribs, rm_context *, const char *, int, int)                                                    \
+    X(void, SetModuleOptions, rm_context *, int)                                                                       \
+    X(int, CreateCommand, rm_context *, const char *, rm_command_fn *, const char *, int, int, int)                    \
+    X(void *, RegisterCommandFilter, rm_context *, rm_filter_fn *, int)                                                \
+    X(int, SubscribeToKeyspaceEvents, rm_context *, int, rm_key_event_fn *)                                            \
+    X(int, SubscribeToServerEvent, rm_context *, rm_event, rm_event_fn *)                                              \
+    X(rm_context *, GetDetachedThreadSafeContext, rm_context *)                                                        \
+    X(int, GetContextFlags, rm_context *)                                                                              \
+    X(int, GetSelectedDb, rm_context *)                                                                                \
+    X(unsigned long long, GetClientId, rm_context *)                                                                   \
+    X(int, AvoidReplicaTraffic, void)                                                                                  \
+    X(float, GetUsedMemoryRatio, void)                                                                                 \
+    X(uint64_t, MonotonicMicroseconds, void)                                                                           \
+    X(rm_info *, GetServerInfo, rm_context *, const char *)                                                            \
+    X(const char *, ServerInfoGetFieldC, rm_info *, const char *)                                                      \
+    X(void, FreeServerInfo, rm_context *, rm_info *)                                                                   \
+    X(void, Log, rm_context *, const char *, const char *, ...)                                                        \
+    X(int, CommandFilterArgsCount, rm_command *)                                                                       \
+    X(rm_string *, CommandFilterArgGet, rm_command *, int)                                                             \
+    X(int, CommandFilterArgInsert, rm_command *, int, rm_string *)                                                     \
+    X(int, CommandFilterArgReplace, rm_command *, int, rm_string *)                                                    \
+    X(int, CommandFilterArgDelete, rm_command *, int)                                                                  \
+    X(int *, GetCommandKeys, rm_context *, rm_string **, int, int *)                                                   \
+    X(rm_reply *, Call, rm_context *, const char *, const char *, ...)                                                 \
+    X(int, CallReplyType, rm_reply *)                                                                                  \
+    X(long long, CallReplyInteger, rm_reply *)                                                                         \
+    X(const char *, CallReplyProto, rm_reply *, size_t *)                                                              \
+    X(void, FreeCallReply, rm_reply *)                                                                                 \
+    X(int, Replicate, rm_context *, const char *, const char *, ...)                                                   \
+    X(int, ReplyWithError, rm_context *, const char *)                                                                 \
+    X(int, ReplyWithSimpleString, rm_context *, const char *)                                                          \
+    X(int, ReplyWithStringBuffer, rm_context *, const char *, size_t)                                                  \
+    X(int, ReplyWithLongLong, rm_context *, long long)                                                                 \
+    X(int, ReplyWithArray, rm_context *, long)                                                                         \
+    X(int, WrongArity, rm_context *)                                                                                   \
+    X(rm_string *, CreateString, rm_context *, const char *, size_t)                                                   \
+    X(const char *, StringPtrLen, const rm_string *, size_t *)                                                         \
+    X(void, FreeString, rm_context *, rm_string *)                                                                     \
+    X(rm_key *, OpenKey, rm_context *, rm_string *, int)                                                               \
+    X(int, KeyType, rm_key *)                                                                                          \
+    X(int, HashGet, rm_key *, int, ...)                                                                                \
+    X(long long, GetAbsExpire, rm_key *)                                                                               \
+    X(int, SetAbsExpire, rm_key *, long long)                                                                          \
+    X(void, CloseKey, rm_key *)                                                                                        \
+    X(rm_dict *, CreateDict, rm_context *)                                                                             \
+    X(int, DictSetC, rm_dict *, void *, size_t, void *)                                                                \
+    X(void *, DictGetC, rm_dict *, void *, size_t, int *)                                                              \
+    X(int, DictDelC, rm_dict *, void *, size_t, void *)                                                                \
+    X(void *, Calloc, size_t, size_t)                                                                                  \
+    X(void, Free, void *)
+
+/* NULL if the server lacks them. */
+#define RM_OPTIONAL_API(X)                                                                                             \
+    X(unsigned long long, CommandFilterGetClientId, rm_command *) /* Redis 7.2 and later */                            \
+    X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
+    X(int, ClusterCanAccessKeysInSlot, int)                       /* Redis with atomic slot migration */
+
+#define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);
+typedef struct {
+    RM_REQUIRED_API(RM_DECLARE)
+    RM_OPTIONAL_API(RM_DECLARE)
+} rm_api;
+
+/* The entry points that the server looks up. */
+__attribute__((visibility("default"))) int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc);
+__attribute__((visibility("default"))) int RedisModule_OnUnload(rm_context *context);
+
+#endif

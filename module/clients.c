@@ -1,0 +1,142 @@
+/*
+ * Open transactions and blocked clients. The server does not filter a command again when EXEC runs it or when its
+ * client wakes up, so the module remembers what such commands will touch.
+ *
+ * The module is not told when a blocked client is served. A waiter therefore stays listed until its client sends
+ * another blocking command or disconnects. That is harmless: CLIENT UNBLOCK ignores a client that is not blocked.
+ */
+#include "module/module.h"
+
+typedef struct client client;
+struct client {
+    uint64_t id;
+    bool in_multi;
+    kw_multi multi;
+    rm_string **keys; /* of the blocking command; NULL if the client is not a waiter */
+    int key_count;
+    bool has_destination; /* keys[1] is pushed to */
+    int slot;
+    client *previous, *next; /* among the waiters of the slot */
+};
+
+int kw_multis_without_slot;
+
+static rm_dict *clients; /* by ID */
+static struct { client *oldest, *newest; } waiters[KW_SLOTS];
+
+void kw_clients_init(void) {
+    clients = rm.CreateDict(NULL);
+}
+
+static client *find_client(uint64_t id) {
+    return rm.DictGetC(clients, &id, sizeof id, NULL);
+}
+
+static client *find_or_add_client(uint64_t id) {
+    client *c = find_client(id);
+    if (c) return c;
+    c = rm.Calloc(1, sizeof *c);
+    c->id = id;
+    rm.DictSetC(clients, &id, sizeof id, c);
+    return c;
+}
+
+static void remove_waiter(client *c) {
+    if (!c->keys) return;
+    *(c->previous ? &c->previous->next : &waiters[c->slot].oldest) = c->next;
+    *(c->next ? &c->next->previous : &waiters[c->slot].newest) = c->previous;
+    for (int i = 0; i < c->key_count; i++) rm.FreeString(NULL, c->keys[i]);
+    rm.Free(c->keys);
+    c->keys = NULL;
+}
+
+void kw_client_forget(uint64_t id) {
+    client *c = find_client(id);
+    if (!c) return;
+    if (c->in_multi && c->multi.slot == KW_NO_SLOT) kw_multis_without_slot--;
+    remove_waiter(c);
+    rm.DictDelC(clients, &id, sizeof id, NULL);
+    rm.Free(c);
+}
+
+kw_multi *kw_multi_find(uint64_t id) {
+    client *c = find_client(id);
+    return c && c->in_multi ? &c->multi : NULL;
+}
+
+void kw_multi_begin(uint64_t id) {
+    client *c = find_or_add_client(id);
+    if (c->in_multi) {
+        /* The server refuses either this MULTI or the previous one, so the recorded slot may be wrong. */
+        c->multi.needs_node = true;
+        return;
+    }
+    c->in_multi = true;
+    c->multi = (kw_multi){kw_lock_changes, KW_NO_SLOT, false};
+    kw_multis_without_slot++;
+}
+
+void kw_multi_set_slot(kw_multi *multi, int slot) {
+    if (multi->slot != KW_NO_SLOT) return;
+    multi->slot = slot;
+    kw_multis_without_slot--;
+}
+
+void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {
+    client *c = find_client(id);
+    if (c) remove_waiter(c);
+    int count = 0;
+    int *positions = argc > 0 ? rm.GetCommandKeys(kw_context, argv, argc, &count) : NULL;
+    if (!positions) return;
+
+    if (count > 0) {
+        c = find_or_add_client(id);
+        c->keys = rm.Calloc((size_t)count, sizeof *c->keys);
+        c->key_count = count;
+        for (int i = 0; i < count; i++) {
+            kw_text key = kw_text_of(argv[positions[i]]);
+            c->keys[i] = rm.CreateString(NULL, key.bytes, key.length);
+        }
+        kw_text name = kw_text_of(argv[0]);
+        c->has_destination = kw_text_is(name, "blmove") || kw_text_is(name, "brpoplpush");
+        c->slot = kw_text_slot(kw_text_of(c->keys[0]));
+        c->next = NULL;
+        c->previous = waiters[c->slot].newest;
+        *(c->previous ? &c->previous->next : &waiters[c->slot].oldest) = c;
+        waiters[c->slot].newest = c;
+    }
+    rm.Free(positions);
+}
+
+static bool uses_key(const client *c, kw_text key, bool as_destination) {
+    for (int i = 0; i < c->key_count; i++) {
+        bool is_destination = c->has_destination && i == 1;
+        if (is_destination == as_destination && kw_text_equals(kw_text_of(c->keys[i]), key)) return true;
+    }
+    return false;
+}
+
+/* Returns 1 if the client was blocked, 0 if it was not, and -1 on failure. */
+static long long unblock(rm_context *context, uint64_t id) {
+    rm_reply *reply = rm.Call(context, "CLIENT", "clc", "UNBLOCK", (long long)id, "ERROR");
+    if (!reply) return -1;
+    long long result = rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : -1;
+    rm.FreeCallReply(reply);
+    return result;
+}
+
+long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination) {
+    /* A client that is not blocked has been served, unless its command has yet to run: KW.BLOCKING arrives ahead of
+     * the command, and a pause postpones it. */
+    bool may_block_later = !rm.CommandFilterGetClientId || kw_filter_has_postponed();
+    long long count = 0;
+    for (client *c = waiters[kw_text_slot(key)].oldest, *next; c; c = next) {
+        next = c->next;
+        if (!uses_key(c, key, as_destination)) continue;
+        long long unblocked = unblock(context, c->id);
+        if (unblocked < 0) return -1;
+        if (unblocked || !may_block_later) remove_waiter(c);
+        count += unblocked;
+    }
+    return count;
+}

@@ -1,0 +1,238 @@
+/*
+ * The command filter. It sees every command before the server looks it up, including the calls of scripts and modules
+ * and the replication stream. A filter cannot reply, so it rejects a command by rewriting it.
+ */
+#include "module/module.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, LOOPS_AFTER_PAUSE = 2, INLINE_ARGUMENTS = 16 };
+
+typedef enum {
+    ORDINARY,
+    WHOLE_SLOT, /* may use keys that it does not name, or must not separate keys from their locks */
+    BLOCKING,
+    WAIT,
+    MULTI,
+    EXEC,
+    DISCARD,
+    WATCH,
+    FLUSH,
+    CLUSTER,
+} command_kind;
+
+static const struct {
+    const char *name;
+    command_kind kind;
+} special_commands[] = {
+    {"evalsha", WHOLE_SLOT}, {"evalsha_ro", WHOLE_SLOT}, {"eval", WHOLE_SLOT},     {"eval_ro", WHOLE_SLOT},
+    {"fcall", WHOLE_SLOT},   {"fcall_ro", WHOLE_SLOT},   {"sort", WHOLE_SLOT},     {"sort_ro", WHOLE_SLOT},
+    {"migrate", WHOLE_SLOT}, {"multi", MULTI},           {"exec", EXEC},           {"discard", DISCARD},
+    {"reset", DISCARD},      {"watch", WATCH},           {"blpop", BLOCKING},      {"brpop", BLOCKING},
+    {"blmove", BLOCKING},    {"blmpop", BLOCKING},       {"brpoplpush", BLOCKING}, {"bzpopmin", BLOCKING},
+    {"bzpopmax", BLOCKING},  {"bzmpop", BLOCKING},       {"xread", BLOCKING},      {"xreadgroup", BLOCKING},
+    {"wait", WAIT},          {"waitaof", WAIT},          {"flushall", FLUSH},      {"flushdb", FLUSH},
+    {"cluster", CLUSTER},
+};
+#define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
+
+/* What the filter knows about the command that it is inspecting. */
+typedef struct {
+    rm_command *command;
+    command_kind kind;
+    rm_string **argv;
+    int argc;
+    kw_multi *multi; /* NULL outside of MULTI, and always on Redis 7.0 */
+    int slot;        /* the slot in which a conflict was found, or KW_NO_SLOT */
+} request;
+
+uint64_t kw_rejections;
+
+static uint64_t last_rejection[KW_SLOTS];
+static bool entered;          /* the most recent script has called KW.ENTER */
+static int loops_until_clear; /* iterations of the event loop until postponed commands have run */
+/* Indexed by a name's first letter and length, both modulo 32. Bit i is set if special_commands[i] may match. */
+static uint32_t candidates[32][32];
+_Static_assert(SPECIAL_COMMANDS <= 32, "each special command needs a bit");
+
+void kw_filter_init(void) {
+    for (size_t i = 0; i < SPECIAL_COMMANDS; i++)
+        candidates[special_commands[i].name[0] & 31][strlen(special_commands[i].name) & 31] |= 1U << i;
+}
+
+static command_kind kind_of(kw_text name) {
+    if (name.length == 0) return ORDINARY;
+    for (uint32_t bits = candidates[name.bytes[0] & 31][name.length & 31]; bits; bits &= bits - 1) {
+        int i = __builtin_ctz(bits);
+        if (kw_text_is(name, special_commands[i].name)) return special_commands[i].kind;
+    }
+    return ORDINARY;
+}
+
+static bool in_script(void) {
+    return rm.GetContextFlags(kw_context) & RM_IN_SCRIPT;
+}
+
+void kw_filter_enter(void) {
+    entered = true;
+}
+
+void kw_filter_on_loop(void) {
+    if (entered) entered = in_script();
+    if (loops_until_clear) loops_until_clear = rm.AvoidReplicaTraffic() ? LOOPS_AFTER_PAUSE : loops_until_clear - 1;
+}
+
+bool kw_filter_has_postponed(void) {
+    return loops_until_clear > 0;
+}
+
+void kw_filter_count_rejection(int slot) {
+    kw_rejections++;
+    if (slot != KW_NO_SLOT) last_rejection[slot] = kw_rejections;
+}
+
+/* Removes a leading KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if there is no valid tag. */
+static int remove_order_tag(rm_command *command, kw_text name, bool *overtakes) {
+    uint64_t slot, seen;
+    if (!kw_text_skip(&name, "KW.AFTER:") || !kw_text_read_number(&name, KW_SLOTS - 1, &slot) ||
+        !kw_text_skip(&name, ":") || !kw_text_read_number(&name, UINT64_MAX, &seen) || name.length > 0 ||
+        rm.CommandFilterArgsCount(command) < 2)
+        return KW_NO_SLOT;
+    rm.CommandFilterArgDelete(command, 0);
+    *overtakes = last_rejection[slot] > seen;
+    return (int)slot;
+}
+
+static bool keys_conflict(request *r) {
+    int count = 0;
+    int *positions = rm.GetCommandKeys(kw_context, r->argv, r->argc, &count);
+    if (!positions) return false;
+    for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
+        rm_string *key = r->argv[positions[i]];
+        int slot = kw_text_slot(kw_text_of(key));
+        if (r->multi) kw_multi_set_slot(r->multi, slot);
+        if (!kw_locks_in_slot(slot)) continue;
+        if (r->kind == WHOLE_SLOT || in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
+    }
+    rm.Free(positions);
+    if (r->slot == KW_NO_SLOT) return false;
+    if (kw_text_is(kw_text_of(r->argv[0]), "migrate"))
+        kw_reservation_add(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    return true;
+}
+
+static bool setslot_conflicts(request *r) {
+    uint64_t slot;
+    if (r->argc < 4 || !kw_text_is(kw_text_of(r->argv[1]), "setslot") ||
+        !kw_string_to_number(r->argv[2], KW_SLOTS - 1, &slot) || !kw_text_is(kw_text_of(r->argv[3]), "migrating"))
+        return false;
+    if (r->multi) r->multi->needs_node = true;
+    if (!kw_locks_in_slot((int)slot)) return false;
+    r->slot = (int)slot;
+    kw_reservation_add(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    return true;
+}
+
+static bool flush_conflicts(request *r) {
+    if (r->multi) r->multi->needs_node = true;
+    kw_reservation_add(KW_NO_SLOT, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    return kw_locked_slots > 0;
+}
+
+static bool exec_conflicts(request *r) {
+    if (!r->multi) return false;
+    if (r->multi->slot != KW_NO_SLOT && kw_locks_changed_since(r->multi->slot, r->multi->lock_changes))
+        r->slot = r->multi->slot;
+    return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
+}
+
+/* Returns true if a lock stands in the way of the command. */
+static bool conflicts(request *r) {
+    switch (r->kind) {
+    case ORDINARY:
+    case WHOLE_SLOT:
+    case BLOCKING: return (kw_locked_slots > 0 || (r->multi && r->multi->slot == KW_NO_SLOT)) && keys_conflict(r);
+    case CLUSTER: return setslot_conflicts(r);
+    case FLUSH: return flush_conflicts(r);
+    case EXEC: return exec_conflicts(r);
+    default: return false;
+    }
+}
+
+static rm_string *new_string(const char *text) {
+    return rm.CreateString(NULL, text, strlen(text));
+}
+
+static void reject(const request *r, bool from_script) {
+    if (r->kind == EXEC) {
+        /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
+        if (!from_script) rm.CommandFilterArgInsert(r->command, 1, new_string("LOCKED"));
+        return;
+    }
+    /* Inside MULTI, KW.LOCKED would be queued and the other commands would run. An unknown command aborts them all. */
+    char name[32] = "KW.LOCKED";
+    if (!from_script && (r->multi || !rm.CommandFilterGetClientId))
+        snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
+    for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
+    rm.CommandFilterArgReplace(r->command, 0, new_string(name));
+}
+
+/* Rejects the command if necessary. Returns true if it did. */
+static bool enforce(request *r, int tag_slot, bool overtakes) {
+    /* Without its MULTI, a transaction's commands would run one by one. Without its DISCARD, it would stay open. */
+    if (r->kind == MULTI || r->kind == DISCARD) return false;
+    if (!conflicts(r) && !overtakes) return false;
+
+    /* The replication stream and the stream of an atomic slot import must be applied, whatever is locked. */
+    int flags = rm.GetContextFlags(kw_context);
+    if (flags & (RM_IS_REPLICA | RM_IS_LOADING)) return false;
+    if (r->slot != KW_NO_SLOT && !kw_locks_slot_is_served(r->slot)) return false;
+
+    kw_filter_count_rejection(r->slot);
+    if (tag_slot != KW_NO_SLOT) last_rejection[tag_slot] = kw_rejections;
+    if (r->multi && r->multi->slot != KW_NO_SLOT) last_rejection[r->multi->slot] = kw_rejections;
+    reject(r, flags & RM_IN_SCRIPT);
+    return true;
+}
+
+static void track_client(const request *r, uint64_t id, bool rejected) {
+    if (r->kind == MULTI) kw_multi_begin(id);
+    if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(id);
+    if (r->kind == WAIT) kw_waiter_set(id, NULL, 0); /* or KW.UNBLOCK would interrupt the WAIT */
+    if (r->kind == BLOCKING && !rejected && !in_script()) kw_waiter_set(id, r->argv, r->argc);
+}
+
+__attribute__((noinline)) static void inspect(rm_command *command, command_kind kind, int tag_slot, bool overtakes) {
+    rm_string *inline_argv[INLINE_ARGUMENTS];
+    request r = {command, kind, inline_argv, rm.CommandFilterArgsCount(command), NULL, KW_NO_SLOT};
+    if (r.argc > INLINE_ARGUMENTS) r.argv = rm.Calloc((size_t)r.argc, sizeof *r.argv);
+    for (int i = 0; i < r.argc; i++) r.argv[i] = rm.CommandFilterArgGet(command, i);
+
+    uint64_t id = 0;
+    if (rm.CommandFilterGetClientId) {
+        id = rm.CommandFilterGetClientId(command);
+        r.multi = kw_multi_find(id);
+    }
+    bool rejected = !entered && enforce(&r, tag_slot, overtakes);
+    if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
+    if (r.argv != inline_argv) rm.Free(r.argv);
+}
+
+void kw_filter(rm_command *command) {
+    if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
+    if (entered) entered = in_script();
+
+    int tag_slot = KW_NO_SLOT;
+    bool overtakes = false;
+    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
+    if (name.length > 8 && name.bytes[8] == ':') {
+        tag_slot = remove_order_tag(command, name, &overtakes);
+        name = kw_text_of(rm.CommandFilterArgGet(command, 0));
+    }
+    /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
+    command_kind kind = kind_of(name);
+    if (kind == ORDINARY && (entered || !(kw_locked_slots || kw_multis_without_slot || overtakes))) return;
+    inspect(command, kind, tag_slot, overtakes);
+}

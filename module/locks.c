@@ -1,0 +1,171 @@
+/*
+ * Tracks which slots have a lock hash, keyway:{TAG}locks, and holds the reservations.
+ *
+ * Keyspace events set and clear a slot's bit. They never look a key up, because newer servers would search the slot of
+ * the running command instead of the key's own. Keys can also disappear without an event, so the known hashes are
+ * verified between commands. Until then, the bitmap errs on the side of a lock.
+ */
+#include "module/module.h"
+
+#include <string.h>
+
+#define RECORD_PREFIX "keyway:{"
+
+typedef struct {
+    rm_string *name; /* NULL if the slot has no locks */
+    uint64_t created_us;
+    uint64_t last_change; /* a value of kw_lock_changes */
+    bool may_expire;      /* the hash is not known to be free of an expiry time */
+} lock_hash;
+
+typedef struct {
+    uint64_t since_ms;
+    uint64_t expires_us;
+} reservation;
+
+int kw_locked_slots;
+uint64_t kw_lock_changes;
+
+static lock_hash hashes[KW_SLOTS];
+static uint64_t bitmap[KW_SLOTS / 64]; /* keeps the common lookup within 2 KB */
+static bool needs_verification;
+static reservation slot_reservations[KW_SLOTS], node_reservation;
+
+bool kw_locks_in_slot(int slot) {
+    return (bitmap[slot / 64] >> (slot % 64)) & 1;
+}
+
+static void remove_hash(int slot) {
+    rm.FreeString(NULL, hashes[slot].name);
+    hashes[slot].name = NULL;
+    bitmap[slot / 64] &= ~(1ULL << (slot % 64));
+    kw_locked_slots--;
+}
+
+static void add_hash(int slot, kw_text name) {
+    hashes[slot] = (lock_hash){rm.CreateString(NULL, name.bytes, name.length), rm.MonotonicMicroseconds(), 0, false};
+    bitmap[slot / 64] |= 1ULL << (slot % 64);
+    kw_locked_slots++;
+}
+
+static bool is_lock_hash(kw_text key) {
+    if (!kw_text_skip(&key, RECORD_PREFIX)) return false;
+    const char *close = memchr(key.bytes, '}', key.length);
+    if (!close || close == key.bytes) return false;
+    kw_text rest = {close, key.length - (size_t)(close - key.bytes)};
+    return kw_text_skip(&rest, "}locks") && rest.length == 0;
+}
+
+static bool is_removal(int type, const char *event) {
+    if (type & (RM_ON_EXPIRED | RM_ON_EVICTED)) return true;
+    return strcmp(event, "del") == 0 || strcmp(event, "rename_from") == 0 || strcmp(event, "move_from") == 0;
+}
+
+int kw_locks_on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+    kw_text name = kw_text_of(key);
+    if (!is_lock_hash(name) || rm.GetSelectedDb(context) != 0) return RM_OK;
+    int slot = kw_text_slot(name);
+    lock_hash *hash = &hashes[slot];
+
+    /* Keyway uses one tag per slot. If there are several, the hash that gained a lock most recently counts. */
+    if (hash->name && !kw_text_equals(kw_text_of(hash->name), name)) {
+        if (strcmp(event, "hset") != 0) return RM_OK;
+        remove_hash(slot);
+        add_hash(slot, name);
+        hash->may_expire = needs_verification = true;
+    }
+    if (is_removal(type, event)) {
+        if (hash->name) remove_hash(slot);
+        return RM_OK;
+    }
+    if (!hash->name) add_hash(slot, name);
+    hash->last_change = ++kw_lock_changes;
+    if (!(type & RM_ON_HASH)) hash->may_expire = needs_verification = true;
+    return RM_OK;
+}
+
+/* Returns NULL if the key is missing or is not a hash. */
+static rm_key *open_hash(int slot) {
+    int mode = RM_OPEN_READ | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS;
+    /* If the key has expired, the lookup raises an event that frees the stored name. */
+    kw_text text = kw_text_of(hashes[slot].name);
+    rm_string *name = rm.CreateString(NULL, text.bytes, text.length);
+    rm_key *key = rm.OpenKey(kw_context, name, mode);
+    rm.FreeString(NULL, name);
+    if (!key || rm.KeyType(key) == RM_TYPE_HASH) return key;
+    rm.CloseKey(key);
+    return NULL;
+}
+
+void kw_locks_invalidate(void) {
+    needs_verification = true;
+}
+
+static void verify_hash(int slot) {
+    rm_key *key = open_hash(slot);
+    if (key) {
+        hashes[slot].may_expire = rm.GetAbsExpire(key) != RM_NO_EXPIRY;
+        rm.CloseKey(key);
+    } else if (hashes[slot].name) {
+        remove_hash(slot);
+    }
+}
+
+void kw_locks_verify(void) {
+    if (!needs_verification || (rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING))) return;
+    needs_verification = false;
+    for (int first = 0; first < KW_SLOTS; first += 64)
+        for (int slot = first; slot < first + 64 && bitmap[first / 64]; slot++)
+            if (kw_locks_in_slot(slot)) verify_hash(slot);
+}
+
+bool kw_locks_changed_since(int slot, uint64_t changes) {
+    return kw_locks_in_slot(slot) && hashes[slot].last_change > changes;
+}
+
+bool kw_locks_cover_key(int slot, rm_string *key) {
+    kw_text text = kw_text_of(key);
+    if (kw_text_skip(&text, RECORD_PREFIX)) return true;
+    /* A lookup could delete an expired hash, and a filter has no way to replicate that deletion. */
+    if (hashes[slot].may_expire) return true;
+    rm_key *hash = open_hash(slot);
+    if (!hash) return true;
+    int exists = 1;
+    rm.HashGet(hash, RM_HASH_EXISTS, key, &exists, NULL);
+    rm.CloseKey(hash);
+    return exists;
+}
+
+uint64_t kw_locks_age_ms(int slot) {
+    return (rm.MonotonicMicroseconds() - hashes[slot].created_us) / 1000;
+}
+
+bool kw_locks_slot_is_served(int slot) {
+    if (rm.ClusterCanAccessKeysInSlot) return rm.ClusterCanAccessKeysInSlot(slot);
+    if (!kw_valkey_migration) return true;
+    /* Valkey has no such function, but a dry run (D) fails if the command would be redirected. */
+    rm_reply *error = rm.Call(kw_context, "WATCH", "Ds", hashes[slot].name);
+    if (!error) return true;
+    size_t length;
+    const char *text = rm.CallReplyProto(error, &length);
+    bool redirected = memmem(text, length, "non local key", strlen("non local key")) != NULL;
+    rm.FreeCallReply(error);
+    return !redirected;
+}
+
+static bool is_older(const reservation *held, uint64_t since_ms) {
+    return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
+}
+
+void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms) {
+    reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
+    if (!is_older(held, since_ms)) *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
+}
+
+void kw_reservation_drop(int slot, uint64_t since_ms) {
+    if (slot_reservations[slot].since_ms == since_ms) slot_reservations[slot].expires_us = 0;
+}
+
+bool kw_reservation_blocks(int slot, uint64_t since_ms) {
+    return is_older(&slot_reservations[slot], since_ms) || is_older(&node_reservation, since_ms);
+}

@@ -1,0 +1,84 @@
+/* Loads the module and dispatches server events. */
+#include "module/module.h"
+
+#include <string.h>
+
+/* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
+enum { MODULE_VERSION = 1, API_VERSION = 1 };
+
+rm_api rm;
+rm_context *kw_context;
+bool kw_valkey_migration;
+
+static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
+    (void)context;
+    switch (event.id) {
+    case RM_EVENT_LOOP:
+        if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
+        kw_locks_verify();
+        break;
+    case RM_EVENT_CLIENT:
+        if (phase == RM_CLIENT_DISCONNECTED) kw_client_forget(((const rm_client_info *)data)->id);
+        break;
+    case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
+    default: /* a flush, a load, or the periodic timer */
+        if (kw_locked_slots > 0) kw_locks_invalidate();
+    }
+}
+
+static bool subscribe(rm_context *context) {
+    static const uint64_t events[] = {RM_EVENT_LOOP,  RM_EVENT_CLIENT,  RM_EVENT_CONFIG,
+                                      RM_EVENT_FLUSH, RM_EVENT_LOADING, RM_EVENT_CRON};
+    for (size_t i = 0; i < sizeof events / sizeof *events; i++)
+        if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
+    int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
+    return rm.SubscribeToKeyspaceEvents(context, types, kw_locks_on_key_event) == RM_OK;
+}
+
+/* MODULE LOAD needs a client, and there is none yet when the server reads its configuration. */
+static bool server_is_starting(void) {
+    rm_info *info = rm.GetServerInfo(NULL, "clients");
+    const char *clients = rm.ServerInfoGetFieldC(info, "connected_clients");
+    bool starting = clients && strcmp(clients, "0") == 0;
+    rm.FreeServerInfo(NULL, info);
+    return starting;
+}
+
+int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    if (kw_context) return RM_ERROR; /* already loaded */
+    int (*look_up)(const char *, void *);
+    memcpy(&look_up, context, sizeof look_up); /* every context starts with this function */
+    bool complete = true;
+#define REQUIRE(result, name, ...) complete &= look_up("RedisModule_" #name, &rm.name) == RM_OK;
+#define REQUEST(result, name, ...) look_up("RedisModule_" #name, &rm.name);
+    RM_REQUIRED_API(REQUIRE)
+    RM_OPTIONAL_API(REQUEST)
+    if (!complete) return RM_ERROR;
+
+    rm.SetModuleAttribs(context, "keyway", MODULE_VERSION, API_VERSION);
+    if (!server_is_starting()) {
+        rm.Log(context, "warning",
+               "Cannot load into a running server, because existing locks and blocked clients would be missed. "
+               "Add a loadmodule directive to the configuration and restart the server.");
+        return RM_ERROR;
+    }
+    void *valkey_only;
+    kw_valkey_migration = look_up("ValkeyModule_GetModuleOptionsAll", &valkey_only) == RM_OK &&
+                          rm.GetModuleOptionsAll && (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION);
+    /* Without the implicit signal, KW.EXPIREAT leaves WATCH and client tracking alone. */
+    rm.SetModuleOptions(context, RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD |
+                                     (kw_valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
+
+    kw_context = rm.GetDetachedThreadSafeContext(context);
+    kw_clients_init();
+    kw_filter_init();
+    bool ready = kw_commands_register(context) && subscribe(context) && rm.RegisterCommandFilter(context, kw_filter, 0);
+    return ready ? RM_OK : RM_ERROR;
+}
+
+/* Unloading would silently lift every lock. */
+int RedisModule_OnUnload(rm_context *context) {
+    (void)context;
+    return RM_ERROR;
+}

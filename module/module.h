@@ -1,0 +1,120 @@
+/*
+ * keyway.so, the server module that enforces the key locks of cross-slot transactions. See docs/internals/module.md.
+ *
+ * Everything runs on the server's main thread. A `slot` parameter must be between 0 and KW_SLOTS - 1. The server's
+ * allocator aborts when memory runs out, so allocations are not checked.
+ */
+#ifndef KW_MODULE_MODULE_H
+#define KW_MODULE_MODULE_H
+
+#include "module/api.h"
+
+#include <stdbool.h>
+
+enum { KW_SLOTS = 16384, KW_NO_SLOT = -1 };
+
+/* main.c */
+
+extern rm_api rm;
+extern rm_context *kw_context;   /* for calls outside of a command; has database 0 selected */
+extern bool kw_valkey_migration; /* the server has Valkey's atomic slot migration */
+
+/* text.c */
+
+/* Borrowed bytes. */
+typedef struct {
+    const char *bytes;
+    size_t length;
+} kw_text;
+
+static inline kw_text kw_text_of(const rm_string *string) {
+    kw_text text;
+    text.bytes = rm.StringPtrLen(string, &text.length);
+    return text;
+}
+
+bool kw_text_equals(kw_text a, kw_text b);
+/* Compares with `word`, ignoring case. */
+bool kw_text_is(kw_text text, const char *word);
+/* Removes `prefix` from the start of the text. Returns false if the text does not start with it. */
+bool kw_text_skip(kw_text *text, const char *prefix);
+/* Removes a decimal number from the start of the text. Returns false if there is none or it exceeds `max`. */
+bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number);
+/* Like kw_text_read_number(), but the number must be the entire string. */
+bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number);
+/* Returns the hash slot of a key. */
+int kw_text_slot(kw_text key);
+
+/* locks.c: the slots that have a lock hash, and reservations */
+
+extern int kw_locked_slots;      /* how many slots have a lock hash */
+extern uint64_t kw_lock_changes; /* counts the changes to all lock hashes */
+
+rm_key_event_fn kw_locks_on_key_event;
+/* Requests a check of every known lock hash, because keys may have disappeared without a keyspace event. */
+void kw_locks_invalidate(void);
+/* Runs the requested check, if any. Call it only from a server event between commands. */
+void kw_locks_verify(void);
+bool kw_locks_in_slot(int slot);
+/* Returns true if the slot has locks and its hash has changed since kw_lock_changes had the value `changes`. */
+bool kw_locks_changed_since(int slot, uint64_t changes);
+/* Returns true if the key is locked. The slot must have locks. Reads the hash, so never call it inside a script. */
+bool kw_locks_cover_key(int slot, rm_string *key);
+/* Returns how long the slot has had locks without interruption. The slot must have locks. */
+uint64_t kw_locks_age_ms(int slot);
+/* Returns false if the node only stores the slot, as during an atomic import. The slot must have locks. */
+bool kw_locks_slot_is_served(int slot);
+
+/* Reserves a slot, or the node if `slot` is KW_NO_SLOT, unless an older reservation holds it. */
+void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms);
+/* Drops the slot's reservation if it has exactly this priority. */
+void kw_reservation_drop(int slot, uint64_t since_ms);
+/* Returns true if the slot or the node has a reservation that is older than `since_ms`. */
+bool kw_reservation_blocks(int slot, uint64_t since_ms);
+
+/* clients.c: commands that have passed the filter but have not run yet */
+
+/* An open MULTI. */
+typedef struct {
+    uint64_t lock_changes; /* kw_lock_changes at the time of MULTI */
+    int slot;              /* KW_NO_SLOT until a command with a key is queued */
+    bool needs_node;       /* conflicts with a lock in any slot */
+} kw_multi;
+
+extern int kw_multis_without_slot; /* while this is 0, ordinary commands need no client lookup */
+
+void kw_clients_init(void);
+/* Forgets the client's transaction and blocking command. */
+void kw_client_forget(uint64_t id);
+/* Returns the client's open transaction, or NULL. It stays valid until kw_client_forget(). */
+kw_multi *kw_multi_find(uint64_t id);
+void kw_multi_begin(uint64_t id);
+void kw_multi_set_slot(kw_multi *multi, int slot);
+/* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
+void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
+/* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
+long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
+
+/* filter.c */
+
+extern uint64_t kw_rejections; /* the sequence number of the last rejection */
+
+void kw_filter_init(void);
+rm_filter_fn kw_filter;
+/* Call it once per iteration of the event loop. */
+void kw_filter_on_loop(void);
+/* Turns the filter off for the rest of the running script. */
+void kw_filter_enter(void);
+/* Returns true if commands that a client pause postponed may not have run yet. */
+bool kw_filter_has_postponed(void);
+/* Counts a rejection in the slot, which may be KW_NO_SLOT. */
+void kw_filter_count_rejection(int slot);
+
+/* commands.c */
+
+/* Registers the KW.* commands. Returns false on failure. */
+bool kw_commands_register(rm_context *context);
+/* Discards the cached eviction policy. */
+void kw_commands_on_config_change(void);
+
+#endif
