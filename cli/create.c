@@ -19,7 +19,6 @@
 #include "cli/node.h"
 #include "cli/report.h"
 #include "cluster/slot.h"
-#include "lua/across/texts.h"
 
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1 };
 enum { TIMEOUT_S = 60, MEET_AGAIN_MS = 2000 };
@@ -155,24 +154,6 @@ static bool become_whole(struct creation *create) {
     return true;
 }
 
-/*
- * Nodes that were filled from a snapshot may have keys that a transaction over several slots had locked at that moment.
- * Their slots are shut again before any client comes; the proxies then finish it, or undo it.
- */
-static bool shut_locked_slots(const struct creation *create) {
-    char error[256];
-    for (unsigned i = 0; i < create->count; i++) {
-        const struct kw_cli_redis_node *at = &create->members[i].at;
-        if (kw_cli_link_succeeds(at->link, error, sizeof(error), "EVAL %s 0 - %s 0 %d",
-                                 kw_across_text(KW_ACROSS_SWEEP)->text, kw_across_tags(), KW_SLOT_COUNT - 1))
-            continue;
-        kw_report_error("Cannot check node %s for keys locked by unfinished cross-slot transactions: %s", at->name,
-                        error);
-        return false;
-    }
-    return true;
-}
-
 static int work(struct creation *create) {
     create->members = kw_calloc(create->count, sizeof(*create->members));
     for (unsigned i = 0; i < create->count; i++) {
@@ -186,7 +167,7 @@ static int work(struct creation *create) {
     for (unsigned i = 0; i < create->count; i++) {
         if (!give_slots(create, i)) return KW_EXIT_FAILED;
     }
-    return become_whole(create) && shut_locked_slots(create) ? kw_cli_attach_run(&create->attach) : KW_EXIT_FAILED;
+    return become_whole(create) ? kw_cli_attach_run(&create->attach) : KW_EXIT_FAILED;
 }
 
 /* ---- the command line */

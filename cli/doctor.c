@@ -17,6 +17,7 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/status.h"
+#include "cluster/topology/lock_module.h"
 
 static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS};
 
@@ -51,6 +52,7 @@ static void service_look(struct kw_cli_doctor *doctor) {
         at += line.len;
     }
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
+    doctor->cross_slot_writes = kw_cli_map_int(status.status, "cross_slot_writes", 0) != 0;
     proxies_look(doctor, status.proxies);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
@@ -87,6 +89,15 @@ static void check_availability(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_add(doctor, KW_FAULT_DOWN, text, NULL, NULL);
 }
 
+static void check_module(struct kw_cli_doctor *doctor) {
+    enum kw_cli_fault fault = doctor->cross_slot_writes ? KW_FAULT_MODULE_MISSING : KW_FAULT_MODULE_ADVISED;
+    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+        const char *info = kw_cli_doctor_info(doctor, i);
+        if (info[0] != '\0' && !kw_module_is_listed(info))
+            kw_cli_doctor_add(doctor, fault, doctor->fleet.nodes[i].at->addr, NULL, NULL);
+    }
+}
+
 static void look(struct kw_cli_doctor *doctor) {
     struct kw_cli_fleet *fleet = &doctor->fleet;
     doctor->infos = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*doctor->infos));
@@ -101,6 +112,7 @@ static void look(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_settings(doctor);
     kw_cli_doctor_check_resync_delay(doctor);
     kw_cli_doctor_check_scripts(doctor);
+    check_module(doctor);
     kw_cli_doctor_sort(doctor);
 }
 

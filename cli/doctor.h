@@ -23,6 +23,7 @@ enum kw_cli_fault {
     KW_FAULT_BEHIND,
     KW_FAULT_OPEN_SLOT,
     KW_FAULT_SCRIPTS,
+    KW_FAULT_MODULE_MISSING,
     KW_FAULT_SETTING_DRIFT,
     KW_FAULT_FULL,
     KW_FAULT_MACHINE_FULL,
@@ -31,6 +32,7 @@ enum kw_cli_fault {
     KW_FAULT_CLOCK,
     KW_FAULT_SAME_MACHINE, /* from here on only advice */
     KW_FAULT_EARLY_RESYNC,
+    KW_FAULT_MODULE_ADVISED,
     KW_FAULT_EVICTS,
     KW_FAULT_NO_LIMIT,
     KW_FAULT_UNEVEN_SLOTS,
@@ -69,6 +71,7 @@ struct kw_cli_doctor {
     unsigned long long keys, sampled;
     unsigned proxies;
     unsigned unavailable_slots;
+    bool cross_slot_writes; /* the metadata service has enabled them */
 };
 
 /* The text of INFO of a node; "" where there is none. Borrowed. */

@@ -9,6 +9,7 @@
 #include "cli/json.h"
 #include "cli/paragraph.h"
 #include "cli/report.h"
+#include "cluster/topology/lock_module.h"
 
 enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counted */
 
@@ -43,6 +44,13 @@ static const struct words {
     [KW_FAULT_SCRIPTS] = {"scripts-rejected", "cannot run scripts", "cannot run scripts",
                           "Scripts, slot migration and cross-slot operations fail on the shard. If an ACL denies the "
                           "script, grant the permission. Otherwise, fail over the shard, then restart the node."},
+    [KW_FAULT_MODULE_MISSING] = {"module-missing", "has not loaded the Keyway module",
+                                 "have not loaded the Keyway module",
+                                 "Such a replica is not promoted, and such a primary ignores locks and fails "
+                                 "cross-slot writes. " KW_MODULE_FIX},
+    [KW_FAULT_MODULE_ADVISED] =
+        {"no-module", "has not loaded the Keyway module", "have not loaded the Keyway module",
+         "Cross-slot writes need the metadata service, and the module on every node. " KW_MODULE_FIX},
     [KW_FAULT_SETTING_DRIFT] = {"setting-drift", "differs from a stored setting", "differ from the stored settings",
                                 "The shard's behavior will change after a failover or restart. Apply the stored value, "
                                 "or run `KEYWAY NODECONFIG DEL name` on a proxy to forget it."},

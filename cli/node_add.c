@@ -15,9 +15,11 @@
 #include "cli/access_check.h"
 #include "cli/info.h"
 #include "cli/link.h"
+#include "cli/meta.h"
 #include "cli/node.h"
 #include "cli/reply.h"
 #include "cli/report.h"
+#include "cluster/topology/lock_module.h"
 
 enum { SAY_MS = 5000, MEGABYTE = 1024 * 1024 };
 
@@ -165,7 +167,23 @@ static bool check_access(const struct addition *add) {
     return kw_cli_access_check(&add->options->target, "node add", &node, 1);
 }
 
-static bool fresh_check(struct addition *add) {
+/* While cross-slot writes are enabled, a node without the module could be neither promoted nor given slots. */
+static bool check_module(const struct addition *add, struct kw_cli_meta_link *link, const char *info) {
+    if (kw_module_is_listed(info)) return true;
+    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (status == NULL) {
+        (void)kw_cli_meta_failed(link, &add->options->target, "node add");
+        return false;
+    }
+    bool required = kw_cli_map_int(status, "cross_slot_writes", 0) != 0;
+    freeReplyObject(status);
+    if (required)
+        kw_report_error("Node %s has not loaded the Keyway module, which this cluster needs for cross-slot writes. %s",
+                        add->fresh.name, KW_MODULE_FIX);
+    return !required;
+}
+
+static bool fresh_check(struct addition *add, struct kw_cli_meta_link *link) {
     unsigned self;
     struct kw_str text = {0};
     if (kw_cli_redis_node_check(&add->fresh) != 0) return false;
@@ -185,7 +203,7 @@ static bool fresh_check(struct addition *add) {
             add->fresh.name);
         good = false;
     }
-    good = good && (add->primary == NULL || pair_check(add, info->str));
+    good = good && check_module(add, link, info->str) && (add->primary == NULL || pair_check(add, info->str));
     freeReplyObject(info);
     return good && check_access(add);
 }
@@ -307,7 +325,7 @@ static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
 
 /* A shard without slots; where a metadata node has not heard of it yet, nothing can be moved there. */
 static bool work_alone(struct addition *add, struct kw_cli_meta_link *link) {
-    if (!fresh_check(add) || !join(add)) return false;
+    if (!fresh_check(add, link) || !join(add)) return false;
     open_early(add);
     if (!be_seen(add, link)) return false;
     kw_report_progress("Node %s joined the cluster.", add->fresh.name);
@@ -315,7 +333,7 @@ static bool work_alone(struct addition *add, struct kw_cli_meta_link *link) {
 }
 
 static bool work(struct addition *add, struct kw_cli_meta_link *link) {
-    if (!fresh_check(add)) return false;
+    if (!fresh_check(add, link)) return false;
     kw_report_progress("Adding node %s as a replica of %s...", add->fresh.name, primary_address(add));
     if (!join(add) || (!add->is_there && !follow(add)) || !copy(add) || !be_seen(add, link)) return false;
     kw_report_progress("Node %s is now a replica of %s and is in sync.", add->fresh.name, primary_address(add));

@@ -213,6 +213,16 @@ static void reasons_print(const struct kw_cli_status *status, unsigned width, st
     }
 }
 
+static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
+    long long enabled = kw_cli_map_int(map, "cross_slot_writes", -1); /* an older service does not report it */
+    struct kw_str text = {0};
+    if (enabled < 0 || kw_cli_map_int(map, "attached", 0) == 0) return;
+    kw_str_printf(&text, "cross-slot writes are %s%s", enabled ? "available" : "unavailable. ",
+                  kw_cli_map_text(map, "cross_slot_reason"));
+    kw_cli_paragraph_print(out, "writes    ", text.data, text.len, width);
+    kw_str_deinit(&text);
+}
+
 static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const redisReply *map = status->status;
     const redisReply *warnings = kw_cli_status_warnings(status);
@@ -241,6 +251,7 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
                   KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes),
                   unavailable > 0 ? unavailable : kw_cli_map_int(map, "slots", 0), KW_SLOT_COUNT,
                   unavailable > 0 ? "unavailable" : "assigned", kw_cli_map_int(map, "map_version", 0));
+    cross_slot_print(map, width, out);
 }
 
 void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
@@ -320,6 +331,8 @@ void kw_cli_status_json(const struct kw_cli_status *status, struct kw_str *out) 
     }
     const redisReply *warnings = kw_cli_status_warnings(status);
     kw_str_printf(out, ", \"unavailable_slots\": %lld", kw_cli_status_unavailable_slots(status));
+    kw_str_printf(out, ", \"cross_slot_writes\": %s",
+                  kw_cli_map_int(status->status, "cross_slot_writes", 0) ? "true" : "false");
     kw_str_append_text(out, ", \"warnings\": ");
     if (warnings != NULL)
         kw_cli_json_value(out, warnings);

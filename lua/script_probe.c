@@ -6,6 +6,7 @@
 
 #include "base/base.h"
 #include "cluster/slot.h"
+#include "cluster/topology/lock_module.h"
 
 /* MEMORY USAGE takes a key, but does not count as a keyspace miss or publish a keyspace event. */
 static const char script[] = "redis.call('PING') redis.call('MEMORY', 'USAGE', KEYS[1]) return 1";
@@ -22,5 +23,5 @@ bool kw_script_probe_is_inconclusive(const char *error) {
     for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
         if (strncmp(error, codes[i], strlen(codes[i])) == 0) return true;
     }
-    return false;
+    return kw_module_is_rejection(error);
 }

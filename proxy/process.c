@@ -444,6 +444,7 @@ static int start_discovery(struct kw_process *process) {
 
 static int start_follow(struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
+    process->server.may_lock_known = !settings->meta_nodes[0];
     if (!settings->meta_nodes[0]) return 0;
     struct kw_follow_options options = {
         .nodes = settings->meta_nodes,

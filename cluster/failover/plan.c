@@ -69,6 +69,10 @@ static const char *unfit(const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
     if (!info || !kw_node_info_is_replica(info)) return "its replicas do not report the replica role";
     if (node->restricted) return "its nodes deny commands that a safe failover needs";
+    if (node->needs_module && !info->has_module) {
+        return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
+               "keyway.so to their configuration and restart them)";
+    }
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
     if (strcmp(info->link, "up") != 0 && info->link_down_s < 0) return "its replicas have never been in sync";

@@ -29,6 +29,7 @@ struct kw_failover_node {
     const char *history; /* borrowed; a primary's replication ID, from before the restart if any; NULL: not known */
     bool restarted;      /* a primary whose new process may lack writes that its replicas have */
     bool restricted;     /* a replica that must not be promoted, because needed commands are denied */
+    bool needs_module;   /* a replica that may be promoted only if it has loaded the module */
 };
 
 enum {

@@ -45,6 +45,8 @@ static void prepare(struct kw_move_next *next, const struct kw_move_world *world
         finish(next, "the source or target shard has left the cluster");
     } else if (!world->source_up || !world->target_up) {
         wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable");
+    } else if (world->target_lacks_module) {
+        finish(next, "the target primary has not loaded the Keyway module (see docs/deploy/module.md)");
     } else if (world->target_full) {
         finish(next, "the target primary has less than 10% of its maxmemory free");
     } else {

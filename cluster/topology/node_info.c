@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/topology/lock_module.h"
 
 struct field {
     const char *name;
@@ -63,6 +64,9 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         next = stop ? stop + 1 : end;
         if (!stop) stop = end;
         if (stop > line && stop[-1] == '\r') stop--;
+        size_t module_len = strlen(KW_MODULE_INFO_LINE);
+        if ((size_t)(stop - line) >= module_len && memcmp(line, KW_MODULE_INFO_LINE, module_len) == 0)
+            out->has_module = true;
         const char *colon = memchr(line, ':', (size_t)(stop - line));
         for (size_t i = 0; colon && i < KW_ARRAY_LEN(fields); i++) {
             size_t name = strlen(fields[i].name);

@@ -36,6 +36,7 @@ struct kw_node_info {
     long long appending;                           /* 1: it keeps an append-only file */
     long long aof_size, aof_base_size, aof_buffer; /* of that: bytes in all, of its snapshot, and not written yet */
     long long time_us;                             /* its clock: since the Unix epoch */
+    bool has_module;                               /* it has loaded keyway.so */
 };
 
 /* Reads the text of INFO. False when it has no role. What is missing is 0, link_down_s is -1. */

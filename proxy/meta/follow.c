@@ -20,8 +20,8 @@
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "cluster/topology/discovery.h"
+#include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
-#include "lua/across/texts.h"
 #include "proxy/meta/families.h"
 #include "proxy/meta/flush.h"
 #include "proxy/meta/live.h"
@@ -35,6 +35,7 @@ enum {
     LEADERLESS_MS = 2000, /* an election takes less time */
     CONFIRMED_MS = 1,     /* replicas as a rule confirm in less */
     PUBLISHED_MS = 100,   /* the workers have a new topology much earlier */
+    UNDECIDED_MS = 10000, /* the leader decides on cross-slot writes sooner, unless it is an older version */
 };
 
 static const char service[] = "metadata service";
@@ -61,6 +62,10 @@ struct kw_follow {
     unsigned durable_sent;               /* the level of "durable" that is being registered; 0: none */
     bool durable_stale;                  /* its record may have been deleted or lost */
     struct kw_families_follow *families; /* own */
+    enum { CROSS_SLOT_UNDECIDED, CROSS_SLOT_DISABLED, CROSS_SLOT_ENABLED } cross_slot; /* the record, as last read */
+    bool cross_slot_asked;                                                             /* a read of it is in flight */
+    bool cross_slot_stale;                                                             /* it must be read again */
+    uint64_t undecided_ms; /* since when a decision has been awaited; 0: none is */
     void (*on_users)(struct kw_keeper *keeper);
     uv_mutex_t lock;
     struct kw_meta_client_facts facts; /* under the lock */
@@ -99,6 +104,49 @@ static void log_empty_service(const char *node) {
            node);
 }
 
+/* ---- cross-slot writes ---- */
+
+/* Derives `may_lock` and `may_lock_known` from the record, the map and the state of the connection. */
+static void publish_cross_slot(struct kw_follow *follow) {
+    bool no_cluster = follow->map && (follow->map->node_count == 0 || follow->map->standalone);
+    bool waiting = follow->cross_slot == CROSS_SLOT_UNDECIDED && !no_cluster && !follow->down;
+    if (!waiting) follow->undecided_ms = 0;
+    if (waiting && !follow->undecided_ms) follow->undecided_ms = kw_clock_ms();
+    bool known = !waiting || kw_clock_ms() - follow->undecided_ms >= UNDECIDED_MS;
+    /* In this order, a worker never sees a known state that is wrong. */
+    if (!known) follow->server->may_lock_known = false;
+    follow->server->may_lock = follow->cross_slot == CROSS_SLOT_ENABLED && !no_cluster;
+    follow->server->may_lock_known = known;
+}
+
+static void read_cross_slot(struct kw_follow *follow);
+
+static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
+    static const char enabled[] = "\n" KW_CROSS_SLOT_ENABLED "\r";
+    struct kw_follow *follow = ctx;
+    follow->cross_slot_asked = false;
+    if (follow->closed) return;
+    if (err || reply[0] != '$') {
+        follow->cross_slot_stale = true; /* retried with the next heartbeat */
+        return;
+    }
+    follow->cross_slot = reply[1] == '-'                                ? CROSS_SLOT_UNDECIDED
+                         : memmem(reply, len, enabled, strlen(enabled)) ? CROSS_SLOT_ENABLED
+                                                                        : CROSS_SLOT_DISABLED;
+    publish_cross_slot(follow);
+    if (follow->cross_slot_stale) read_cross_slot(follow);
+}
+
+static void read_cross_slot(struct kw_follow *follow) {
+    static const char *const argv[] = {"KEYWAY", "GET", "families", KW_CROSS_SLOT_KEY};
+    struct kw_meta_client_ask ask = {
+        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_cross_slot, .ctx = follow};
+    follow->cross_slot_stale = true;
+    if (follow->cross_slot_asked || follow->closed || kw_meta_client_ask(follow->client, &ask)) return;
+    follow->cross_slot_asked = true;
+    follow->cross_slot_stale = false;
+}
+
 /* ---- the map ---- */
 
 static void believe(struct kw_follow *follow) {
@@ -118,6 +166,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     kw_map_unref(follow->map);
     follow->map = kw_map_ref(map);
     follow->server->detached = map->node_count == 0 && map->version > 0;
+    publish_cross_slot(follow);
     believe(follow);
 }
 
@@ -239,6 +288,7 @@ void kw_follow_record_durable(struct kw_follow *follow) {
 static void on_families(void *ctx) {
     ((struct kw_follow *)ctx)->durable_stale = true;
     kw_families_told(((struct kw_follow *)ctx)->families);
+    read_cross_slot(ctx);
 }
 
 struct kw_families_follow *kw_follow_families(struct kw_follow *follow) {
@@ -256,25 +306,20 @@ static void on_users(void *ctx) {
 
 static void ask_settings(struct kw_follow *follow);
 
-/* Settings that the first proxy with another value than this one makes those of the whole. */
-static const struct said {
-    const char *name, *nothing;
-} said[] = {{KW_RECIPE_PREFIX_SETTING, ""}, {KW_ACROSS_SETTING, "no"}};
-
 /* A change of the settings, by this or another proxy, has them read again; so has a new link. */
-static void on_said(void *ctx, int err, const char *reply, size_t len) {
-    const struct said *one = ctx;
+static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
     if (!err && (reply[0] != '-' || kw_meta_is_error(reply, len, "CONFLICT"))) return;
-    kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s", one->name,
-           err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
+    kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s",
+           KW_RECIPE_PREFIX_SETTING, err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
 }
 
-static void say(struct kw_follow *follow, const struct said *one) {
-    char *value = kw_live_unsaid(follow->live, one->name, one->nothing);
+/* The first proxy that has a lock prefix makes it a cluster-wide setting. */
+static void register_prefix(struct kw_follow *follow) {
+    char *value = kw_live_unsaid(follow->live, KW_RECIPE_PREFIX_SETTING, "");
     if (!value) return;
-    const char *argv[] = {"KEYWAY", "PUT", "config", one->name, value, "EXPECT", "ABSENT"};
+    const char *argv[] = {"KEYWAY", "PUT", "config", KW_RECIPE_PREFIX_SETTING, value, "EXPECT", "ABSENT"};
     struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_said, .ctx = (void *)one};
+        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_prefix_registered};
     kw_meta_client_ask(follow->client, &ask);
     kw_free(value);
 }
@@ -294,8 +339,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     } else {
         follow->settings_loaded = true;
         kw_meta_client_report(follow->client, report.data);
-        for (size_t i = 0; i < KW_ARRAY_LEN(said); i++) say(follow, &said[i]);
-        if (kw_live_has(follow->live, KW_ACROSS_SETTING)) follow->server->may_lock = true;
+        register_prefix(follow);
     }
     kw_str_deinit(&report);
     if (follow->ask_again) ask_settings(follow);
@@ -351,11 +395,13 @@ static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     uv_mutex_unlock(&follow->lock);
     if (found_empty) on_users(follow); /* before kw_families_unreachable() admits clients */
     if (facts->up) kw_follow_record_durable(follow);
+    if (facts->up && follow->cross_slot_stale) read_cross_slot(follow);
+    publish_cross_slot(follow);
 }
 
 static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts) {
     struct kw_follow *follow = ctx;
-    follow->durable_stale = true;
+    follow->durable_stale = follow->cross_slot_stale = true;
     on_facts(ctx, facts);
     if (up) {
         /*
@@ -367,10 +413,12 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         on_users(follow);
         kw_families_told(follow->families);
         follow->down = false;
+        publish_cross_slot(follow);
         if (!follow->believed) believe(follow);
         return;
     }
     follow->down = true;
+    publish_cross_slot(follow);
     if (!facts->empty) {
         kw_log(KW_LOG_WARNING,
                "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
@@ -416,6 +464,11 @@ void kw_follow_print(struct kw_follow *follow, struct kw_str *out) {
         "meta_reconnects:%llu\r\nmeta_last_error:%s\r\n",
         facts.up ? "up" : "down", facts.node, facts.leader, (unsigned long long)facts.map_version, idle_ms,
         (unsigned long long)facts.reconnects, facts.up ? "" : facts.why);
+    bool known = follow->server->may_lock_known;
+    kw_str_printf(out, "meta_cross_slot_writes:%s\r\n",
+                  follow->server->may_lock ? KW_CROSS_SLOT_ENABLED
+                  : known                  ? KW_CROSS_SLOT_DISABLED
+                                           : "unknown");
 }
 
 /* ---- start and end ---- */

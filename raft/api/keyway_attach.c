@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/tend.h"
 
 static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg *text) {
@@ -78,6 +79,7 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         kw_str_append(&detach->failures, failures->data, failures->len);
         detach->record.expect = kw_meta_state_map(kw_api_state(api))->version;
         kw_api_node_config_clear(api);
+        kw_cross_slot_reset(api->replica);
         int err = kw_replica_submit(api->replica, &detach->record, on_detached, detach);
         if (err) on_detached(detach, err, NULL);
     }

@@ -8,7 +8,9 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/moves/rebalance.h"
+#include "cluster/topology/lock_module.h"
 #include "raft/api/api_internal.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/handover.h"
 
 struct plan {
@@ -142,7 +144,21 @@ static void submit(struct kw_api_call *call, const struct kw_move_op *op, uint64
     kw_str_deinit(&text);
 }
 
+/* Returns true after writing an error if a target would ignore the locks of cross-slot writes. */
+static bool reject_target_without_module(struct kw_api_call *call, const struct plan *plan) {
+    for (unsigned i = 0; i < plan->op.leg_count; i++) {
+        if (!kw_cross_slot_excludes(call->api->failover, plan->op.legs[i].to)) continue;
+        const struct kw_probe *target = kw_failover_probe(call->api->failover, plan->op.legs[i].to);
+        kw_str_resp_error(call->out,
+                          "ERR cannot migrate slots to %s:%u, because it has not loaded the Keyway module. %s",
+                          target->host, target->port, KW_MODULE_FIX);
+        return true;
+    }
+    return false;
+}
+
 static void answer(struct kw_api_call *call, const struct plan *plan) {
+    if (reject_target_without_module(call, plan)) return;
     if (plan->only_shown) {
         show(call, plan);
     } else if (plan->op.leg_count == 0) {

@@ -4,6 +4,7 @@
 #include "base/base.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/keyway_health.h"
+#include "raft/leader/cross_slot.h"
 
 static const char *role_name(enum kw_replica_role role) {
     switch (role) {
@@ -37,12 +38,20 @@ static void status_cluster(struct kw_api_call *call) {
     kw_api_pair_int(call->out, "operations", (long long)kw_api_op_count(state));
 }
 
+static void status_cross_slot(struct kw_api_call *call) {
+    struct kw_str reason = {0};
+    kw_cross_slot_explain(call->api->failover, &reason);
+    kw_api_pair_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
+    kw_api_pair_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
+    kw_str_deinit(&reason);
+}
+
 void kw_api_status(struct kw_api_call *call) {
     struct kw_replica_facts facts;
     char leader[KW_API_ADDRESS_SIZE] = "";
     kw_replica_facts(call->api->replica, &facts);
     if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
-    kw_str_resp_map(call->out, call->resp, 21);
+    kw_str_resp_map(call->out, call->resp, 23);
     kw_api_pair_int(call->out, "id", (long long)facts.id);
     kw_api_pair_text(call->out, "role", role_name(facts.role));
     kw_api_pair_int(call->out, "term", (long long)facts.term);
@@ -55,6 +64,7 @@ void kw_api_status(struct kw_api_call *call) {
     kw_api_pair_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
     status_cluster(call);
     kw_api_pair_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
+    status_cross_slot(call);
     kw_str_resp_text(call->out, "problems");
     kw_api_health_problems(call->api, call->out);
     kw_str_resp_text(call->out, "warnings");

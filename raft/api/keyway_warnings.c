@@ -9,9 +9,11 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cluster/failover/operation.h"
+#include "cluster/topology/lock_module.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/keyway_health.h"
 #include "raft/api/quota.h"
+#include "raft/leader/cross_slot.h"
 
 enum {
     FAR_BEHIND = 8 * 1024 * 1024, /* bytes that a replica lacks of what its primary had a second earlier */
@@ -19,7 +21,7 @@ enum {
     NAMED_MAX = 4,                /* nodes that a sentence names; the others are counted */
 };
 
-enum fault { NO_REPLICA, NO_ANSWER, ASTRAY, COPYING, NO_LINK, BEHIND, NOT_SAVED, FAULTS };
+enum fault { NO_REPLICA, NO_ANSWER, ASTRAY, COPYING, NO_LINK, BEHIND, NOT_SAVED, NO_MODULE, FAULTS };
 
 static const struct words {
     const char *one, *several, *advice;
@@ -43,6 +45,9 @@ static const struct words {
     [NOT_SAVED] =
         {"has persistence disabled", "have persistence disabled",
          "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node."},
+    [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
+                   "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
+                   "writes. " KW_MODULE_FIX},
 };
 
 struct finding {
@@ -53,7 +58,7 @@ struct finding {
 struct findings {
     const struct kw_api *api;
     const struct kw_map *map;
-    struct finding *list; /* own; room for two of each node */
+    struct finding *list; /* own; room for three of each node */
     size_t count;
 };
 
@@ -91,7 +96,9 @@ static void look_at_shard(struct findings *all, unsigned shard) {
         replicas++;
         down += probe && (probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE);
         look_at_replica(all, i, primary);
+        if (kw_cross_slot_excludes(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
     }
+    if (kw_cross_slot_excludes(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_ANSWER, shard);
     if (is_up(primary) && !primary->info.appending && primary->save_points < 0) add(all, NOT_SAVED, shard);
@@ -100,7 +107,7 @@ static void look_at_shard(struct findings *all, unsigned shard) {
 static void findings_init(struct findings *all, const struct kw_api *api) {
     const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
     *all = (struct findings){.api = api, .map = map};
-    all->list = kw_calloc(2 * (size_t)map->node_count + 1, sizeof(*all->list));
+    all->list = kw_calloc(3 * (size_t)map->node_count + 1, sizeof(*all->list));
 }
 
 static void look_at_all(struct findings *all) {

@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "cluster/topology/lease.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
 
@@ -369,6 +370,7 @@ static void on_soon(uv_timer_t *timer) {
     if (failover->leads) {
         compare_sight(failover);
         kw_failover_mark_delegated(failover);
+        kw_cross_slot_review(failover);
         kw_tender_tick(failover->tender);
         report_stuck_step(failover);
         kw_failover_bring_back(failover, kw_clock_ms());

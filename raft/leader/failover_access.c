@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/trouble.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/failover_internal.h"
 #include "raft/leader/tend.h"
 
@@ -72,6 +73,8 @@ void kw_failover_restrict(const struct kw_failover *failover, unsigned index, st
     bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
+    node->needs_module = kw_cross_slot_is_enabled(kw_replica_state(failover->options.replica)) &&
+                         !(manual && reason == KW_FAILOVER_FORCED);
     node->restricted = manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->memories[index].delegated;
 }
 

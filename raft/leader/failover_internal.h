@@ -66,6 +66,8 @@ struct kw_failover {
     struct kw_str step_error; /* own; the last error reply in the running operation, empty if there is none */
     uint64_t step_error_ms;   /* when the first one arrived */
     uint64_t leads_since_ms;
+    uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
+    bool saving_cross_slot;           /* a write of that record is in flight */
     bool leads, closing;
     unsigned open;
     void (*closed)(void *ctx);

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "lua/across/texts.h"
 
 bool kw_handover_read(struct kw_move_op *op, const struct kw_meta_state *state) {
     struct kw_ptable_item item;
@@ -37,12 +36,6 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struc
         kw_str_append_text(out, "none - ");
     }
     kw_move_op_deinit(&op);
-}
-
-bool kw_handover_locks(const struct kw_meta_state *state) {
-    struct kw_ptable_item item;
-    return kw_ptable_get(kw_meta_state_table(state, KW_META_CONFIG), KW_ACROSS_SETTING, strlen(KW_ACROSS_SETTING),
-                         &item);
 }
 
 bool kw_handover_comes_first(const struct kw_meta_state *state, const struct kw_failover_op *failover) {

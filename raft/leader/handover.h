@@ -1,5 +1,5 @@
 /*
- * A replica is promoted while slots of its shard are on their way to another one, or locked. What has to happen in the
+ * A replica is promoted while slots of its shard are on their way to another one. What has to happen in the
  * same moment stands in the script that promotes it (takeover.c).
  */
 #ifndef KW_RAFT_LEADER_HANDOVER_H
@@ -30,9 +30,6 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
  */
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struct kw_meta_state *state,
                        const char *replica, bool valkey);
-
-/* Whether slots may be locked by work over several of them (lua/across/texts.h). */
-bool kw_handover_locks(const struct kw_meta_state *state);
 
 /*
  * Whether a planned failover has to wait, because slots of its shard are changing their owner this very moment. Its

@@ -46,12 +46,28 @@ static const char *const scripts[KW_SCRIPTS] = {
     "end\n"
     "return out",
     [KW_SCRIPT_BEGIN] = ON_TIME "local state = redis.pcall('HGET', ARGV[2], '')\n"
+                                "if type(state) == 'table' and state.err:find('LOCKED') then return state end\n"
                                 "if type(state) ~= 'table' then\n" /* also where nothing changes: WAIT needs a write */
                                 "  redis.pcall('HDEL', ARGV[2], ARGV[2])\n"
                                 "  redis.pcall('HSET', ARGV[2], '', state or ARGV[3] .. ' -1')\n"
                                 "end\n"
                                 "if type(state) ~= 'string' or state == ARGV[3] .. ' -1' then return {} end\n"
                                 "return redis.call('HGETALL', ARGV[2])",
+    /* The reservation keeps new transactions out of the window, so that a busy slot cannot starve the migration. */
+    [KW_SCRIPT_MARK] =
+        ON_TIME "local slots, locked = {}, {}\n"
+                "for i = 3, #ARGV, 2 do slots[#slots + 1] = ARGV[i] end\n"
+                "redis.pcall('KW.ENTER', 1, 100, unpack(slots))\n"
+                "for i = 3, #ARGV, 2 do\n"
+                "  local found = redis.pcall('EXISTS', 'keyway:{' .. ARGV[i + 1] .. '}locks')\n"
+                "  if found == 1 or type(found) == 'table' and found.err:find('LOCKED') then\n"
+                "    locked[#locked + 1] = tonumber(ARGV[i])\n"
+                "  end\n"
+                "end\n"
+                "if #locked == 0 and ARGV[2] ~= '' then\n"
+                "  for _, slot in ipairs(slots) do redis.call('CLUSTER', 'SETSLOT', slot, 'MIGRATING', ARGV[2]) end\n"
+                "end\n"
+                "return locked",
     [KW_SCRIPT_SEND] = ON_TIME
     "local spare, run, most, room = ARGV[2], ARGV[3], tonumber(ARGV[7]), tonumber(ARGV[8])\n"
     "local head = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"
@@ -175,7 +191,13 @@ int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, k
 
 void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, const struct kw_probe *node) {
     kw_move_call_text(call, "EVAL");
-    kw_move_call_text(call, scripts[script]);
+    struct kw_str text = {0};
+    /* These two run before the window is marked, when the module may still reject keyed calls in its slots. */
+    if (node->info.has_module && (script == KW_SCRIPT_MEASURE || script == KW_SCRIPT_BEGIN))
+        kw_str_append_text(&text, "redis.pcall('KW.ENTER')\n");
+    kw_str_append_text(&text, scripts[script]);
+    kw_move_call_word(call, text.data, text.len);
+    kw_str_deinit(&text);
     kw_move_call_text(call, "0");
     kw_move_call_number(call, kw_expiry_us(node, KW_MOVE_EXPIRE_MS));
 }

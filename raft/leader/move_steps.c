@@ -11,19 +11,20 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/secret.h"
-#include "lua/across/texts.h"
+#include "cluster/topology/lock_module.h"
 #include "raft/leader/durability.h"
-#include "raft/leader/handover.h"
 #include "raft/leader/moves_internal.h"
 
 enum {
     WAIT_MS = 500,
     AGAIN_MS = 20,
     SOON_MS = 5,
-    ERROR_SHOWN = 200,     /* bytes of an error reply */
-    BARRED_MS = 10 * 1000, /* locks, until the slots are marked */
-    HEARD_MS = 5000        /* replicas that have not heard by then who owns a slot do not keep the others waiting */
+    LOCKED_MS = 2,     /* a transaction holds its locks for about this long */
+    ERROR_SHOWN = 200, /* bytes of an error reply */
+    HEARD_MS = 5000    /* replicas that have not heard by then who owns a slot do not keep the others waiting */
 };
+
+static const char locked_reason[] = "a cross-slot operation holds a lock in one of the slots";
 
 /* ---- the end of a step */
 
@@ -49,17 +50,17 @@ static void note_progress(struct kw_moves *moves) {
         note_stall(moves, false, "the target primary does not report cluster_state:ok");
         pause_ms = AGAIN_MS;
         break;
-    case KW_MOVE_BEGIN:
-        progress->begun = moves->heard;
-        if (moves->heard) break;
-        note_stall(moves, false, "a cross-slot operation holds a lock in one of the slots");
-        pause_ms = SOON_MS;
-        break;
+    case KW_MOVE_BEGIN: progress->begun = true; break;
     case KW_MOVE_ACCEPT:
         progress->opened = true;
         progress->unconfirmed = true; /* what was sent before a doubt may be */
         break;
-    case KW_MOVE_MARK: progress->marked = true; break;
+    case KW_MOVE_MARK:
+        progress->marked = moves->heard;
+        if (moves->heard) break;
+        note_stall(moves, false, locked_reason);
+        pause_ms = LOCKED_MS;
+        break;
     case KW_MOVE_CONFIRM: progress->unconfirmed = !moves->heard; break;
     case KW_MOVE_SURVEY: pause_ms = progress->empty ? 0 : AGAIN_MS; break;
     case KW_MOVE_TAKE: progress->claimed = true; break;
@@ -109,6 +110,11 @@ static void note_rejection(struct kw_moves *moves, const redisReply *error) {
 bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply) {
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
+    if (kw_module_is_rejection(reply->str)) {
+        moves->step_rejected = true;
+        note_stall(moves, false, locked_reason);
+        return false;
+    }
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
     note_rejection(moves, reply);
     return false;
@@ -153,21 +159,22 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
 /* ---- steps at the nodes */
 
 /* `id` NULL: none. */
-static void set_slot(struct kw_moves *moves, struct kw_move_end *end, unsigned slot, const char *state,
-                     const char *id) {
+static void set_slot(struct kw_moves *moves, struct kw_move_end *end, unsigned slot, const char *state, const char *id,
+                     kw_control_link_reply_fn *fn) {
     struct kw_move_call call = {0};
     kw_move_call_text(&call, "CLUSTER");
     kw_move_call_text(&call, "SETSLOT");
     kw_move_call_number(&call, slot);
     kw_move_call_text(&call, state);
     if (id) kw_move_call_text(&call, id);
-    kw_moves_say(moves, end, &call, on_answer);
+    kw_moves_say(moves, end, &call, fn);
 }
 
 static void set_slots(struct kw_moves *moves, struct kw_move_end *end, const struct kw_slot_set *slots,
                       const char *state, const char *id) {
     unsigned slot = kw_slot_set_next(slots, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) set_slot(moves, end, slot, state, id);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
+        set_slot(moves, end, slot, state, id, on_answer);
 }
 
 struct kw_topo_view *kw_moves_view(const redisReply *reply) {
@@ -225,42 +232,8 @@ static void on_owners(void *ctx, const redisReply *reply) {
     kw_topo_view_free(view);
 }
 
-static void on_barred(void *ctx, const redisReply *reply) {
-    struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == 1;
-    if (good && strcmp(reply->element[0]->str, "OK") != 0) moves->heard = false;
-    kw_moves_answered(moves, good);
-}
-
-/*
- * Work over several slots locks nothing in the window for so long. What it has locked there is released soon, and the
- * step is done again until then. 0: the slots are marked as migrating, and nothing more is needed.
- */
-static void bar_locks(struct kw_moves *moves, long long ms) {
-    struct kw_move_call call = {0};
-    const struct kw_across_text *bar = kw_across_text(KW_ACROSS_BAR);
-    const struct kw_slot_set *window = &moves->op.window;
-    kw_move_call_text(&call, "EVAL");
-    kw_move_call_word(&call, bar->text, bar->len);
-    kw_move_call_text(&call, "0");
-    kw_move_call_text(&call, "");
-    kw_move_call_number(&call, ms);
-    unsigned slot = kw_slot_set_next(window, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        kw_move_call_word(&call, kw_across_tag(slot), KW_ACROSS_TAG);
-    }
-    kw_moves_say(moves, &moves->from, &call, on_barred);
-}
-
-static bool may_be_locked(const struct kw_moves *moves) {
-    return kw_handover_locks(kw_replica_state(moves->options.replica));
-}
-
 static void begin(struct kw_moves *moves) {
     struct kw_move_call owners = {0}, call = {0};
-    moves->heard = true;
-    moves->barred = may_be_locked(moves);
-    if (moves->barred) bar_locks(moves, BARRED_MS);
     kw_move_call_text(&owners, "CLUSTER");
     kw_move_call_text(&owners, "NODES");
     kw_moves_say(moves, &moves->to, &owners, on_owners);
@@ -280,14 +253,91 @@ static void accept_window(struct kw_moves *moves) {
     kw_moves_say_asking(moves, &moves->repairs);
 }
 
-static void mark(struct kw_moves *moves) {
-    if (!moves->barred && may_be_locked(moves)) { /* since a moment ago: the window begins anew */
-        moves->good = false;
-        return;
+/* ---- marking the window on the source */
+
+/* Sends KW_SCRIPT_MARK. With `target` NULL, the script only reserves the window and looks for locks. */
+static void send_mark_script(struct kw_moves *moves, const char *target, kw_control_link_reply_fn *fn) {
+    struct kw_move_call call = {0};
+    const struct kw_slot_set *window = &moves->op.window;
+    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_MARK);
+    kw_move_call_text(&call, target ? target : "");
+    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        kw_move_call_number(&call, slot);
+        kw_move_call_word(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     }
-    set_slots(moves, &moves->from, &moves->op.window, "MIGRATING", moves->to.id);
-    if (moves->barred) bar_locks(moves, 0);
+    kw_moves_say(moves, &moves->from, &call, fn);
 }
+
+/* Returns false if the script failed. Clears `heard`, so that the step is repeated, if it found locks. */
+static bool read_locked_slots(struct kw_moves *moves, const redisReply *reply) {
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && !moves->closing &&
+                moves->from.link && kw_moves_probe(moves, &moves->from);
+    if (good && reply->elements > 0) moves->heard = false;
+    return good;
+}
+
+static void on_marked(void *ctx, const redisReply *reply) {
+    kw_moves_answered(ctx, read_locked_slots(ctx, reply));
+}
+
+/* The lock was taken while SETSLOT waited for the replicas. Its transaction can finish only in a stable slot. */
+static void on_rechecked(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = read_locked_slots(moves, reply);
+    for (size_t i = 0; good && i < reply->elements; i++)
+        set_slot(moves, &moves->from, (unsigned)reply->element[i]->integer, "STABLE", NULL, on_answer);
+    kw_moves_answered(moves, good);
+}
+
+/* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
+static void on_slots_set(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = reply && !moves->closing && moves->from.link && kw_moves_probe(moves, &moves->from);
+    if (good) send_mark_script(moves, NULL, on_rechecked);
+    kw_moves_answered(moves, good);
+}
+
+static void on_slot_set(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool locked = reply && reply->type == REDIS_REPLY_ERROR && kw_module_is_rejection(reply->str);
+    if (locked) moves->heard = false;
+    kw_moves_answered(moves, locked || kw_moves_is_good(moves, reply));
+}
+
+static void on_reserved(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = read_locked_slots(moves, reply);
+    if (good && moves->heard) {
+        const struct kw_slot_set *window = &moves->op.window;
+        struct kw_move_call ping = {0};
+        kw_control_link_gather(moves->from.link, true);
+        for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT;
+             slot = kw_slot_set_next(window, slot + 1))
+            set_slot(moves, &moves->from, slot, "MIGRATING", moves->to.id, on_slot_set);
+        kw_move_call_text(&ping, "PING");
+        kw_moves_say(moves, &moves->from, &ping, on_slots_set);
+        kw_control_link_gather(moves->from.link, false);
+    }
+    kw_moves_answered(moves, good);
+}
+
+/*
+ * A slot with locks must not be marked. One script marks the whole window or none of it, because a transaction that
+ * holds a lock in one slot may still need another. Valkey forbids SETSLOT in scripts, so there the script runs before
+ * and after the commands.
+ */
+static void mark(struct kw_moves *moves) {
+    moves->heard = true;
+    if (!kw_moves_probe(moves, &moves->from)->info.has_module) {
+        set_slots(moves, &moves->from, &moves->op.window, "MIGRATING", moves->to.id);
+    } else if (kw_moves_is_valkey(moves, &moves->from)) {
+        send_mark_script(moves, NULL, on_reserved);
+    } else {
+        send_mark_script(moves, moves->to.id, on_marked);
+    }
+}
+
+/* ---- confirming and clearing */
 
 static void on_confirmed(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;

@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/trouble.h"
 #include "cluster/failover/operation.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/handover.h"
 
 enum { AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
@@ -300,6 +301,7 @@ static void look(struct kw_moves *moves) {
         .source_up = is_up(moves, &moves->from),
         .target_up = is_up(moves, &moves->to),
         .target_full = is_full(kw_moves_probe(moves, &moves->to)),
+        .target_lacks_module = kw_cross_slot_excludes(moves->options.failover, moves->to.id),
         .owned = runs && target_owns(moves),
         .failover = moves->failover != 0,
         .of_target = fails_over(moves, &moves->to),

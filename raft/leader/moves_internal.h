@@ -55,10 +55,9 @@ struct kw_moves {
     unsigned looked, fit_keys;       /* ... slots below this one were looked at; keys of the window */
     bool atomic;                     /* ... the nodes are to move it themselves */
     char why[KW_MOVE_WHY_SIZE];
-    bool barred;               /* by BEGIN: nothing in the window is locked until it is marked */
     long long target_replicas; /* how many replicas of the target must confirm the migrated keys */
-    bool heard;     /* by CONFIRM and SETTLE: the replicas have what they need to know; by BEGIN: nothing is locked */
-    uint64_t epoch; /* by SETTLE: of the target */
+    bool heard;        /* by CONFIRM and SETTLE: the replicas have what they need to know; by MARK: nothing is locked */
+    uint64_t epoch;    /* by SETTLE: of the target */
     const char *alarm; /* static, or stall.reason; NULL: none */
     struct kw_move_stall stall;
     const struct kw_move_end *replying; /* the sender of the latest reply */

@@ -8,6 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "cluster/topology/lock_module.h"
 #include "raft/leader/expiry.h"
 
 enum { EXPIRE_MS = 500 };
@@ -56,7 +57,9 @@ void kw_rejoin(struct kw_prober *prober, struct kw_tender *tender, const struct 
                         "if not own:find('master') or own:match('connected.*'):find(' %d') then\n"
                         "  return redis.error_reply('ERR it is no primary without slots')\n"
                         "end\n"
-                        "local info = redis.call('INFO', 'replication')\n"
+                        "local info = redis.call('INFO', 'replication', 'modules')\n"
+                        /* The module rejects FLUSHALL while the node has locks, and these are stale. */
+                        "if info:find('" KW_MODULE_INFO_LINE "') then redis.pcall('KW.ENTER') end\n"
                         "local history, offset = info:match('master_replid:(%x+).*master_repl_offset:(%d+)')\n"
                         "if history == ARGV[3] and tonumber(offset) < tonumber(ARGV[4]) then\n"
                         "  return info:find('connected_slaves:0') and redis.call('FLUSHALL')\n"

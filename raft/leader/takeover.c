@@ -6,13 +6,11 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/failover/plan.h"
-#include "lua/across/texts.h"
 #include "raft/leader/expiry.h"
 #include "raft/leader/handover.h"
 
 /* ARGV: expiry, run id, "STEP TARGET SLOT SLOT ..." of the window that is on its way, "EPOCH COUNT ,RANGES ,RANGES":
- * the slots that are expected, and those of other shards; where slots may be locked also kw_across_tags(), and the
- * function across() in front. */
+ * the slots that are expected, and those of other shards. */
 static const char script[] = KW_EXPIRY_CHECK
     "if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then return redis.error_reply('ERR restarted') end\n"
     "local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')\n"
@@ -51,7 +49,6 @@ static const char script[] = KW_EXPIRY_CHECK
     "for slot in string.gmatch(step == 'open' and window or '', '%d+') do\n"
     "  redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target)\n"
     "end\n"
-    "if ARGV[5] then across({'', ARGV[5], '0', '16383'}) end\n"
     "return added > 0 and added or done";
 
 static void print_expected(struct kw_str *out, const struct kw_map *map, int shard, const struct kw_slot_set *gone) {
@@ -71,20 +68,15 @@ int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct
                      kw_control_link_reply_fn *fn, void *ctx) {
     const struct kw_probe *probe = kw_prober_find(prober, replica);
     const struct kw_map *map = kw_meta_state_map(state);
-    struct kw_str text = {0}, window = {0}, expected = {0};
-    bool locks = kw_handover_locks(state);
+    struct kw_str window = {0}, expected = {0};
     struct kw_slot_set gone = {0};
     char expiry[24];
     if (!probe) return KW_EUNREACHABLE;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
     kw_handover_print(&window, &gone, state, replica, probe->info.valkey[0] != '\0');
     print_expected(&expected, map, kw_handover_primary(map, replica), &gone);
-    if (locks) kw_str_append_text(&text, kw_across_takeover());
-    kw_str_append_text(&text, script);
-    const char *argv[] = {"EVAL",        text.data,       "0", expiry, probe->info.run_id, window.data,
-                          expected.data, kw_across_tags()};
-    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv) - !locks, argv, NULL);
-    kw_str_deinit(&text);
+    const char *argv[] = {"EVAL", script, "0", expiry, probe->info.run_id, window.data, expected.data};
+    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv), argv, NULL);
     kw_str_deinit(&window);
     kw_str_deinit(&expected);
     return err;

@@ -8,9 +8,6 @@
  *
  * Some keys of slots that are on their way are at their new shard already. So the new primary sends its clients there
  * for keys that it lacks. Otherwise they would make them anew.
- *
- * The replica does not know which keys are locked by work over several slots, either. Where there may be any, it hides
- * them before anybody comes: that takes some 20 ms.
  */
 #ifndef KW_RAFT_LEADER_TAKEOVER_H
 #define KW_RAFT_LEADER_TAKEOVER_H

@@ -6,6 +6,7 @@
 #include "raft/api/keyway_health.h"
 #include "raft/api/quota.h"
 #include "raft/api/status/status.h"
+#include "raft/leader/cross_slot.h"
 #include "raft/leader/tend.h"
 
 static uint64_t records(const struct kw_api *api, enum kw_meta_table table) {
@@ -80,6 +81,8 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
         {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_tender_problem(kw_failover_tender(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
+        {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
+        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(state), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
         {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Active warnings, as listed by keyway-cli status."},

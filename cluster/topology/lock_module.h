@@ -1,0 +1,37 @@
+/*
+ * What the metadata service, the proxies and keyway-cli share about the server module that enforces key locks
+ * (keyway.so). See docs/deploy/module.md. Pure.
+ */
+#ifndef KW_CLUSTER_TOPOLOGY_LOCK_MODULE_H
+#define KW_CLUSTER_TOPOLOGY_LOCK_MODULE_H
+
+#include <stdbool.h>
+#include <string.h>
+
+/* A node that has loaded the module has a line in INFO that starts with this text. */
+#define KW_MODULE_INFO_LINE "module:name=keyway,"
+
+/* The fix for a node without the module, as a sentence. */
+#define KW_MODULE_FIX                                                                                                  \
+    "Install the keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis configuration, and "   \
+    "restart the node (see docs/deploy/module.md)."
+
+/*
+ * The record in the table "families" that tells the proxies whether they may take locks. Only the metadata leader
+ * writes it. It is absent until the leader has checked the attached cluster.
+ */
+#define KW_CROSS_SLOT_KEY      "cross-slot-writes"
+#define KW_CROSS_SLOT_ENABLED  "enabled"
+#define KW_CROSS_SLOT_DISABLED "disabled"
+
+/* Returns true if `info`, the NUL-terminated reply to INFO, lists the module. */
+static inline bool kw_module_is_listed(const char *info) {
+    return strstr(info, "\n" KW_MODULE_INFO_LINE) != NULL;
+}
+
+/* Returns true if `error`, the NUL-terminated text of an error reply, is the module's rejection of a locked key. */
+static inline bool kw_module_is_rejection(const char *error) {
+    return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL;
+}
+
+#endif
