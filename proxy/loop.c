@@ -41,7 +41,7 @@
 
 enum {
     TICK_MS = 100,
-    RETRY_MS = 5,
+    RETRY_MS = 1, /* about as long as a cross-slot transaction holds its locks */
     TRIM_US = 2 * 1000 * 1000,
     TURN_ROUNDS = 8,
     NODE_TABLE_FIRST = 16,
@@ -64,13 +64,17 @@ static void before_poll(uv_prepare_t *handle) {
     ((struct kw_worker *)handle->data)->now_valid = false;
 }
 
+static void end_of_turn(struct kw_worker *worker);
+
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
-    if (!worker->irregular_count) {
+    if (!kw_put_back_retry(worker) && !worker->irregular_count) {
         uv_timer_stop(handle);
         worker->retry_armed = false;
     }
+    /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
+    if (worker->dirty_links || worker->dirty_pipelines) end_of_turn(worker);
 }
 
 static void end_of_turn(struct kw_worker *worker) {
@@ -85,9 +89,7 @@ static void end_of_turn(struct kw_worker *worker) {
     }
     if (worker->retry_wanted && !worker->retry_armed) {
         worker->retry_armed = true;
-        /* Locks of work over several slots last for less. */
-        uint64_t retry_ms = kw_server_limits(worker->server)->cross_slot ? 1 : RETRY_MS;
-        uv_timer_start(&worker->retry, on_retry, retry_ms, retry_ms);
+        uv_timer_start(&worker->retry, on_retry, RETRY_MS, RETRY_MS);
     }
     worker->retry_wanted = false;
     /* Work that is left over must not wait for the next event. */

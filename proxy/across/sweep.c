@@ -139,11 +139,7 @@ static void on_swept(struct kw_own_call *own, char *text, size_t len) {
 void kw_across_sweep_on(struct kw_across_engine *engine) {
     struct kw_worker *worker = engine->worker;
     if (engine->sweeping || !worker->topology) return;
-    if (worker->suspect_slot) {
-        unsigned slot = (unsigned)worker->suspect_slot - 1;
-        worker->suspect_slot = 0;
-        begin(engine, slot, slot, false);
-    } else if (worker->index == 0) {
+    if (worker->index == 0) {
         unsigned from = engine->swept, to = from;
         while (to + 1 < KW_SLOT_COUNT && to - from + 1 < SWEPT && worker->owner[to + 1] == worker->owner[from]) to++;
         engine->swept = (to + 1) % KW_SLOT_COUNT;

@@ -83,6 +83,7 @@ static bool look_at(struct search *search, struct kw_request *req) {
     if (req->state != KW_REQ_INFLIGHT || !link || !link->node) return true;
     if (!link->node_client_id || kw_link_sent_offset(link) < req->link_end) return false;
     search->host = kw_strndup(link->node->host, strlen(link->node->host));
+    req->unblock_requested |= search->error;
     search->port = link->node->port;
     search->node_client_id = link->node_client_id;
     return true;

@@ -8,8 +8,10 @@
 #define KW_PROXY_REQUEST_BLOCKING_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
+struct kw_link;
 struct kw_request;
 struct kw_worker;
 
@@ -27,5 +29,16 @@ void kw_blocking_left_node(struct kw_request *req, uint64_t now_us, uint64_t tim
  * command's own timeout, and at least request-timeout in all.
  */
 bool kw_blocking_is_owed(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
+
+/* Returns a 64-bit Bloom filter of the command's keys. */
+uint64_t kw_blocking_key_filter(const struct kw_request *req);
+
+/*
+ * An XREAD that is sent again must not read from `$` again, or it would miss the entries added since. This queues a
+ * lookup of the last ID for each `$`, to go right before the command. Returns their number, or -1 if memory runs out.
+ */
+int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req);
+/* Takes the beginning of a lookup's reply, and replaces that `$` in the frame that a retry would send. */
+void kw_blocking_found_id(struct kw_link *link, const struct kw_request *lookup, const char *text, size_t len);
 
 #endif

@@ -7,8 +7,9 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/names/space.h"
-#include "lua/across/texts.h"
+#include "cluster/slot.h"
 #include "proxy/request/dispatch.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/slots.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
@@ -43,8 +44,8 @@ static bool takes_guard(const struct kw_request *req) {
 static int send_guard(struct kw_link *link, int slot) {
     /* Unlike EXISTS, this does not count as a miss. */
     char text[64];
-    int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$12\r\n" KW_ACROSS_PREFIX "%.3s}\r\n",
-                       kw_across_tag((unsigned)slot));
+    int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$13\r\nkeyway:{%.*s}\r\n",
+                       (int)KW_SLOT_TAG_LEN, kw_slot_tag((unsigned)slot));
     return kw_link_send_internal(link, text, (size_t)len, 0, NULL);
 }
 
@@ -67,6 +68,7 @@ static int send_member(struct kw_link *link, struct kw_request *req) {
     uint32_t calls = req->flags & KW_REQF_EVALSHA;
     kw_dispatch_unpark(req);
     req->flags &= ~calls;
+    req->follows = false;
     int err = link->closing ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
     req->flags |= calls;
     return err;
@@ -77,12 +79,14 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
     static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
     struct kw_request *opener = NULL;
     uint32_t script = 0;
-    bool guarded = false;
+    bool guarded = false, watching = false;
     for (unsigned i = 0; i < count; i++) {
         script |= members[i]->flags & KW_REQF_SCRIPT;
         guarded |= takes_guard(members[i]);
         if (members[i]->flags & KW_REQF_EVALSHA) kw_script_ensure(link, members[i], NULL, 0);
     }
+    if (kw_locked_reserve(link, members[0])) return NULL;
+    if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
     if (kw_link_send_internal(link, multi, sizeof(multi) - 1, KW_REQF_BUNDLE | script, &opener)) return NULL;
     opener->part_index = count;
     opener->skip = 1 + count + guarded;
@@ -144,7 +148,9 @@ static void hold(struct kw_worker *worker, struct kw_request *req) {
 }
 
 void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
-    if (text[0] == '*') {
+    /* EXEC returns nil if the slot's locks have changed since they were watched. */
+    bool locked = text[0] == '_' || (len > 1 && memcmp(text, "*-", 2) == 0) || kw_reply_is_lock_rejection(text, len);
+    if (text[0] == '*' && !locked) {
         share_time(link, opener);
         return;
     }
@@ -155,6 +161,7 @@ void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const c
             kw_request_free(link->worker, req); /* the guard, or its client has gone */
             continue;
         }
+        if (locked && kw_locked_retry(link, req, text, len)) continue;
         if (req->attempts == 0) req->attempts++;
         if (req->guard && halved) {
             hold(link->worker, req);

@@ -17,6 +17,7 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/group.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/order.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
@@ -48,6 +49,18 @@ static void active_append(struct kw_pipeline *pipeline, struct kw_request *req) 
         pipeline->active_head = req;
     }
     pipeline->active_tail = req;
+}
+
+/*
+ * Numbers a request that has just become active. Returns false if the client has no other active request for its slot.
+ * Another client's request can cause a false positive, which is harmless.
+ */
+static bool note_arrival(struct kw_pipeline *pipeline, struct kw_request *req) {
+    struct kw_worker *worker = pipeline->worker;
+    uint32_t *last = &worker->last_arrival[req->slot + 1];
+    uint32_t previous = *last, arrival = ++worker->arrivals;
+    *last = req->arrival = arrival;
+    return req->active_prev && arrival - previous <= arrival - pipeline->active_head->arrival;
 }
 
 static void irregular_set(struct kw_pipeline *pipeline, bool on) {
@@ -190,9 +203,20 @@ static bool has_waited_enough(const struct kw_pipeline *pipeline, const struct k
     return pipeline->gave_up_ms && kw_worker_now_ms(worker) - pipeline->gave_up_ms < GAVE_UP_LATELY_MS;
 }
 
+/* Returns true if a request that a lock could reorder has to go through a pass, which knows what is before it. */
+static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *link, const struct kw_request *req,
+                          bool follows) {
+    if (!(req->flags & KW_REQF_ANY_SLOT)) return follows && req->slot >= 0 && !kw_locked_may_follow(link, req);
+    if (!kw_locked_is_possible(link, req)) return false;
+    /* FLUSHALL can be rejected too, so later requests must also go through a pass. */
+    if (req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = pipeline->worker->route_seq - 1;
+    return pipeline->active_head->parent != req->parent;
+}
+
 void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = pipeline->worker;
     active_append(pipeline, req);
+    bool follows = note_arrival(pipeline, req);
     struct kw_link *company = KW_UNLIKELY(kw_durable_matters(worker)) ? kw_durable_begin(pipeline, req) : NULL;
     if (KW_LIKELY(may_go_at_once(pipeline, req))) {
         struct kw_link *link = kw_route_link(worker, req, company);
@@ -200,11 +224,13 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
             expire_request(worker, req);
             return;
         }
-        if (KW_LIKELY(link != NULL)) {
+        bool plain = !follows && req->slot >= 0 && !req->skip_total;
+        if (KW_LIKELY(link != NULL) && (KW_LIKELY(plain) || !held_by_locks(pipeline, link, req, follows))) {
             kw_request_move(req, KW_REQ_PARKED);
             kw_request_move(req, KW_REQ_INFLIGHT);
-            if (kw_link_send(link, req, bytes, len) == 0) return;
-            fail_memory(worker, req);
+            int err = KW_LIKELY(plain) ? kw_link_send(link, req, bytes, len)
+                                       : kw_locked_send(link, req, bytes, len, follows && req->slot >= 0);
+            if (KW_UNLIKELY(err)) fail_memory(worker, req);
             return;
         }
     }
@@ -212,6 +238,7 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
         expire_request(worker, req);
         return;
     }
+    if (req->flags & KW_REQF_ANY_SLOT && req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = worker->route_seq - 1;
     if (bytes && kw_request_keep_copy(worker, req, bytes, len)) {
         fail_memory(worker, req);
         return;
@@ -229,12 +256,14 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
         return false;
     }
     if (prefer && prefer != link) return false;
+    if (prefer && !kw_locked_may_follow(link, req)) return false;
     const uint32_t several = KW_REQF_MULTIKEY | KW_REQF_READONLY;
-    if (((req->flags & several) == KW_REQF_MULTIKEY || req->guard) && kw_bundle_send(link, req)) return true;
+    bool bundles = (req->flags & several) == KW_REQF_MULTIKEY || req->guard;
+    if (bundles && !(prefer && kw_locked_is_possible(link, req)) && kw_bundle_send(link, req)) return true;
     struct kw_pipeline *pipeline = req->pipeline;
     kw_dispatch_unpark(req);
     if (req->start_us + 1000 < kw_worker_now_us(worker)) link->repeated++;
-    if (kw_link_send(link, req, NULL, 0) == 0) return true;
+    if (kw_locked_send(link, req, NULL, 0, prefer != NULL) == 0) return true;
     req->state = KW_REQ_PARKED;
     pipeline->parked++;
     irregular_set(pipeline, true);
@@ -256,6 +285,7 @@ static void pass(struct kw_pipeline *pipeline) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t due_us = UINT64_MAX; /* when the first request may go that only waits for its time */
     bool sent = false;
+    unsigned retries = 0; /* requests in flight that a lock has rejected before */
     pipeline->needs_pass = false;
     kw_order_mark_later(pipeline);
     kw_order_begin(worker);
@@ -263,6 +293,7 @@ static void pass(struct kw_pipeline *pipeline) {
     for (struct kw_request *req = pipeline->active_head; req; req = next) {
         next = req->active_next;
         if (req->state == KW_REQ_INFLIGHT) {
+            retries += req->rejected;
             kw_order_note_inflight(worker, req);
             continue;
         }
@@ -276,10 +307,13 @@ static void pass(struct kw_pipeline *pipeline) {
         }
         struct kw_link *prefer = NULL;
         bool may = kw_order_may_send(worker, req, &prefer);
+        /* Slow start: resending the whole pipeline after every rejection would take quadratic time. */
+        if (prefer && req->rejected && retries >= pipeline->retry_window) may = false;
         if (may && req->retry_us > now_us) {
             if (req->retry_us < due_us) due_us = req->retry_us;
             may = false;
         }
+        retries += may && req->rejected;
         if (may && try_send(worker, req, prefer)) {
             sent = true;
             if (req->state == KW_REQ_INFLIGHT) kw_order_note_inflight(worker, req);
@@ -313,6 +347,8 @@ static void reply_unserved(struct kw_worker *worker, struct kw_request *req) {
         kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
     } else if (!node) {
         kw_request_reply_error(worker, req, "CLUSTERDOWN Hash slot %d is not served by any node", (int)req->slot);
+    } else if (kw_locked_recently(node)) {
+        kw_locked_reply_timeout(worker, req);
     } else if (node->busy.since_us) {
         kw_request_reply_error(worker, req, "%s", node->busy.text);
     } else {

@@ -1,7 +1,8 @@
 /*
  * See exclusive.h. Before a large value is streamed, the node is asked whether
  * it serves the key: EXISTS gets the redirect that the command itself would
- * get. Streamed bytes are not kept, so they cannot be sent again.
+ * get. A lock can still be taken before the last byte arrives, so the bytes
+ * are kept in frame.rest, up to a limit, if the node has the module.
  */
 #include "proxy/request/exclusive.h"
 
@@ -14,6 +15,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/redirect.h"
 #include "proxy/request/route.h"
 #include "proxy/request/watch.h"
@@ -21,7 +23,7 @@
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
 
-enum { LINK_QUEUE_MAX = 512 * 1024 };
+enum { LINK_QUEUE_MAX = 512 * 1024, KEPT_MAX = 8 * 1024 * 1024 };
 
 /* The upload of a streamed request; NULL when no bytes of it are to come. */
 static struct kw_upload *upload_of(const struct kw_request *req) {
@@ -41,7 +43,9 @@ static bool probe(struct kw_link *link, struct kw_request *req) {
     kw_str_resp_array(text, 2);
     kw_str_resp_text(text, "EXISTS");
     kw_str_resp_bulk(text, key.data, key.len);
+    if (kw_locked_reserve(link, req)) return false;
     if (req->ask && kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL)) return false;
+    req->sent_us = kw_worker_now_us(link->worker);
     return kw_link_send_internal(link, text->data, text->len, KW_REQF_PROBE, NULL) == 0;
 }
 
@@ -57,6 +61,7 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
         kw_watch_exec_failed(worker, req);
         return true;
     }
+    if (kw_locked_waits_for_older(worker, req)) return false;
     struct kw_link *link = link_for(worker, req);
     if (link && kw_blocking_is(req)) kw_blocking_begin(worker, req);
     if (!link) {
@@ -69,7 +74,7 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
         link->streaming = req;
         err = probe(link, req) ? 0 : KW_ENOMEM;
     } else {
-        err = kw_link_send(link, req, NULL, 0);
+        err = kw_locked_send(link, req, NULL, 0, false);
     }
     if (err) {
         kw_link_close(link, "out of memory");
@@ -101,6 +106,7 @@ void kw_upload_probed(struct kw_link *link, const char *text, size_t len) {
     struct kw_upload *upload = upload_of(req);
     KW_ASSERT(upload);
     upload->open = true;
+    upload->kept = kw_key_locks_enforced(&link->locks) && kw_locked_is_possible(link, req);
     kw_link_await(link, req);
     kw_pipeline_client.resume(req->pipeline);
 }
@@ -173,6 +179,20 @@ bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_
         kw_link_close(link, "out of memory");
         return false;
     }
+    struct kw_outq *kept = &upload->request->frame.rest;
+    struct kw_pool *pool = link->worker->pool;
+    if (upload->kept && (kept->bytes + len > KEPT_MAX || kw_outq_add_try(kept, pool, chunk, off, len))) {
+        upload->kept = false;
+        kw_outq_clear(kept, pool);
+    }
+    return true;
+}
+
+bool kw_upload_rewind(struct kw_request *req) {
+    if (upload_of(req) || !req->frame.rest.bytes) return false;
+    kw_chunk_unref(req->frame.chunk); /* the key, for the probe */
+    req->frame = (struct kw_frame){.rest = req->frame.rest};
+    req->flags &= ~(uint32_t)KW_REQF_STREAMED;
     return true;
 }
 

@@ -39,6 +39,9 @@ bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_
 /* The streamed frame has been passed on whole. */
 void kw_upload_sent(struct kw_pipeline *pipeline);
 
+/* Turns a streamed request into one that can be sent again. Returns false if its bytes were not all kept. */
+bool kw_upload_rewind(struct kw_request *req);
+
 /* True while the streamed request can take more bytes. */
 bool kw_upload_ready(const struct kw_pipeline *pipeline);
 

@@ -1,6 +1,7 @@
 /*
  * See put_back.h. The elements go back by a command of the proxy on a shared
  * link. After a passing refusal it is sent again, ten times a second.
+ * After a lock has rejected it, it is retried like a client's command.
  */
 #include "proxy/request/put_back.h"
 
@@ -10,6 +11,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/str.h"
+#include "proxy/request/locked.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -21,6 +23,8 @@ struct kw_put_back {
     struct kw_put_back *next;
     struct kw_str frame;           /* own */
     const struct kw_request *sent; /* borrowed; the command in flight; NULL: it waits to be sent */
+    uint64_t locked_since_us;      /* when a lock first rejected it; 0: never */
+    uint64_t retry_us;             /* when to send it again after such a rejection; 0: at the next tick */
     int slot;
     char name[NAME_SHOWN + 1]; /* the key, as the log shows it */
 };
@@ -52,6 +56,8 @@ static void try_send(struct kw_worker *worker, struct kw_put_back *back) {
     struct kw_node *owner = back->slot >= 0 ? kw_worker_owner(worker, (unsigned)back->slot) : NULL;
     struct kw_link *link = owner && !owner->failed ? kw_link_pick(owner, KW_LINK_SHARED, 0) : NULL;
     struct kw_request *req;
+    back->retry_us = 0;
+    if (link && back->locked_since_us && kw_locked_reserve_since(link, back->slot, back->locked_since_us)) return;
     if (!link || kw_link_send_internal(link, back->frame.data, back->frame.len, KW_REQF_PUT_BACK, &req)) return;
     back->sent = req;
 }
@@ -81,11 +87,18 @@ static bool will_pass(const char *text, size_t len) {
     return false;
 }
 
-void kw_put_back_answered(struct kw_worker *worker, const struct kw_request *req, const char *text, size_t len) {
+void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+    struct kw_worker *worker = link->worker;
     struct kw_put_back *back = find(worker, req);
     if (!back) return;
     if (text[0] != '-') {
         forget(worker, back);
+    } else if (kw_reply_is_lock_rejection(text, len)) {
+        uint64_t now_us = kw_worker_now_us(worker);
+        if (!back->locked_since_us) back->locked_since_us = now_us;
+        back->sent = NULL;
+        back->retry_us = now_us + kw_locked_backoff_us(now_us - back->locked_since_us);
+        kw_worker_arm_retry(worker);
     } else if (will_pass(text, len)) {
         back->sent = NULL;
         kw_server_topology_doubt(worker->server);
@@ -110,6 +123,15 @@ void kw_put_back_tick(struct kw_worker *worker) {
     for (struct kw_put_back *back = worker->put_backs; back; back = back->next) {
         if (!back->sent) try_send(worker, back);
     }
+}
+
+bool kw_put_back_retry(struct kw_worker *worker) {
+    bool waiting = false;
+    for (struct kw_put_back *back = worker->put_backs; back; back = back->next) {
+        if (back->retry_us && back->retry_us <= kw_worker_now_us(worker)) try_send(worker, back);
+        waiting |= back->retry_us != 0;
+    }
+    return waiting;
 }
 
 void kw_put_back_give_up(struct kw_worker *worker) {

@@ -10,6 +10,7 @@
 
 #include "base/arg.h"
 
+struct kw_link;
 struct kw_request;
 struct kw_str;
 struct kw_worker;
@@ -21,7 +22,7 @@ struct kw_worker;
 void kw_put_back(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame);
 
 /* Takes the reply to a request flagged KW_REQF_PUT_BACK. */
-void kw_put_back_answered(struct kw_worker *worker, const struct kw_request *req, const char *text, size_t len);
+void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, const char *text, size_t len);
 /* The link of such a request is lost; `ran`: the node may have run it. */
 void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bool ran);
 
@@ -29,5 +30,8 @@ void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bo
 void kw_put_back_tick(struct kw_worker *worker);
 /* The process ends: logs which elements are lost. */
 void kw_put_back_give_up(struct kw_worker *worker);
+
+/* Resends the commands whose backoff after a lock rejection has expired. Returns true if any are still waiting. */
+bool kw_put_back_retry(struct kw_worker *worker);
 
 #endif

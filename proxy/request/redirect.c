@@ -17,6 +17,7 @@
 #include "proxy/request/dispatch.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/functions.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/script_noperm.h"
 #include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
@@ -31,7 +32,6 @@ enum action {
     ACT_WAIT_OPEN,
     ACT_WAIT,
     ACT_WAIT_BUSY,
-    ACT_WAIT_LOCKED, /* with cross-slot the key may be away for a moment only */
     ACT_NOT_OURS,
     ACT_LOAD_SCRIPT,
     ACT_FORGET_SCRIPT,
@@ -47,8 +47,6 @@ struct refusal {
     unsigned delay_ms;
 };
 
-static const char stream_gone[] = "-UNBLOCKED the stream key no longer exists";
-
 /* From the texts of Redis 7.0 and Valkey 8 (cluster.c, server.c). Scripts may answer any text, so these are long. */
 static const struct refusal refusals[] = {
     {"-MOVED ", ACT_MOVED, 0},
@@ -60,7 +58,6 @@ static const struct refusal refusals[] = {
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
-    {stream_gone, ACT_WAIT_LOCKED, 0},
     {"-NOAUTH ", ACT_NOT_OURS, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},
     {"-ERR Function not found", ACT_SHARE_FUNCTIONS, 0},
@@ -118,18 +115,6 @@ static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
     return (req->attempts > 16 ? ms * 4 : ms) * 1000;
 }
 
-/*
- * The key is locked by work over several slots (across/engine.h): the node has sent the request away, and the other one
- * has sent it back. That takes less than a millisecond mostly, so it goes back at once, and then after 1, 2, 4... ms.
- */
-static uint64_t locked_us(struct kw_worker *worker, const struct kw_request *req) {
-    enum { AT_ONCE = 10, OFTEN = 20 };
-    if (req->attempts < AT_ONCE) return 0;
-    if (req->attempts >= OFTEN && req->slot >= 0) worker->suspect_slot = req->slot + 1;
-    unsigned doubled = (req->attempts - AT_ONCE) / 2U;
-    return 1000ULL << (doubled < 4 ? doubled : 4);
-}
-
 /* At the slot's next owner it would miss the keys that have not come yet: a script, or a step of FLUSHDB. */
 static bool needs_whole_slot(const struct kw_request *req) {
     if (req->parent) return req->parent->cmd->key_spec_count == 0;
@@ -154,10 +139,6 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
     bool alone = !req->skip_total && !(req->flags & (KW_REQF_WATCH | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO));
     bool ask = row->action == ACT_ASK && node && alone && !needs_whole_slot(req);
     if (req->guard) req->guard = KW_GUARD_WANTED;
-    bool locks = kw_server_limits(worker->server)->cross_slot;
-    bool sent_back = req->ask && row->action == ACT_MOVED && req->slot >= 0 && node &&
-                     node == kw_worker_owner(worker, (unsigned)req->slot);
-    locks &= sent_back || row->action == ACT_WAIT_OPEN || row->action == ACT_ASK;
     if (row->action == ACT_ASK && !ask) delay_ms = 5;
     retarget(req, ask ? node : NULL, ask);
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
@@ -165,14 +146,14 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
         kw_slots_open(worker, (unsigned)req->slot);
     }
-    if (!locks && row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_topology_doubt(worker->server);
+    if (row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_topology_doubt(worker->server);
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;
     if (req->flags & KW_REQF_UNBOUNDED) {
         kw_blocking_left_node(req, kw_worker_now_us(worker), kw_server_limits(worker->server)->request_timeout_us);
     }
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
-    kw_dispatch_park(req, locks ? locked_us(worker, req) : backoff_us(req, delay_ms));
+    kw_dispatch_park(req, backoff_us(req, delay_ms));
     return true;
 }
 
@@ -197,9 +178,8 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
 }
 
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct refusal *row = find_refusal(text, len);
-    if (!row && req->stream_gone && !memmem(text, len, "UNBLOCKED", 9))
-        kw_request_reply_error(link->worker, req, "%s", stream_gone + 1);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
     if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
@@ -221,8 +201,6 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return false;
     }
     if (row->action == ACT_WAIT_BUSY && tells_busy(link, req, text, len)) return false;
-    if (row->action == ACT_WAIT_LOCKED && !kw_server_limits(link->worker->server)->cross_slot) return false;
-    req->stream_gone |= row->action == ACT_WAIT_LOCKED;
     if (kw_watch_is_exec(req)) {
         /* At another node EXEC would run although nothing is watched there. */
         kw_watch_reply_nil(link->worker, req);

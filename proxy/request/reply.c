@@ -26,11 +26,13 @@
 #include "proxy/request/exclusive.h"
 #include "proxy/request/fence.h"
 #include "proxy/request/functions.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/put_back.h"
 #include "proxy/request/redirect.h"
 #include "proxy/request/watch.h"
+#include "proxy/thread/blocked_order.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -69,12 +71,16 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
         kw_bundle_answered(link, req, text, len);
     } else if (req->flags & KW_REQF_PROBE) {
         kw_upload_probed(link, text, len);
+    } else if (req->flags & KW_REQF_MODULE) {
+        kw_key_locks_probed(link, text, len);
+    } else if (req->flags & KW_REQF_LAST_ID) {
+        kw_blocking_found_id(link, req, text, len);
     } else if (req->flags & KW_REQF_WAIT) {
         kw_durable_waited(link, req, text, len);
     } else if (req->flags & KW_REQF_RTT) {
         kw_rtt_answered(link->node, kw_worker_now_us(worker) - req->sent_us);
     } else if (req->flags & KW_REQF_PUT_BACK) {
-        kw_put_back_answered(worker, req, text, len);
+        kw_put_back_answered(link, req, text, len);
     } else if (req->flags & KW_REQF_RUN) {
         kw_node_run_answered(link, text, len);
     } else if (req->flags & KW_REQF_KILL) {
@@ -84,7 +90,7 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
         if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
     } else if (req->flags & KW_REQF_READY && text[0] != '-') {
         if (link->owner && link->owner->ready) link->owner->ready(link);
-    } else if (text[0] == '-') {
+    } else if (text[0] == '-' && !(req->flags & KW_REQF_SILENT)) {
         /* It may have been a SCRIPT LOAD: which scripts the node has is not known any more. */
         kw_script_set_deinit(&link->scripts);
         if (!kw_node_errors_note(link->node, text, len)) tell_refused(link->node, text, len);
@@ -156,7 +162,10 @@ static void finish(struct kw_link *link, struct kw_request *req) {
     }
     if (KW_UNLIKELY(link->node->busy.since_us)) end_busy(link, req);
     bool replicates = KW_UNLIKELY(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_DURABLE)) && !leaves_link(link, req);
-    if (KW_UNLIKELY(req->pipeline && req->pipeline->parked > 0 && req->reply_type != '-')) kw_order_note_ran(req);
+    if (KW_UNLIKELY(req->pipeline && req->pipeline->parked > 0)) {
+        if (req->rejected && req->pipeline->retry_window < UINT8_MAX) req->pipeline->retry_window++;
+        if (req->reply_type != '-') kw_order_note_ran(req);
+    }
     kw_dispatch_forget(req);
     if (KW_UNLIKELY(replicates)) {
         kw_durable_answered(link, req);
@@ -251,10 +260,20 @@ static bool change_whole(struct kw_link *link, struct kw_request *req) {
     return true;
 }
 
+/* Returns true if a last piece of `len` bytes completes a nil reply to EXEC. No other array has five bytes. */
+static bool completes_nil(const struct kw_request *req, size_t len) {
+    if (req->flags & KW_REQF_REPLYING) return false;
+    return req->reply_type == '_' || (req->reply_type == '*' && req->reply.bytes + len == strlen("*-1\r\n"));
+}
+
 static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
                        bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
+    if (KW_UNLIKELY(req->watches_locks) && done && completes_nil(req, len)) {
+        if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish(link, req);
+        return;
+    }
     if (KW_UNLIKELY(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
         keep_piece(link, req, chunk, off, len);
         if (done && !pipeline->closing && !change_whole(link, req)) return;
@@ -360,6 +379,8 @@ bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len)
         }
         pos += used;
     }
+    /* The node has answered everything before this command, and has not rejected it, so it is blocked. */
+    if (link->head && KW_UNLIKELY(link->head->place != NULL)) kw_blocked_order_leave(link->head);
     return true;
 }
 
@@ -493,7 +514,7 @@ static bool is_late(const struct kw_link *link, const struct kw_request *req, ui
     /* A streamed request takes as long as its client sends; its time begins with its last byte. */
     if (req->flags & KW_REQF_STREAMED) return req->link_end != UINT64_MAX && now_us - req->sent_us >= timeout_us;
     /* It was refused before, and may just have been sent again: the client is to get the refusal, not a timeout. */
-    if (req->attempts > 0 && now_us - req->start_us < timeout_us + ANSWER_US) return false;
+    if ((req->attempts > 0 || req->rejected) && now_us - req->start_us < timeout_us + ANSWER_US) return false;
     /* Parts of a broadcast may have less time than others (INFO): their start_us is earlier. */
     if (req->flags & KW_REQF_ANY_SLOT) return now_us - req->start_us >= timeout_us;
     /* Refusals that come again and again (TRYAGAIN) do not renew a request's time. */

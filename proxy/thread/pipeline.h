@@ -30,6 +30,7 @@ enum kw_caching { KW_CACHING_UNSAID, KW_CACHING_YES, KW_CACHING_NO };
 struct kw_upload {
     struct kw_request *request; /* borrowed; NULL: further bytes are dropped */
     bool open;                  /* the link accepts bytes now */
+    bool kept;                  /* the request keeps the bytes, in case a lock rejects it */
     size_t sent;                /* bytes of the command itself that have been passed on */
 };
 
@@ -72,6 +73,7 @@ struct kw_pipeline {
     uint8_t database;       /* what SELECT has chosen */
     uint8_t bundle_hopes;   /* > 0: commands with several keys wait for the end of the turn: others may come, too */
     uint8_t space;          /* whose names its keys have: see kw_space_number(). 0: they are stored as they are */
+    uint8_t retry_window;   /* how many requests that a lock has rejected may be in flight again */
     bool dirty : 1;         /* it is in worker->dirty_pipelines */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */

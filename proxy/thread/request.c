@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
+#include "proxy/thread/blocked_order.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/worker.h"
 #include "raft/client/leader_client.h"
@@ -59,6 +60,7 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
     if (KW_UNLIKELY(req->fence) && req->fence_query && worker->leader)
         kw_leader_leave(worker->leader, req->fence_query);
+    if (KW_UNLIKELY(req->place != NULL)) kw_blocked_order_free(req);
     kw_frame_clear(worker, &req->frame);
     kw_outq_clear(&req->reply, worker->pool);
     if (req->group) kw_group_free(worker, req->group);

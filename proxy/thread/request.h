@@ -28,6 +28,7 @@ struct kw_link;
 struct kw_node;
 struct kw_group;
 struct kw_leader_call;
+struct kw_blocked_place;
 
 /*                 name      may be followed by */
 #define KW_REQUEST_STATES(X)                                                                                           \
@@ -58,7 +59,7 @@ enum kw_request_flag {
     KW_REQF_UNBOUNDED = 1 << 11,   /* blocks as long as its own timeout says: see blocking.h */
     KW_REQF_ASYNC = 1 << 12,       /* completed later by other code, even when its client has left */
     KW_REQF_MULTIKEY = 1 << 13,    /* has several keys: the node may refuse it (TRYAGAIN) and yet run a later one */
-    KW_REQF_SILENT = 1 << 14,      /* CLIENT REPLY OFF or SKIP: the reply is dropped */
+    KW_REQF_SILENT = 1 << 14,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
     KW_REQF_QUEUE_ERROR = 1 << 15, /* a node refused a command queued in MULTI: `reply` holds the error */
     KW_REQF_RESP3 = 1 << 16,       /* the node is to answer in RESP3 */
     KW_REQF_CLIENT_ID = 1 << 19,   /* internal: CLIENT ID, the number of the link's connection at its node */
@@ -83,6 +84,8 @@ enum kw_request_flag {
     KW_REQF_KILL = KW_REQF_EVALSHA,       /* internal: SCRIPT KILL; see upstream/script_kill.h */
     KW_REQF_BUNDLE = KW_REQF_CACHING_YES, /* internal: begins a bundle; see request/bundle.h */
     KW_REQF_WAIT = KW_REQF_PUBLISH,       /* internal: asks whether they do; see upstream/confirm.h */
+    KW_REQF_MODULE = KW_REQF_CACHING_NO,  /* internal: probes for the module; see upstream/key_locks.h */
+    KW_REQF_LAST_ID = KW_REQF_SHARD,      /* internal: looks up what `$` means in XREAD; see request/blocking.h */
 };
 
 /* Internal: its whole reply goes to `call`. The last bit, which is too large for an enum. */
@@ -125,6 +128,7 @@ struct kw_request {
         const struct kw_command *cmd;
         struct kw_own_call *call; /* borrowed; with KW_REQF_CALL */
     };
+    struct kw_blocked_place *place; /* own; set for a blocking command that has met a lock: see blocked_order.h */
     struct kw_frame frame;
     struct kw_outq reply;
     uint64_t start_us; /* when it was parsed */
@@ -143,19 +147,25 @@ struct kw_request {
     uint32_t skip_total; /* replies in front of the one that counts: to MULTI and to what was queued */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t moment; /* of a PUBLISH: see receivers.h; of an EVALSHA: see scripts.h */
-    int16_t slot;    /* -1: any primary will do */
+    uint32_t moment;  /* of a PUBLISH: see receivers.h; of an EVALSHA: see scripts.h */
+    uint32_t arrival; /* worker->arrivals when it became active */
+    int16_t slot;     /* -1: any primary will do */
     uint8_t state;
     uint8_t attempts;
     bool ask;            /* it is sent to `target` behind an ASKING */
     bool overtaken;      /* a later request for the same key ran while this one was refused */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
-    bool stream_gone;    /* its node has said so, and it was sent again: the stream may have been locked only */
-    char reply_type;     /* first byte of the reply */
-    uint8_t space;       /* whose names the frame has: see cluster/names/space.h */
-    uint8_t guard;       /* enum kw_guard */
-    uint8_t replicas;    /* with KW_REQF_DURABLE: how many must have what it writes */
-    uint8_t fence;       /* enum kw_fenced */
+    /* See request/locked.h. */
+    bool follows : 1;           /* it was last sent with a KW.AFTER tag */
+    bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
+    bool met_lock : 1;          /* the module has rejected it while it was first in its slot */
+    bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
+    bool unblock_requested : 1; /* this proxy has asked the node to end it with -UNBLOCKED */
+    char reply_type;            /* first byte of the reply */
+    uint8_t space;              /* whose names the frame has: see cluster/names/space.h */
+    uint8_t guard;              /* enum kw_guard */
+    uint8_t replicas;           /* with KW_REQF_DURABLE: how many must have what it writes */
+    uint8_t fence;              /* enum kw_fenced */
 };
 
 /*

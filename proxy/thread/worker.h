@@ -121,6 +121,8 @@ struct kw_worker {
     unsigned node_table_size;
     uint16_t owner[KW_SLOT_COUNT];              /* index of the owner; 0: none. Small, as every request reads it */
     struct kw_slot_use multikey[KW_SLOT_COUNT]; /* for all clients */
+    uint32_t arrivals;                          /* counts the requests for nodes; wraps */
+    uint32_t last_arrival[KW_SLOT_COUNT + 1];   /* of the newest request for each slot, by slot + 1 */
     uint64_t open_slots[KW_SLOT_COUNT / 64];    /* slots being moved, as far as this worker knows */
     uint64_t open_until_us;                     /* when to drop the marks that redirects have set there */
     bool any_open;
@@ -166,7 +168,6 @@ struct kw_worker {
     uint32_t abandoned;            /* blocked requests at nodes whose clients have left; see abandoned.h */
     struct kw_put_back *put_backs; /* own; list; see put_back.h */
     struct kw_move_latency move_latency;
-    int suspect_slot; /* plus 1: a client waits for long for a lock there; 0: none. across/engine.c looks */
     struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
 
     struct kw_hot_keys hot_keys;

@@ -73,7 +73,8 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
 
 static int ask(struct kw_link *link, uint64_t now_us) {
     struct kw_confirm *confirm = &link->confirm;
-    int err = send_check(link, now_us);
+    int err = kw_key_locks_clear_blocking(link);
+    if (!err) err = send_check(link, now_us);
     if (err) return err;
     confirm->wanted = confirm->due;
     confirm->due = 0;

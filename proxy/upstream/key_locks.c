@@ -2,7 +2,15 @@
 #include "proxy/upstream/key_locks.h"
 
 #include <ctype.h>
+#include <stdio.h>
 #include <string.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "cluster/slot.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/link.h"
 
 static const char locked[] = "-LOCKED ";
 static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
@@ -12,10 +20,120 @@ static bool starts_with(const char *text, size_t len, const char *prefix) {
     return len > strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
 }
 
+/* Returns the first digit of a rejection's sequence number, or NULL. */
+static const char *find_sequence(const char *text, size_t len) {
+    const char *at = NULL;
+    if (starts_with(text, len, locked)) at = text + strlen(locked);
+    if (starts_with(text, len, locked_command)) at = text + strlen(locked_command);
+    return at && isdigit((unsigned char)*at) ? at : NULL;
+}
+
+bool kw_reply_mentions_lock(const char *text, size_t len) {
+    return find_sequence(text, len) || starts_with(text, len, locked_exec);
+}
+
 bool kw_reply_is_lock_rejection(const char *text, size_t len) {
-    if (!starts_with(text, len, locked))
-        return starts_with(text, len, locked_command) || starts_with(text, len, locked_exec);
+    if (!kw_reply_mentions_lock(text, len)) return false;
     const char *end = memchr(text, '\r', len);
-    return isdigit((unsigned char)text[strlen(locked)]) &&
-           !memmem(text, end ? (size_t)(end - text) : len, " script: ", 9);
+    return !starts_with(text, len, locked) || !memmem(text, end ? (size_t)(end - text) : len, " script: ", 9);
+}
+
+void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len) {
+    const char *at = find_sequence(text, len);
+    if (!at) return;
+    /* The node's numbers only grow. Not keeping the maximum lets the next rejection correct one that a script forged.
+     */
+    link->locks.sequence = 0;
+    for (; at < text + len && isdigit((unsigned char)*at); at++) {
+        link->locks.sequence = link->locks.sequence * 10 + (uint64_t)(*at - '0');
+    }
+    link->locks.tag_len = 0;
+}
+
+void kw_key_locks_probe(struct kw_link *link) {
+    /* WAITAOF arrived in Redis 7.2, together with the client IDs that the module needs. */
+    static const char probe[] = "*4\r\n$7\r\nCOMMAND\r\n$4\r\nINFO\r\n$10\r\nkw.reserve\r\n$7\r\nwaitaof\r\n";
+    kw_link_send_internal(link, probe, sizeof(probe) - 1, KW_REQF_MODULE | KW_REQF_SETUP, NULL);
+}
+
+static bool lists_command(const char *text, size_t len, const char *name) {
+    for (size_t at = 0; text[0] == '*' && at + strlen(name) <= len; at++) {
+        if (text[at] == '\n' && strncasecmp(text + at, name, strlen(name)) == 0) return true;
+    }
+    return false;
+}
+
+void kw_key_locks_probed(struct kw_link *link, const char *text, size_t len) {
+    if (!lists_command(text, len, "\nkw.reserve\r")) {
+        link->locks.module = KW_MODULE_ABSENT;
+    } else {
+        link->locks.module = lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0;
+    }
+    link->node->module = link->locks.module;
+}
+
+enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
+    return link->locks.module != KW_MODULE_UNKNOWN ? link->locks.module : link->node->module;
+}
+
+int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+    struct kw_key_locks *locks = &link->locks;
+    if (!locks->tag_len || locks->tag_slot != req->slot) {
+        char word[40];
+        int word_len = snprintf(word, sizeof(word), "KW.AFTER:%d:%llu", req->slot, (unsigned long long)locks->sequence);
+        locks->tag_len = (uint8_t)snprintf(locks->tag, sizeof(locks->tag), "$%d\r\n%s\r\n", word_len, word);
+        locks->tag_slot = req->slot;
+    }
+    return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
+}
+
+static void put_number(struct kw_str *out, uint64_t number) {
+    char text[24];
+    snprintf(text, sizeof(text), "%llu", (unsigned long long)number);
+    kw_str_resp_text(out, text);
+}
+
+int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint64_t ttl_us) {
+    if (slot < 0 || !kw_key_locks_enforced(&link->locks)) return 0;
+    struct kw_str text = {0};
+    kw_str_resp_array(&text, 4);
+    kw_str_resp_text(&text, "KW.RESERVE");
+    put_number(&text, (uint64_t)slot);
+    put_number(&text, (kw_clock_wall_us() - (kw_worker_now_us(link->worker) - since_us)) / 1000);
+    put_number(&text, (ttl_us + 999) / 1000);
+    int err = kw_link_send_internal(link, text.data, text.len, KW_REQF_SILENT, NULL);
+    kw_str_deinit(&text);
+    return err;
+}
+
+/* The extra commands for Redis 7.0 do no harm elsewhere, so they are also sent while nothing is known. */
+static bool needs_help(const struct kw_link *link) {
+    enum kw_module_state module = kw_key_locks_expected(link);
+    return module == KW_MODULE_LOADED_7_0 || module == KW_MODULE_UNKNOWN;
+}
+
+int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
+    char watch[] = "*2\r\n$5\r\nWATCH\r\n$18\r\nkeyway:{....}locks\r\n";
+    _Static_assert(KW_SLOT_TAG_LEN == 4, "the tag replaces the dots");
+    *watching = slot >= 0 && needs_help(link);
+    if (!*watching) return 0;
+    memcpy(strchr(watch, '.'), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);
+    /* If WATCH is redirected, the slot has no locks on this node. */
+    return kw_link_send_internal(link, watch, sizeof(watch) - 1, KW_REQF_SILENT, NULL);
+}
+
+int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req) {
+    static const char name[] = "$11\r\nKW.BLOCKING\r\n";
+    if (!needs_help(link)) return 0;
+    link->locks.blocking_declared = true;
+    if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;
+    return kw_link_send_internal(link, "", 0, KW_REQF_SILENT, NULL); /* takes the reply */
+}
+
+int kw_key_locks_clear_blocking(struct kw_link *link) {
+    static const char clear[] = "*1\r\n$11\r\nKW.BLOCKING\r\n";
+    if (!link->locks.blocking_declared) return 0;
+    link->locks.blocking_declared = false;
+    if (!needs_help(link)) return 0;
+    return kw_link_send_internal(link, clear, sizeof(clear) - 1, KW_REQF_SILENT, NULL);
 }

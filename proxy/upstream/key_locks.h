@@ -1,14 +1,66 @@
-/* How a node's Keyway module (module/) rejects commands on locked keys. */
+/*
+ * The protocol between a backend connection and the node's Keyway module (module/), which rejects commands on locked
+ * keys. request/locked.h decides when to retry. Call these functions on the worker's thread.
+ */
 #ifndef KW_PROXY_UPSTREAM_KEY_LOCKS_H
 #define KW_PROXY_UPSTREAM_KEY_LOCKS_H
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
+
+struct kw_link;
+struct kw_request;
+
+enum kw_module_state {
+    KW_MODULE_UNKNOWN, /* the probe has not been answered yet */
+    KW_MODULE_ABSENT,  /* also for connections that carry no commands on a primary's keys */
+    KW_MODULE_LOADED,
+    KW_MODULE_LOADED_7_0, /* Redis 7.0, where the module cannot tell clients apart */
+};
+
+struct kw_key_locks {
+    uint64_t sequence;      /* of the last rejection that this connection has read */
+    uint8_t module;         /* enum kw_module_state */
+    bool blocking_declared; /* the node remembers a KW.BLOCKING for this connection */
+    /* The last KW.AFTER tag, as a RESP bulk string. */
+    uint8_t tag_len; /* 0: none */
+    int16_t tag_slot;
+    char tag[48];
+};
+
+static inline bool kw_key_locks_enforced(const struct kw_key_locks *locks) {
+    return locks->module >= KW_MODULE_LOADED;
+}
 
 /*
  * Returns true if the reply that begins with `text` means that a lock kept the command, or the whole MULTI, from
  * running. Returns false for an error raised inside a script, which may follow some of the script's writes.
  */
 bool kw_reply_is_lock_rejection(const char *text, size_t len);
+/* The same, but also true for a script that met a lock halfway. */
+bool kw_reply_mentions_lock(const char *text, size_t len);
+
+/* Queues the probe for the module as part of the connection's setup, and takes its reply. */
+void kw_key_locks_probe(struct kw_link *link);
+void kw_key_locks_probed(struct kw_link *link, const char *text, size_t len);
+/* Like link->locks.module, but until the probe is answered it returns what the node's other connections know. */
+enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
+
+/* Records the sequence number of a rejection, if it has one. */
+void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len);
+
+/* The functions below queue commands and return 0 or KW_ENOMEM. */
+
+/* Like kw_link_send(), but the node rejects the request if it has rejected one in that slot that is still unread. */
+int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+/* Keeps transactions that started after `since_us` (monotonic) from locking the slot for `ttl_us`. */
+int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint64_t ttl_us);
+/* Call before MULTI. If the node needs it, watches the slot's locks so that a change makes EXEC return nil. */
+int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching);
+/* Call before a blocking command. If the node needs it, declares the command so that the module can evict it. */
+int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req);
+/* Call before WAIT, which the module must not evict. */
+int kw_key_locks_clear_blocking(struct kw_link *link);
 
 #endif

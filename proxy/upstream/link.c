@@ -86,6 +86,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     }
     pass_turn_on(link);
     kw_upstream_forget(link);
+    if (!node->all) node->module = KW_MODULE_UNKNOWN; /* a restart would go unnoticed */
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
     /* The flush at the end of the turn closes the handle. */
@@ -106,6 +107,7 @@ static char *room(struct kw_stream *stream, size_t *size) {
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
+    link->node->module = KW_MODULE_UNKNOWN;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
     kw_server_topology_doubt(link->worker->server);
 }
@@ -209,6 +211,11 @@ static void queue_handshake(struct kw_link *link) {
     static const char ask_id[] = "*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
     if (handshakes[link->kind].tells_id) {
         kw_link_send_internal(link, ask_id, sizeof(ask_id) - 1, KW_REQF_CLIENT_ID | KW_REQF_SETUP, NULL);
+    }
+    if (handshakes[link->kind].readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
+        link->locks.module = KW_MODULE_ABSENT;
+    } else {
+        kw_key_locks_probe(link);
     }
 }
 
@@ -343,7 +350,7 @@ void kw_link_close_later(struct kw_link *link) {
 int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags,
                           struct kw_request **out) {
     struct kw_worker *worker = link->worker;
-    const char *copy = kw_outq_copy_try(&link->out, worker->pool, bytes, len, OUT_CHUNK);
+    const char *copy = len ? kw_outq_copy_try(&link->out, worker->pool, bytes, len, OUT_CHUNK) : bytes;
     if (!copy) return KW_ENOMEM;
     struct kw_request *req = kw_request_new(worker);
     req->flags = KW_REQF_INTERNAL | flags;
@@ -375,21 +382,41 @@ int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len)
     return 0;
 }
 
-/* Queues the request's own frame, a large one by reference: the request may have to be sent again. */
-static int queue_frame(struct kw_link *link, struct kw_request *req) {
+/* Queues a frame without its first `skip` bytes. Large pieces are queued by reference, because it may be resent. */
+static int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_t skip) {
     struct kw_pool *pool = link->worker->pool;
-    struct kw_frame *frame = &req->frame;
     int err = 0;
-    if (frame->chunk && frame->len < KW_REF_MIN) {
-        err =
-            kw_outq_copy_try(&link->out, pool, frame->chunk->data + frame->off, frame->len, OUT_CHUNK) ? 0 : KW_ENOMEM;
-    } else if (frame->chunk) {
-        err = kw_outq_ref_try(&link->out, pool, frame->chunk, frame->off, frame->len);
+    if (frame->chunk) {
+        size_t off = frame->off + skip, len = frame->len - skip;
+        skip = 0;
+        if (len >= KW_REF_MIN) {
+            err = kw_outq_ref_try(&link->out, pool, frame->chunk, off, len);
+        } else if (!kw_outq_copy_try(&link->out, pool, frame->chunk->data + off, len, OUT_CHUNK)) {
+            err = KW_ENOMEM;
+        }
     }
-    for (struct kw_seg *seg = frame->rest.head; seg && !err; seg = seg->next) {
-        err = kw_outq_ref_try(&link->out, pool, seg->chunk, seg->off, seg->len);
+    for (struct kw_seg *seg = frame->rest.head; seg && !err; seg = seg->next, skip = 0) {
+        err = kw_outq_ref_try(&link->out, pool, seg->chunk, seg->off + skip, seg->len - skip);
     }
     return err;
+}
+
+int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix) {
+    char head[KW_RESP_HEADER_MAX + sizeof(link->locks.tag)];
+    const struct kw_seg *first = frame->rest.head;
+    const char *bytes = frame->chunk ? frame->chunk->data + frame->off : first->chunk->data + first->off;
+    size_t words = 0, at = 1;
+    for (; bytes[at] != '\r'; at++) words = words * 10 + (size_t)(bytes[at] - '0');
+    size_t skip = at + 2, len = kw_resp_header(head, '*', words + 1);
+    KW_ASSERT(len + prefix->len <= sizeof(head));
+    memcpy(head + len, prefix->data, prefix->len);
+    len += prefix->len;
+    if (!kw_outq_copy_try(&link->out, link->worker->pool, head, len, OUT_CHUNK) || queue_frame(link, frame, skip)) {
+        kw_link_close(link, "out of memory");
+        return KW_ENOMEM;
+    }
+    link->enqueued += len + kw_frame_bytes(frame) - skip;
+    return 0;
 }
 
 /* What few requests need when they are sent: their scripts, CLIENT CACHING, a WAIT. 0 or KW_ENOMEM. */
@@ -404,13 +431,30 @@ static int prepare(struct kw_link *link, struct kw_request *req, const char *byt
     return caching && link->owner && link->owner->before ? link->owner->before(link, req) : 0;
 }
 
-int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+/* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
+__attribute__((always_inline)) static inline int begin_send(struct kw_link *link, struct kw_request *req,
+                                                            const char *bytes, size_t len) {
     const uint32_t special =
         KW_REQF_EVALSHA | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO | KW_REQF_RUN | KW_REQF_DURABLE;
-    struct kw_worker *worker = link->worker;
     expect_reply(link, req);
     if (KW_UNLIKELY(req->flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
-    if (KW_UNLIKELY(req->ask) && kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL)) return KW_ENOMEM;
+    return KW_UNLIKELY(req->ask) ? kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL) : 0;
+}
+
+int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
+                          const struct kw_arg *prefix) {
+    if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
+    if (bytes && kw_request_keep_copy(link->worker, req, bytes, len)) return KW_ENOMEM;
+    if (kw_link_queue_prefixed(link, &req->frame, prefix)) return KW_ENOMEM;
+    req->link_end = link->enqueued;
+    fifo_push(link, req);
+    kw_link_mark_dirty(link);
+    return 0;
+}
+
+int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+    struct kw_worker *worker = link->worker;
+    if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
     if (KW_LIKELY(bytes != NULL)) {
         char *copy = kw_outq_copy_try(&link->out, worker->pool, bytes, len, OUT_CHUNK);
         if (!copy) return KW_ENOMEM;
@@ -420,7 +464,7 @@ int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes
         req->frame.len = len;
     } else {
         len = kw_frame_bytes(&req->frame);
-        if (queue_frame(link, req)) {
+        if (queue_frame(link, &req->frame, 0)) {
             /* Part of a frame may be queued: the link is of no use any more. */
             kw_link_close(link, "out of memory");
             return KW_ENOMEM;

@@ -18,6 +18,12 @@ bool kw_link_set_up_later(struct kw_link *link, struct kw_request *req, const ch
 /* Sends the setup again that a busy node has refused. */
 void kw_link_set_up_again(struct kw_link *link);
 
+/* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, as the command's first word. */
+int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
+                          const struct kw_arg *prefix);
+/* Queues only the bytes of such a command. Returns 0, or KW_ENOMEM after closing the link. */
+int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix);
+
 /* Takes the link out of every list of its node. */
 void kw_upstream_forget(struct kw_link *link);
 

@@ -22,6 +22,7 @@
 #include "proxy/thread/request.h"
 #include "proxy/upstream/confirm.h"
 #include "proxy/upstream/handshakes.h"
+#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/login.h"
 #include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
@@ -82,7 +83,10 @@ struct kw_node {
     bool leaving; /* it is being replaced as planned: see topology.h */
     struct kw_node_busy busy;
     struct kw_node_functions functions;
-    unsigned failures; /* failed connects in a row */
+    uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
+    uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
+    uint64_t rejection_rtt_us; /* the round trip time of that request */
+    unsigned failures;         /* failed connects in a row */
     enum kw_client_user client_user;
     unsigned credentials; /* of struct kw_limits, when client_user was learned */
     uint64_t connect_not_before_us;
@@ -123,6 +127,7 @@ struct kw_link {
     uint64_t enqueued;                /* all bytes queued since the link was made */
     struct kw_request *refused_setup; /* own; list; setup that a busy node refused, to be sent again */
     struct kw_confirm confirm;
+    struct kw_key_locks locks;
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's own */

@@ -1,0 +1,178 @@
+/* See locked.h. A rejection is routine: it is not logged, not counted as a node error, and no reason to poll nodes. */
+#include "proxy/request/locked.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "cluster/names/space.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/dispatch.h"
+#include "proxy/request/exclusive.h"
+#include "proxy/request/watch.h"
+#include "proxy/thread/blocked_order.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    BACKOFF_MIN_US = 500,
+    BACKOFF_MAX_US = 10 * 1000,
+    BACKOFF_DIVISOR = 8,
+    STARVING_US = 5 * 1000,
+    RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
+    RECENT_US = 500 * 1000,
+};
+
+static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+static uint64_t request_timeout_us(const struct kw_worker *worker) {
+    return kw_server_limits(worker->server)->request_timeout_us;
+}
+
+/* ---- Sending */
+
+bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
+    if (link->locks.module == KW_MODULE_ABSENT) return false;
+    return !req->space || !kw_space_is_whole(kw_space_of(req->space));
+}
+
+bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
+    if (!kw_locked_is_possible(link, req)) return true;
+    /* Only a single command can carry the tag. A script with a guard is sent in a MULTI. */
+    return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
+}
+
+uint64_t kw_locked_backoff_us(uint64_t waited_us) {
+    uint64_t delay_us = waited_us / BACKOFF_DIVISOR;
+    return delay_us < BACKOFF_MIN_US ? BACKOFF_MIN_US : delay_us > BACKOFF_MAX_US ? BACKOFF_MAX_US : delay_us;
+}
+
+int kw_locked_reserve_since(struct kw_link *link, int slot, uint64_t since_us) {
+    uint64_t waited_us = kw_worker_now_us(link->worker) - since_us;
+    if (waited_us < STARVING_US) return 0;
+    uint64_t ttl_us = kw_locked_backoff_us(waited_us) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
+    return kw_key_locks_reserve(link, slot, since_us, ttl_us);
+}
+
+int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
+    return req->met_lock ? kw_locked_reserve_since(link, req->slot, req->start_us) : 0;
+}
+
+static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
+    static const char ping[] = "*1\r\n$4\r\nPING\r\n";
+    if (!kw_blocking_is(req)) return kw_key_locks_clear_blocking(link);
+    /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
+    if (req->place && kw_link_send_internal(link, ping, sizeof(ping) - 1, KW_REQF_SILENT, NULL)) return KW_ENOMEM;
+    if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
+    int lookups = kw_blocking_look_up_ids(link, req);
+    /* If the node rejects a lookup, it must reject the command too. */
+    req->follows = lookups > 0 && kw_key_locks_enforced(&link->locks);
+    return lookups < 0 ? KW_ENOMEM : kw_key_locks_declare_blocking(link, req);
+}
+
+int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows) {
+    bool watching = false;
+    req->follows = follows && kw_locked_is_possible(link, req);
+    if (!req->follows) {
+        if (kw_locked_reserve(link, req)) return KW_ENOMEM;
+        if (req->skip_total && kw_locked_is_possible(link, req) && kw_key_locks_watch(link, req->slot, &watching))
+            return KW_ENOMEM;
+        if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
+    }
+    req->watches_locks = watching && !kw_watch_is_exec(req);
+    return req->follows ? kw_key_locks_send_follower(link, req, bytes, len) : kw_link_send(link, req, bytes, len);
+}
+
+/* XREAD takes nothing away from other clients, so its position does not matter. */
+static void join_blocked_order(struct kw_request *req) {
+    if (!kw_blocking_is(req) || req->flags & KW_REQF_READONLY) return;
+    kw_blocked_order_join(req, req->place ? 0 : kw_blocking_key_filter(req));
+}
+
+bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_blocking_is(req)) return false;
+    /* Giving up the position is better than timing out because older clients are evicted again and again. */
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us - req->start_us >= request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
+        return false;
+    join_blocked_order(req);
+    if (kw_blocked_order_is_next(req)) return false;
+    if (!req->until_us) kw_blocking_begin(worker, req); /* its timeout runs while it waits here */
+    return true;
+}
+
+/* ---- Rejections */
+
+static bool is_eviction(const char *text, size_t len) {
+    return len >= strlen(evicted) && memcmp(text, evicted, strlen(evicted)) == 0;
+}
+
+bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+    if (is_eviction(text, len)) {
+        return kw_key_locks_enforced(&link->locks) && kw_blocking_is(req) && !req->unblock_requested &&
+               !(req->flags & KW_REQF_CLOSE);
+    }
+    /* Only a script can forge this error, and on a node without the module it is the script's own. */
+    if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT) return false;
+    /* A part that runs a script runs one of the proxy's own (lua/served.h), and those can be repeated. */
+    return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
+}
+
+bool kw_locked_recently(const struct kw_node *node) {
+    return node->rejection_us && kw_worker_now_us(node->worker) - node->rejection_us < RECENT_US;
+}
+
+void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
+    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout'. The "
+                               "command did not run.\r\n";
+    kw_request_reply_text(worker, req, text, sizeof(text) - 1);
+}
+
+/* Returns the delay before the retry. */
+static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uint64_t now_us) {
+    bool first = !req->met_lock;
+    link->node->rejection_rtt_us = now_us - req->sent_us;
+    /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
+    if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
+    req->met_lock = true;
+    return first ? 0 : kw_locked_backoff_us(now_us - req->start_us);
+}
+
+/* Returns the delay before the retry, which gives older clients on other workers the time to queue up. */
+static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
+    req->start_us = now_us;
+    req->met_lock = false;
+    return BACKOFF_MIN_US;
+}
+
+bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    struct kw_worker *worker = link->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    kw_key_locks_note_rejection(link, text, len);
+    link->node->rejection_us = now_us;
+    req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
+    if (kw_watch_is_exec(req)) {
+        kw_watch_reply_nil(worker, req); /* EXEC has ended the client's WATCH */
+        return false;
+    }
+    if (req->flags & KW_REQF_STREAMED && !kw_upload_rewind(req)) {
+        req->flags &= ~(uint32_t)KW_REQF_DURABLE;
+        kw_request_reply_error(worker, req,
+                               "TRYAGAIN A cross-slot transaction locked the key while a large value was being sent. "
+                               "The command did not run.");
+        return false;
+    }
+    join_blocked_order(req);
+    uint64_t delay_us = is_eviction(text, len) ? note_eviction(req, now_us) : note_rejection(link, req, now_us);
+    req->rejected = true;
+    req->pipeline->retry_window = 1;
+    if (req->guard) req->guard = KW_GUARD_WANTED;
+    kw_locked_reply_timeout(worker, req);
+    if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
+    /* After the deadline, the request stays parked until kw_dispatch_expire() answers it. */
+    bool late = req->met_lock && now_us - req->start_us >= request_timeout_us(worker);
+    kw_dispatch_park(req, late ? request_timeout_us(worker) : delay_us);
+    return true;
+}
