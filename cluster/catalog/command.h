@@ -232,6 +232,9 @@ int kw_command_acl_category_find(const char *name, size_t len);
 
 /* ---- Keys of a request. */
 
+/* Returns true for the commands of Keyway's own module (KW.*), which clients can neither see nor run. */
+bool kw_command_is_hidden(const char *name, size_t len);
+
 /* The positions of a request's keys. Reuse it: it grows and never shrinks. Do not copy it. One thread. */
 struct kw_key_positions {
     unsigned *pos; /* indexes into argv, ascending; own, or inline_pos */

@@ -235,8 +235,13 @@ static int add(const struct kw_command_learned *what) {
     return 1;
 }
 
+bool kw_command_is_hidden(const char *name, size_t len) {
+    return len >= 3 && strncasecmp(name, "kw.", 3) == 0;
+}
+
 int kw_command_learn(const struct kw_command_learned *what) {
     if (!learned_ok(what)) return KW_EINVALID;
+    if (kw_command_is_hidden(what->name, what->name_len)) return 0;
     pthread_mutex_lock(&learn_lock);
     int result = add(what);
     pthread_mutex_unlock(&learn_lock);

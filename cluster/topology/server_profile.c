@@ -46,18 +46,25 @@ static void put_value(struct kw_str *out, const redisReply *value) {
     }
 }
 
-/* Stores the list of modules. Each module is a map in RESP3, and a flat list in RESP2. */
+static bool is_keyway(const redisReply *module) {
+    return module->type == REDIS_REPLY_ARRAY && text_is(value_of(module, "name"), "keyway");
+}
+
+/* Stores the list of modules, without Keyway's own. Each module is a map in RESP3, and a flat list in RESP2. */
 static void take_modules(char *to, const redisReply *modules, int resp) {
     struct kw_str out = {0};
-    kw_str_resp_array(&out, modules->elements);
+    size_t count = 0;
+    for (size_t i = 0; i < modules->elements; i++) count += !is_keyway(modules->element[i]);
+    kw_str_resp_array(&out, count);
     for (size_t i = 0; i < modules->elements; i++) {
         const redisReply *module = modules->element[i];
+        if (is_keyway(module)) continue;
         size_t fields = module->type == REDIS_REPLY_ARRAY ? module->elements / 2 : 0;
         kw_str_resp_map(&out, resp, fields);
         for (size_t n = 0; n < fields * 2; n++) put_value(&out, module->element[n]);
     }
     to[0] = '\0';
-    if (modules->elements && out.len < KW_PROFILE_MODULES_MAX && !memchr(out.data, '\0', out.len)) {
+    if (count && out.len < KW_PROFILE_MODULES_MAX && !memchr(out.data, '\0', out.len)) {
         memcpy(to, out.data, out.len);
         to[out.len] = '\0';
     }

@@ -312,6 +312,15 @@ static void take_field(struct kw_info_merge *all, size_t section, const char *li
     }
 }
 
+/* Clients do not see Keyway's own module. */
+static bool is_about_keyway_module(const char *line, size_t len) {
+    static const char *const prefixes[] = {"module:name=keyway,", "latency_percentiles_usec_kw."};
+    for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
+        if (len >= strlen(prefixes[i]) && strncasecmp(line, prefixes[i], strlen(prefixes[i])) == 0) return true;
+    }
+    return false;
+}
+
 void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len) {
     const char *end = text + len;
     size_t section = all->count;
@@ -322,7 +331,7 @@ void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len) 
         if (shown > 2 && text[0] == '#') {
             if (all->answered == 0) insert(all, all->count, true, text + 2, shown - 2, "", 0);
             section = find_section(all, text + 2, shown - 2);
-        } else {
+        } else if (!is_about_keyway_module(text, shown)) {
             take_field(all, section, text, shown);
         }
         text += line + (stop != NULL);

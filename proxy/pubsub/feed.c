@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "cluster/names/space.h"
+#include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/slots.h"
@@ -171,7 +172,7 @@ static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const st
     bool renamed = kw_space_number(0) || kw_server_limits(feed->pubsub->worker->server)->databases > 1;
     if (renamed && is_notification(channel)) {
         kw_pubsub_notify(topic, frame);
-    } else {
+    } else if (!is_notification(channel) || !kw_notification_is_hidden(kind, frame)) {
         kw_pubsub_deliver(topic, frame);
     }
 }

@@ -141,6 +141,13 @@ void kw_notification_deinit(struct kw_notification *news) {
     kw_str_deinit(&news->payload);
 }
 
+bool kw_notification_is_hidden(enum kw_topic_kind kind, const struct kw_outq *frame) {
+    struct kw_notification news;
+    bool hidden = kw_notification_init(&news, kind, frame) && news.hidden;
+    kw_notification_deinit(&news);
+    return hidden;
+}
+
 bool kw_notification_put(const struct kw_notification *news, enum kw_topic_kind kind, const struct kw_arg *name,
                          int resp, struct kw_str *out) {
     const struct kw_str *channel = &news->channel;

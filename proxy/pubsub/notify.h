@@ -31,6 +31,8 @@ struct kw_notification {
 /* Reads a node's push, a message on a notification channel. False when it is none, or its form is not as expected. */
 bool kw_notification_init(struct kw_notification *news, enum kw_topic_kind kind, const struct kw_outq *frame);
 void kw_notification_deinit(struct kw_notification *news);
+/* Returns true if the push is a notification about one of Keyway's internal keys. */
+bool kw_notification_is_hidden(enum kw_topic_kind kind, const struct kw_outq *frame);
 
 /* Whether a subscriber to this channel or pattern gets it. If so, appends the message for RESP version `resp`. */
 bool kw_notification_put(const struct kw_notification *news, enum kw_topic_kind kind, const struct kw_arg *name,

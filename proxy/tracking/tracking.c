@@ -181,19 +181,21 @@ static void on_lost(struct kw_link *link) {
 
 /*
  * Writes the invalidation anew when it may have names of keys of numbered databases, or of families. It does not say
- * which database a key is in, as in Redis. False: it has none.
+ * which database a key is in, as in Redis. Keyway's internal keys are left out, and `out` stays empty if no key is
+ * left. False: the frame needs no change.
  */
 static bool restore_names(const struct kw_worker *worker, const char *frame, size_t len, struct kw_str *out) {
     const char *end = frame + len, *at = frame;
     bool others =
         kw_server_limits(worker->server)->databases > 1 && (kw_space_any_spread() || memmem(frame, len, "\r\n{db", 5));
-    if (!others && !kw_space_number(0)) return false;
+    if (!others && !kw_space_number(0) && !memmem(frame, len, "\r\nkeyway:", 9)) return false;
     for (int line = 0; at && line < 4; line++) {
         at = memchr(at, '\n', (size_t)(end - at)); /* behind ">2", "$10", "invalidate", and the number of names */
         if (at) at++;
     }
-    if (!at) return false;
-    kw_str_append(out, frame, (size_t)(at - frame));
+    if (!at || at == end) return false;
+    struct kw_str names = {0};
+    size_t count = 0;
     char *room = kw_malloc(len);
     while (at < end) {
         const char *line_end = memchr(at, '\n', (size_t)(end - at));
@@ -202,10 +204,19 @@ static bool restore_names(const struct kw_worker *worker, const char *frame, siz
         struct kw_arg stored = {line_end + 1, size}, name = stored;
         const struct kw_space *space = kw_space_of_stored(stored.data, size);
         at = stored.data + size + 2;
+        if (kw_space_is_own(stored.data, size)) continue;
         if (space) name = kw_space_restore(space, stored.data, size, room);
         if (!name.data) name = stored;
-        kw_str_resp_bulk(out, name.data, name.len);
+        kw_str_resp_bulk(&names, name.data, name.len);
+        count++;
     }
+    if (count) {
+        kw_str_resp_push(out, 3, 2);
+        kw_str_resp_text(out, "invalidate");
+        kw_str_resp_array(out, count);
+        kw_str_append(out, names.data, names.len);
+    }
+    kw_str_deinit(&names);
     kw_free(room);
     return at == end;
 }
@@ -219,7 +230,7 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     static const char begins[] = ">2\r\n$10\r\ninvalidate\r\n";
     bool known = len >= sizeof(begins) && memcmp(text, begins, sizeof(begins) - 1) == 0;
     if (known && restore_names(link->worker, text, len, &own)) {
-        invalidate(tracked->tracker, tracked, own.data, own.len);
+        if (own.len) invalidate(tracked->tracker, tracked, own.data, own.len);
     } else if (known) {
         invalidate(tracked->tracker, tracked, text, len);
     }
