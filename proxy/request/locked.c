@@ -17,9 +17,9 @@
 #include "proxy/upstream/link.h"
 
 enum {
-    BACKOFF_MIN_US = 500,
+    BACKOFF_STEP_US = 500,
     BACKOFF_MAX_US = 10 * 1000,
-    BACKOFF_DIVISOR = 8,
+    REJECTIONS_PER_STEP = 3,
     STARVING_US = 5 * 1000,
     RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
     RECENT_US = 500 * 1000,
@@ -44,20 +44,19 @@ bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *r
     return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
 }
 
-uint64_t kw_locked_backoff_us(uint64_t waited_us) {
-    uint64_t delay_us = waited_us / BACKOFF_DIVISOR;
-    return delay_us < BACKOFF_MIN_US ? BACKOFF_MIN_US : delay_us > BACKOFF_MAX_US ? BACKOFF_MAX_US : delay_us;
+uint64_t kw_locked_backoff_us(unsigned rejections) {
+    uint64_t delay_us = (uint64_t)(1 + rejections / REJECTIONS_PER_STEP) * BACKOFF_STEP_US;
+    return delay_us < BACKOFF_MAX_US ? delay_us : BACKOFF_MAX_US;
 }
 
-int kw_locked_reserve_since(struct kw_link *link, int slot, uint64_t since_us) {
-    uint64_t waited_us = kw_worker_now_us(link->worker) - since_us;
-    if (waited_us < STARVING_US) return 0;
-    uint64_t ttl_us = kw_locked_backoff_us(waited_us) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
+int kw_locked_reserve_since(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections) {
+    if (rejections < 2 || kw_worker_now_us(link->worker) - since_us < STARVING_US) return 0;
+    uint64_t ttl_us = kw_locked_backoff_us(rejections + 1) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
     return kw_key_locks_reserve(link, slot, since_us, ttl_us);
 }
 
 int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
-    return req->met_lock ? kw_locked_reserve_since(link, req->slot, req->start_us) : 0;
+    return kw_locked_reserve_since(link, req->slot, req->start_us, req->lock_waits);
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
@@ -132,19 +131,18 @@ void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
 
 /* Returns the delay before the retry. */
 static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uint64_t now_us) {
-    bool first = !req->met_lock;
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
     if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
-    req->met_lock = true;
-    return first ? 0 : kw_locked_backoff_us(now_us - req->start_us);
+    if (req->lock_waits < UINT8_MAX) req->lock_waits++;
+    return req->lock_waits == 1 ? 0 : kw_locked_backoff_us(req->lock_waits);
 }
 
 /* Returns the delay before the retry, which gives older clients on other workers the time to queue up. */
 static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
     req->start_us = now_us;
-    req->met_lock = false;
-    return BACKOFF_MIN_US;
+    req->lock_waits = 0;
+    return BACKOFF_STEP_US;
 }
 
 bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
@@ -172,7 +170,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     kw_locked_reply_timeout(worker, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     /* After the deadline, the request stays parked until kw_dispatch_expire() answers it. */
-    bool late = req->met_lock && now_us - req->start_us >= request_timeout_us(worker);
+    bool late = req->lock_waits && now_us - req->start_us >= request_timeout_us(worker);
     kw_dispatch_park(req, late ? request_timeout_us(worker) : delay_us);
     return true;
 }

@@ -25,6 +25,7 @@ struct kw_put_back {
     const struct kw_request *sent; /* borrowed; the command in flight; NULL: it waits to be sent */
     uint64_t locked_since_us;      /* when a lock first rejected it; 0: never */
     uint64_t retry_us;             /* when to send it again after such a rejection; 0: at the next tick */
+    unsigned rejections;
     int slot;
     char name[NAME_SHOWN + 1]; /* the key, as the log shows it */
 };
@@ -57,7 +58,7 @@ static void try_send(struct kw_worker *worker, struct kw_put_back *back) {
     struct kw_link *link = owner && !owner->failed ? kw_link_pick(owner, KW_LINK_SHARED, 0) : NULL;
     struct kw_request *req;
     back->retry_us = 0;
-    if (link && back->locked_since_us && kw_locked_reserve_since(link, back->slot, back->locked_since_us)) return;
+    if (link && kw_locked_reserve_since(link, back->slot, back->locked_since_us, back->rejections)) return;
     if (!link || kw_link_send_internal(link, back->frame.data, back->frame.len, KW_REQF_PUT_BACK, &req)) return;
     back->sent = req;
 }
@@ -97,7 +98,7 @@ void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, co
         uint64_t now_us = kw_worker_now_us(worker);
         if (!back->locked_since_us) back->locked_since_us = now_us;
         back->sent = NULL;
-        back->retry_us = now_us + kw_locked_backoff_us(now_us - back->locked_since_us);
+        back->retry_us = now_us + kw_locked_backoff_us(++back->rejections);
         kw_worker_arm_retry(worker);
     } else if (will_pass(text, len)) {
         back->sent = NULL;

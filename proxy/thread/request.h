@@ -156,9 +156,9 @@ struct kw_request {
     bool overtaken;      /* a later request for the same key ran while this one was refused */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
     /* See request/locked.h. */
+    uint8_t lock_waits;         /* how often the module has rejected it while it was first in its slot */
     bool follows : 1;           /* it was last sent with a KW.AFTER tag */
     bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
-    bool met_lock : 1;          /* the module has rejected it while it was first in its slot */
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has asked the node to end it with -UNBLOCKED */
     char reply_type;            /* first byte of the reply */
