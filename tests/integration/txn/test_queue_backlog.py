@@ -1,0 +1,114 @@
+"""
+Job queue libraries with their default key names in database 0, on three shards. Each test enqueues a backlog, processes
+it with one worker on each of two proxies, and checks that every job ran exactly once.
+
+The programs are in tests/compat/backlog/. `PROGRAM enqueue PORT JOBS` adds jobs that are numbered from 0, and
+`PROGRAM work PORT JOBS` prints the number of each job that it runs, until it is killed. Set KEYWAY_BACKLOG_SCALE to
+multiply the job counts.
+"""
+
+import collections
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import harness
+import meta_harness
+
+pytestmark = pytest.mark.release_only
+
+PROGRAMS = Path(harness.REPO, "tests/compat/backlog")
+INTERPRETERS = {".js": "node", ".php": "php", ".py": sys.executable, ".rb": "ruby"}
+SCALE = int(os.environ.get("KEYWAY_BACKLOG_SCALE", "1"))
+TIMEOUT_S = 120 * SCALE
+
+
+class QueueBacklog(harness.ProxyTest):
+    NODE_TIMEOUT = 60000
+    TEST_TIMEOUT = 3 * TIMEOUT_S
+
+    @classmethod
+    def setUpClass(cls):
+        # Co-location would move the queues' keys to one shard.
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.addClassCleanup(cls.meta.close)
+        cls.DIRECTIVES = {"workers": 1, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
+        super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.second = harness.Proxy(cls.cluster, cls.DIRECTIVES)
+        cls.addClassCleanup(cls.second.stop)
+        keys = [cls.cluster.key(shard) for shard in range(2)]
+        for proxy in (cls.proxy, cls.second):
+            with proxy.client() as c:
+                harness.wait_until(lambda: c("SMOVE", *keys, "x") == 0, what="cross-slot writes to be enabled")
+
+    def drain(self, program, jobs, pending_keys, *arguments):
+        """`pending_keys` hold the jobs that are waiting or running. They must be on several shards, and be gone at the end."""
+        jobs *= SCALE
+        c = self.client()
+        c.ok("FLUSHALL")
+        self.assertGreater(len({self.cluster.owner(harness.slot_of(key)) for key in pending_keys}), 1)
+        directory = Path(harness.temp_dir("backlog"))
+        output, errors = directory / "output", directory / "errors"
+
+        def argv(action, proxy):
+            path = PROGRAMS / program
+            return [INTERPRETERS[path.suffix], str(path), action, str(proxy.port), str(jobs), *arguments]
+
+        done = subprocess.run(argv("enqueue", self.proxy), capture_output=True, text=True, timeout=TIMEOUT_S * harness.TIME_SCALE)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertGreater(c.ok("EXISTS", *pending_keys), 0)
+
+        with open(output, "ab") as out, open(errors, "ab") as err:
+            workers = [harness.spawn(argv("work", proxy), out, err) for proxy in (self.proxy, self.second)]
+
+        def finished():
+            return output.read_bytes().count(b"\n") >= jobs and c.ok("EXISTS", *pending_keys) == 0
+
+        try:
+            harness.wait_until(lambda: finished() or any(worker.poll() is not None for worker in workers), TIMEOUT_S)
+        except harness.WaitTimeout:
+            pass  # The assertions below report what is missing.
+        statuses = [worker.poll() for worker in workers]
+        for worker in workers:
+            harness.end_process(worker)
+
+        log = errors.read_text()[-3000:]
+        self.assertEqual(statuses, [None, None], log + output.read_text()[-1000:])
+        runs = collections.Counter(map(int, output.read_text().split()))
+        self.assertEqual({n: runs[n] for n in range(jobs) if runs[n] != 1}, {}, log)
+        self.assertEqual([key for key in pending_keys if c.ok("EXISTS", key)], [], log)
+        harness.wait_until(lambda: not any(node("KEYS", "keyway:{*}locks") for node in self.cluster.nodes), what="the locks to be released")
+
+    def drain_bullmq(self, jobs, *queues):
+        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
+            self.skipTest("needs Node.js 20")
+        harness.ensure_node_packages()
+        states = ("wait", "active", "delayed", "prioritized", "waiting-children", "failed")
+        self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues)
+
+    def test_bullmq(self):
+        self.drain_bullmq(500, "mail")
+
+    def test_bullmq_flows(self):
+        self.drain_bullmq(150, "reports", "pages")
+
+    def test_bullmq_flows_with_a_hash_tag_for_each_queue(self):
+        self.drain_bullmq(300, self.cluster.key(0, "reports"), self.cluster.key(1, "pages"))
+
+    def test_rq(self):
+        self.drain("rq_jobs.py", 300, ["rq:%s:%s" % (state, queue) for state in ("queue", "wip", "deferred", "failed") for queue in ("high", "low")])
+
+    def test_celery(self):
+        self.drain("celery_jobs.py", 500, ["celery", "celery\x06\x163", "low", "unacked", "unacked_index"])
+
+    def test_sidekiq(self):
+        if not subprocess.check_output(["ruby", "-rsidekiq/version", "-e", "print Sidekiq::VERSION"]).startswith(b"6."):
+            self.skipTest("needs Sidekiq 6")
+        self.drain("sidekiq_jobs.rb", 2000, ["queue:default", "queue:low", "schedule", "retry"])
+
+    def test_laravel(self):
+        self.drain("laravel_jobs.php", 1000, ["queues:default", "queues:default:delayed", "queues:default:reserved"])
