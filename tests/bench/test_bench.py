@@ -105,6 +105,14 @@ class Bench(unittest.TestCase):
         again = self.bench(RUN, "table", self.json)
         self.assertEqual(again.stdout, done.stdout)
 
+    def test_transactions(self):
+        rows = "shard-alias,transfer-tag,transfer-shards,laravel-empty"
+        done = self.bench(RUN, "transactions", "--quick", "--no-baseline", "--seconds", "0.05", "--timeout", "60", "--only", rows)
+        self.assertNothingLeft()
+        self.assertEqual(done.stderr, "")
+        self.assertRegex(done.stdout, r"\| Transfer, two shards: Redis CPU time relative to a hash tag \| ≤ 7 \| \d")
+        self.assertRegex(done.stdout, r"\| Laravel, no backlog \| jobs/s \| \d")
+
     def test_broken_off(self):
         """Ctrl-C ends every process, and the rounds that were done are kept."""
         argv = self.argv("--rounds", "1000", "--only", "get", "--targets", "keyway,plain")

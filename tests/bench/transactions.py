@@ -107,7 +107,7 @@ class System:
             self.pids = {"proxy": [], "nodes": [self.endpoint.proc.pid]}
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-                cluster = harness.Cluster(3, replicas, 60000)
+                cluster = harness.Cluster(3, replicas, 60000, module=name == KEYWAY)
                 meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
                 meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
                 settings = {"workers": 1, "cross-slot": "yes", "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
@@ -251,7 +251,13 @@ def run_one_shard(run, rows):
     for system in run.systems:
         for key in ("ranking", "{a}ranking"):
             system.fill(key, "zset", members)
-    run.measure(rows, lambda system, row: time_operation(system, [[(SHARD_ROWS[row][1] % system.digests).split()]], run.options))
+
+    def sample(system, row):
+        # A pipeline keeps system calls and the idle shards' background work from dominating the result.
+        pipeline = [(SHARD_ROWS[row][1] % system.digests).split()] * 10
+        return {"nodes_us": time_operation(system, [pipeline], run.options)["nodes_us"] / len(pipeline)}
+
+    run.measure(rows, sample)
 
     def overhead(row, name):
         own = run.median(row, name, "nodes_us")
