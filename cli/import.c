@@ -16,6 +16,7 @@
 #include "cli/link.h"
 #include "cli/reply.h"
 #include "cli/report.h"
+#include "cluster/topology/lock_module.h"
 
 enum { ANSWER_MS = 30000 };
 
@@ -133,7 +134,7 @@ static void phase_go(struct kw_import *import) {
         unsigned count = 0;
         for (; at < total && count < KW_IMPORT_PAGE; at++) {
             const redisReply *name = kw_cli_list_at(names, at);
-            if (name != NULL && name->type == REDIS_REPLY_STRING)
+            if (name != NULL && name->type == REDIS_REPLY_STRING && !kw_module_is_record(name->str, name->len))
                 page[count++] = kw_import_key_new(name->str, name->len);
         }
         page_take(import, page, count);

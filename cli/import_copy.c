@@ -11,6 +11,7 @@
 #include "cli/import.h"
 #include "cli/keys.h"
 #include "cli/reply.h"
+#include "cluster/topology/lock_module.h"
 
 enum { BATCH_BYTES = 4 * 1024 * 1024, UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000, GONE = -2 };
 
@@ -24,7 +25,7 @@ struct kw_import_key *kw_import_key_new(const char *name, size_t len) {
 }
 
 void kw_import_set_add(struct kw_import_set *set, const char *name, size_t len) {
-    if (kw_table_find(&set->table, name, len) != NULL) return;
+    if (kw_module_is_record(name, len) || kw_table_find(&set->table, name, len) != NULL) return;
     struct kw_import_key *key = kw_import_key_new(name, len);
     kw_table_add(&set->table, &key->node, key->name, len);
     if (set->last != NULL)
@@ -111,6 +112,11 @@ static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
     return true;
 }
 
+/* Returns true if a cross-slot transaction on the source holds the key. It can be read again within moments. */
+static bool is_locked(const redisReply *reply) {
+    return is_type(reply, REDIS_REPLY_ERROR) && kw_module_is_rejection(reply->str);
+}
+
 /* ---- copying */
 
 /* A failover, a slot that moves or a script in the way: later it works. */
@@ -121,7 +127,7 @@ static bool passes(const char *error) {
     for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
         if (strlen(list[i]) == len && strncmp(error, list[i], len) == 0) return true;
     }
-    return false;
+    return kw_module_is_rejection(error);
 }
 
 static void result_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *reply) {
@@ -162,7 +168,9 @@ static void value_take(struct kw_import *import, const struct kw_import_key *key
     bool told =
         is_type(ttl, REDIS_REPLY_INTEGER) && (is_type(value, REDIS_REPLY_STRING) || is_type(value, REDIS_REPLY_NIL));
     bool elsewhere = !told && is_elsewhere(import, value);
-    if (!told && !elsewhere && import->trouble[0] == '\0')
+    bool locked = is_locked(value) || is_locked(ttl);
+    if (locked) kw_import_owe(import, key);
+    if (!told && !elsewhere && !locked && import->trouble[0] == '\0')
         (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
                        import->options->source, is_type(value, REDIS_REPLY_ERROR) ? value->str : ttl->str);
     if (!told)
@@ -276,7 +284,7 @@ void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys
     for (unsigned i = 0; i < count; i++) append(import->source, "EXISTS %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = reply_of(import, import->source);
-        if (kw_cli_reply_int(reply, 1) == 0) kw_import_owe(import, keys[i]);
+        if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_owe(import, keys[i]);
         reply_free(reply);
     }
 }

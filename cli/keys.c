@@ -15,6 +15,7 @@
 #include "cli/process.h"
 #include "cli/reply.h"
 #include "cluster/names/space.h"
+#include "cluster/topology/lock_module.h"
 
 enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, WORDS_MAX = 4 };
 
@@ -67,7 +68,7 @@ static bool key_hear(struct walker *walker, const struct kw_cli_keys_walk *walk,
         whole = answers[q] != NULL;
     }
     struct kw_cli_key key = {.node = walker->index, .name = name, .answers = answers};
-    if (whole && (walk->most == 0 || walker->seen < walk->most)) {
+    if (whole && !kw_module_is_record(name->str, name->len) && (walk->most == 0 || walker->seen < walk->most)) {
         walk->see(walk->ctx, &key);
         walker->seen++;
     }

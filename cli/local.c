@@ -25,6 +25,7 @@ enum {
     OPT_META,
     OPT_PORT,
     OPT_SERVER,
+    OPT_NO_MODULE,
     OPT_TIMEOUT,
     OPT_WIPE,
     OPT_JSON
@@ -38,6 +39,8 @@ static const struct kw_cli_option options_table[] = {
     {"port", "PORT", "Run the proxy on this port, or on any free port if 0 (default: 7379)", OPT_PORT, ON_UP},
     {"server", "PROGRAM", "Run this Redis or Valkey server, given by name or path (default: redis-server)", OPT_SERVER,
      ON_UP},
+    {"no-module", NULL, "Start the Redis nodes without the Keyway module, which disables cross-slot writes",
+     OPT_NO_MODULE, ON_UP},
     {"timeout", "SECONDS", "Fail if startup takes longer than this (default: 60)", OPT_TIMEOUT, ON_UP},
     {"wipe", NULL, "Also delete the cluster's data", OPT_WIPE, ON_DOWN},
     {"json", NULL, "Print output as JSON", OPT_JSON, ON_STATUS},
@@ -101,6 +104,7 @@ static bool option_take(struct kw_cli_local_options *options, int id, const char
         return true;
     case OPT_SERVER: options->server = text; return true;
     case OPT_TIMEOUT: return number_take("--timeout", text, 1, 3600, &options->timeout_s);
+    case OPT_NO_MODULE: options->no_module = true; return true;
     case OPT_WIPE: options->wipe = true; return true;
     case OPT_JSON: options->json = true; return true;
     default: return false;

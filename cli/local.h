@@ -29,6 +29,7 @@ struct kw_cli_local_options {
     bool replicas_given;
     bool meta_given;
     bool port_given;
+    bool no_module;
     bool wipe;
     bool json;
 };
@@ -103,6 +104,9 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state);
 /* Waits until a read and a write through the proxy reach every primary; leaves no key behind. */
 int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
+/* Waits until the proxy accepts cross-slot writes. Returns 0 at once if this cluster is not set up for them. */
+int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms);
+
 /* ---- local_run.c ---- */
 
 /* Saves the state; reports where it cannot. */
@@ -110,6 +114,10 @@ int kw_cli_local_record(const struct kw_cli_local_state *state);
 
 /* The path of another program of Keyway, in the folder of this one. Returns 0 or KW_EUNKNOWN. */
 int kw_cli_local_program(const char *name, char path[PATH_MAX]);
+
+/* Finds keyway.so next to this program or in its installation's library directory. Otherwise, warns and clears `path`.
+ */
+void kw_cli_local_find_module(char path[PATH_MAX]);
 
 /*
  * Starts argv[0] in `cwd`, both outputs to `log_path`, recorded in `process`, which is part of `state`, before it may

@@ -5,7 +5,7 @@
  * free, write its configuration, record the child, let it exec; then wait
  * until all answer. A node's folder `node-PORT` holds node.conf (written anew
  * at each start), node.log, nodes.conf and the append-only file, and is the
- * node's working directory, so that no path is in the configuration.
+ * node's working directory, so that the configuration has no path to it.
  *
  * What can fail: a port that someone else took while the node was down, a
  * full or unwritable disk, a server that ends at once. Each is reported with
@@ -25,7 +25,16 @@
 
 enum { NODE_TIMEOUT_MS = 2000, POLL_MS = 50 };
 
-static int conf_write(const char *path, uint16_t port) {
+static void write_loadmodule(FILE *file, const char *module) {
+    (void)fputs("loadmodule \"", file);
+    for (const char *at = module; *at != '\0'; at++) {
+        if (*at == '"' || *at == '\\') (void)fputc('\\', file);
+        (void)fputc(*at, file);
+    }
+    (void)fputs("\"\n", file);
+}
+
+static int conf_write(const char *path, uint16_t port, const char *module) {
     FILE *file = fopen(path, "we");
     if (file == NULL) return KW_EIO;
     (void)fprintf(file,
@@ -46,6 +55,7 @@ static int conf_write(const char *path, uint16_t port) {
                   "repl-diskless-sync yes\n"
                   "repl-diskless-sync-delay 0\n",
                   (unsigned)port, (unsigned)port + KW_PORT_BUS_OFFSET, NODE_TIMEOUT_MS);
+    if (module[0] != '\0') write_loadmodule(file, module);
     bool good = ferror(file) == 0;
     if (fclose(file) == 0 && good) return 0;
     return KW_EIO;
@@ -58,7 +68,7 @@ static int node_start(struct kw_cli_local_state *state, unsigned index) {
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_node_path(state, index, ""));
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_node_path(state, index, "node.log"));
     if ((mkdir(dir, 0755) != 0 && errno != EEXIST) ||
-        conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port) != 0) {
+        conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port, state->module) != 0) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }

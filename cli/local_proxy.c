@@ -21,7 +21,9 @@
 #include "cli/local_view.h"
 #include "cli/meta_target.h"
 #include "cli/port.h"
+#include "cli/reply.h"
 #include "cli/report.h"
+#include "cluster/topology/lock_module.h"
 
 #define PROXY_NAME "keyway-proxy"
 #define LOG_NAME   "proxy.log"
@@ -192,4 +194,34 @@ int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t dea
         }
         kw_process_pause_ms(POLL_MS);
     }
+}
+
+/* Returns true if the reply to `command` contains `text`. For an array, checks the last element. */
+static bool reply_contains(uint16_t port, const char *command, const char *text) {
+    redisContext *link = kw_cli_link_open(port, PROXY_TIMEOUT_MS);
+    if (link == NULL) return false;
+    redisReply *reply = kw_cli_link_command(link, command);
+    size_t count = kw_cli_list_len(reply);
+    bool found = strstr(kw_cli_reply_text(count > 0 ? reply->element[count - 1] : reply), text) != NULL;
+    if (reply != NULL) freeReplyObject(reply);
+    redisFree(link);
+    return found;
+}
+
+int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
+    if (state->meta_count == 0) return 0;
+    for (unsigned i = 0; i < state->node_count; i++) {
+        if (!reply_contains(state->nodes[i].port, "INFO modules", KW_MODULE_INFO_LINE)) return 0;
+    }
+    while (!reply_contains(state->proxy_port, "INFO metadata", "meta_cross_slot_writes:" KW_CROSS_SLOT_ENABLED)) {
+        if (!reply_contains(state->proxy_port, "CONFIG GET cross-slot", "yes")) return 0;
+        if (kw_clock_ms() >= deadline_ms) {
+            kw_report_error("Timed out waiting for the metadata service to enable cross-slot writes. Run `keyway-cli "
+                            "status --dir %s` for the reason.",
+                            state->dir);
+            return KW_ETIMEOUT;
+        }
+        kw_process_pause_ms(POLL_MS);
+    }
+    return 0;
 }

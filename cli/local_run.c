@@ -10,10 +10,12 @@
 #include <ftw.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/base.h"
 #include "base/error.h"
 #include "cli/local.h"
 #include "cli/port.h"
@@ -27,18 +29,35 @@ int kw_cli_local_record(const struct kw_cli_local_state *state) {
     return rc;
 }
 
+/* Sets `directory` to the one that contains this program. Returns false if that cannot be determined. */
+static bool find_own_directory(char directory[PATH_MAX]) {
+    ssize_t len = readlink("/proc/self/exe", directory, PATH_MAX - 1);
+    directory[len > 0 ? len : 0] = '\0';
+    char *slash = strrchr(directory, '/');
+    if (slash != NULL) *slash = '\0';
+    return slash != NULL;
+}
+
+void kw_cli_local_find_module(char path[PATH_MAX]) {
+    static const char *const places[] = {"keyway.so", "../lib/keyway/keyway.so"};
+    char self[PATH_MAX], candidate[PATH_MAX + 64];
+    bool located = find_own_directory(self);
+    for (size_t i = 0; located && i < KW_ARRAY_LEN(places); i++) {
+        (void)snprintf(candidate, sizeof(candidate), "%s/%s", self, places[i]);
+        if (realpath(candidate, path) != NULL) return;
+    }
+    path[0] = '\0';
+    kw_report_error("Warning: Cannot find keyway.so, so cross-slot writes are unavailable. Install the keyway-module "
+                    "package, or pass --no-module.");
+}
+
 int kw_cli_local_program(const char *name, char path[PATH_MAX]) {
-    char self[PATH_MAX - NAME_MAX_LEN];
-    ssize_t len = readlink("/proc/self/exe", self, sizeof(self) - 1);
-    self[len > 0 ? len : 0] = '\0';
-    char *slash = strrchr(self, '/');
-    if (slash == NULL) {
+    char self[PATH_MAX];
+    if (!find_own_directory(self)) {
         kw_report_error("Cannot locate %s, because the path of keyway-cli cannot be read from /proc/self/exe.", name);
         return KW_EUNKNOWN;
     }
-    *slash = '\0';
-    (void)snprintf(path, PATH_MAX, "%s/%s", self, name);
-    if (access(path, X_OK) == 0) return 0;
+    if (snprintf(path, PATH_MAX, "%s/%s", self, name) < PATH_MAX && access(path, X_OK) == 0) return 0;
     kw_report_error("Cannot find %s in the same directory as keyway-cli (%s). Build or install it first.", name, path);
     return KW_EUNKNOWN;
 }

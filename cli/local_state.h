@@ -35,6 +35,7 @@ struct kw_cli_local_meta {
 struct kw_cli_local_state {
     char dir[PATH_MAX];      /* absolute; not in the file, so that a folder may be moved */
     char server[PATH_MAX];   /* the server program, absolute */
+    char module[PATH_MAX];   /* keyway.so, absolute; empty: the nodes start without it. Not in the file. */
     unsigned shards;         /* primaries */
     unsigned replicas;       /* of each primary */
     uint16_t proxy_port;     /* of the proxy */

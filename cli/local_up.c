@@ -143,6 +143,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_registered(state, since_ms, deadline_ms);
+    if (rc == 0) rc = kw_cli_local_proxy_wait_cross_slot(state, deadline_ms);
     if (rc == 0 && started.proxy) library_load(state);
     if (rc == 0) result_print(state, &started);
     return rc;
@@ -157,6 +158,7 @@ int kw_cli_local_up(const struct kw_cli_local_options *options) {
     int lock = folder_lock(state.dir);
     if (lock < 0) return KW_EXIT_FAILED;
     int rc = kw_cli_local_plan(&state, options);
+    if (rc == 0 && !options->no_module) kw_cli_local_find_module(state.module);
     if (rc == 0) rc = cluster_up(&state, options->timeout_s);
     close(lock);
     return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;

@@ -29,6 +29,12 @@ static inline bool kw_module_is_listed(const char *info) {
     return strstr(info, "\n" KW_MODULE_INFO_LINE) != NULL;
 }
 
+/* Returns true for a key that a cross-slot transaction keeps on a node while it runs, such as a slot's lock hash. */
+static inline bool kw_module_is_record(const char *key, size_t len) {
+    static const char prefix[] = "keyway:{";
+    return len >= strlen(prefix) && memcmp(key, prefix, strlen(prefix)) == 0;
+}
+
 /* Returns true if `error`, the NUL-terminated text of an error reply, is the module's rejection of a locked key. */
 static inline bool kw_module_is_rejection(const char *error) {
     return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL;

@@ -407,10 +407,10 @@ def slot_of(key):
 
 
 class Server:
-    """One redis-server process; standalone unless a Cluster made it. With `module`, it loads keyway.so."""
+    """One redis-server process; standalone unless a Cluster made it. By default, only cluster nodes load keyway.so."""
 
-    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=False):
-        self.module = module
+    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None):
+        self.module = cluster if module is None else module
         self.program = program or redis_server()
         self.machine = machine
         self.dir = directory or temp_dir("server")

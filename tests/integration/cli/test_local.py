@@ -55,6 +55,8 @@ class Lifecycle(LocalTest):
     def test_up_down_up_keeps_data_and_ports(self):
         folder = self.folder()
         self.good(folder.up(), "127.0.0.1:%d" % folder.port)
+        with folder.client() as c:
+            self.assertIn(b"meta_cross_slot_writes:enabled", c("INFO", "metadata"))
         first = folder.status()
         self.assertEqual(first["state"], "running")
         self.assertEqual(sorted(n["role"] for n in first["nodes"]), ["primary"] * 3 + ["replica"] * 3)
@@ -328,7 +330,17 @@ class Metadata(LocalTest):
         result = run_to_end(argv)
         self.bad(result, "Cannot find keyway-meta in the same directory")
         result = run_to_end(argv + ["--meta", "0"])
-        self.good(result)
+        self.good(result, "Cannot find keyway.so")
+
+    def test_module_can_be_left_out_and_added_later(self):
+        folder = self.folder()
+        self.good(folder.up("--shards", 1, "--replicas", 0, "--meta", 1, "--no-module"))
+        with Client(folder.status()["nodes"][0]["port"]) as c:
+            self.assertNotIn(b"name=keyway", c("INFO", "modules"))
+        self.good(folder.run("down"))
+        self.good(folder.up())
+        with folder.client() as c:
+            self.assertIn(b"meta_cross_slot_writes:enabled", c("INFO", "metadata"))
 
 
 class Safety(LocalTest):

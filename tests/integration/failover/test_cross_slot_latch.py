@@ -1,0 +1,215 @@
+"""The metadata service enables cross-slot writes once every node has the module, and its tools cope with locks."""
+
+import os
+
+import pytest
+
+import harness
+import web
+from cli_harness import DEGRADED, FAILED, CliTest
+from harness import Cluster, Proxy, Server, free_port, slot_of, temp_dir, wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+FIX = "loadmodule"
+
+
+def lock_hash(key):
+    """Returns the name of the lock hash in the key's slot. The tags are those of kw_slot_tag()."""
+    tags = (bytes(0x40 | number >> shift & 0xF for shift in (12, 8, 4, 0)) for number in range(16384))
+    slot = slot_of(key)
+    return b"keyway:{%s}locks" % next(tag for tag in tags if slot_of(tag) == slot)
+
+
+def change_lock(node, *words):
+    reply = node("EVAL", "redis.call('KW.ENTER') return redis.call(unpack(ARGV))", 0, *words)
+    assert reply == 1, reply
+
+
+def lock(node, key):
+    change_lock(node, "HSET", lock_hash(key), key, "test")
+
+
+def unlock(node, key):
+    change_lock(node, "HDEL", lock_hash(key), key)
+
+
+def is_primary(node):
+    return node.info("replication")["role"] == "master"
+
+
+class LatchTest(CliTest):
+    """Each test starts its own servers."""
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    def start(self, primaries, replicas, **options):
+        self.cluster = Cluster(primaries, replicas, node_timeout=15000, **options)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, {"down-after": 10000, "metrics-port": free_port()})
+        self.addCleanup(self.meta.close)
+        self.good(self.attach(), "Attached")
+        return self.cluster.nodes
+
+    def start_proxy(self):
+        proxy = Proxy(self.cluster.addresses(), {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def wait_proxy(self, proxy, state):
+        wait_until(lambda: proxy.info("metadata")["meta_cross_slot_writes"] == state, 30, "cross-slot writes to be " + state)
+
+    def wait_enabled(self):
+        wait_until(lambda: self.status()["cross_slot_writes"], 30, "cross-slot writes to be enabled")
+
+    def wait_warning(self, text):
+        wait_until(lambda: any(text in warning for warning in self.status()["warnings"]), 30, "a warning: " + text)
+
+    def wait_synced(self, replica):
+        wait_until(lambda: replica.info("replication").get("master_link_status") == "up", 30, "the replica to sync")
+
+    def metric(self, name):
+        text = web.get(self.meta.nodes[0].directives["metrics-port"], "/metrics", "default:" + SECRET).text
+        return next(float(line.split()[1]) for line in text.splitlines() if line.startswith(name + " "))
+
+    def reshard(self, slot, source, target):
+        with self.meta.raw() as client:
+            return client("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", source.addr, "TO", target.addr)
+
+
+class Latch(LatchTest):
+    @pytest.mark.core
+    def test_it_follows_the_nodes_the_setting_and_the_attachment(self):
+        first, second = self.start(2, 0, module=False)
+        proxy = self.start_proxy()
+        self.wait_proxy(proxy, "disabled")
+        first.restart(module=True)
+        wait_until(lambda: "1 of 2 nodes have not loaded" in self.cli("status").stdout, 30, "the reason in the status")
+        self.assertFalse(self.status()["cross_slot_writes"])
+        self.assertFalse([warning for warning in self.status()["warnings"] if "module" in warning])
+        self.assertIn('"no-module"', self.cli("doctor", "--json").stdout)
+
+        second.restart(module=True)
+        self.wait_proxy(proxy, "enabled")
+        self.assertIn("cross-slot writes are available", self.cli("status").stdout)
+        self.assertNotIn("module", self.cli("doctor", "--json").stdout)
+        self.assertEqual(self.metric("keyway_meta_cross_slot_writes_enabled"), 1)
+        self.wait_proxy(self.start_proxy(), "enabled")
+
+        with proxy.client() as client:
+            client.ok("KEYWAY", "CONFIG", "SET", "cross-slot", "no")
+            self.wait_proxy(proxy, "disabled")
+            client.ok("KEYWAY", "CONFIG", "DEL", "cross-slot")
+            self.wait_proxy(proxy, "enabled")
+
+        self.good(self.cli("detach", "--yes"))
+        self.wait_proxy(proxy, "disabled")
+        self.assertIsNone(self.meta.leader().keyway("GET", "families", "cross-slot-writes"))
+        self.cluster.wait_ok()
+        self.good(self.attach(), "Attached")
+        self.wait_proxy(proxy, "enabled")
+
+        first.restart(module=False)
+        self.meta.nodes[0].restart()  # The latch is part of the replicated state.
+        self.wait_warning(first.addr + " has not loaded the Keyway module")
+        self.assertTrue(self.status()["cross_slot_writes"])
+        second.restart(module=False)
+        self.wait_proxy(proxy, "disabled")
+
+    def test_a_replica_without_the_module_is_promoted_only_by_force(self):
+        primary, replica = self.start(1, 1)
+        self.wait_enabled()
+        replica.restart(module=False)
+        self.wait_synced(replica)
+        self.wait_warning(replica.addr + " has not loaded the Keyway module")
+        self.gives(self.cli("doctor", "--json"), DEGRADED, '"module-missing"', FIX)
+        self.assertEqual(self.metric("keyway_meta_redis_nodes_without_module"), 1)
+        self.gives(self.cli("failover", primary.addr), FAILED, "have not loaded the Keyway module", FIX)
+
+        primary.kill()
+        self.wait_warning("Failover is blocked for %s: its replicas have not loaded the Keyway module" % primary.addr)
+        self.assertFalse(is_primary(replica))
+        self.good(self.cli("failover", primary.addr, "--force"))
+        self.assertTrue(is_primary(replica))
+
+    def test_a_node_without_the_module_gets_no_slots(self):
+        source, _ = self.start(2, 0)
+        self.wait_enabled()
+        with Server(cluster=True, module=False) as fresh:
+            self.gives(self.cli("node", "add", fresh.addr, "--replica-of", source.addr), FAILED, FIX)
+            self.gives(self.cli("shard", "add", fresh.addr), FAILED, FIX)
+            self.assertEqual(len(fresh("CLUSTER", "NODES").splitlines()), 1)
+
+            self.good(self.cli("shard", "add", fresh.restart(module=True).addr, "--empty"))
+            fresh.restart(module=False)
+            wait_until(lambda: self.metric("keyway_meta_redis_nodes_without_module") == 1, 30, "the node to be checked")
+            self.assertIn(FIX, self.reshard(0, source, fresh).text)
+
+
+class Locks(LatchTest):
+    def test_a_migration_waits_for_locks_or_moves_them(self):
+        self.migrate_locked_slot(*self.start(2, 1)[:2])
+
+    def test_valkey_waits_for_locks_without_atomic_migration(self):
+        if "valkey" not in os.path.basename(harness.redis_server()):
+            self.skipTest("only Valkey marks slots outside a script")
+        source, target = self.start(2, 1)[:2]
+        source("ACL", "SETUSER", "default", "-cluster|migrateslots")
+        self.assertTrue(self.migrate_locked_slot(source, target))
+
+    def migrate_locked_slot(self, source, target):
+        """Returns True if the migration waited for the lock."""
+        self.wait_enabled()
+        keys = [self.cluster.key(0, "k", n) for n in range(2)]
+        slots = [slot_of(key) for key in keys]
+        for key in keys:
+            source("SET", key, "value")
+        lock(source, keys[1])
+        self.assertEqual(self.reshard("%d,%d" % tuple(sorted(slots)), source, target), b"OK")
+
+        def owners():
+            return [target("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots]
+
+        def waits():
+            return any("holds a lock" in pairs(op)["detail"] for op in self.meta.leader().keyway("OPS"))
+
+        # Valkey 9 migrates the slots atomically, and the lock with them.
+        wait_until(lambda: waits() or not self.meta.leader().keyway("OPS"), 30, "the migration to wait or finish")
+        waited = bool(self.meta.leader().keyway("OPS"))
+        if waited:
+            self.assertNotIn(b"->-", source("CLUSTER", "NODES"), "no slot of the window is marked")
+            self.assertEqual(owners(), [0, 0])
+            unlock(source, keys[1])
+            wait_until(lambda: not self.meta.leader().keyway("OPS"), 30, "the migration to finish")
+        else:
+            with target.client() as client:
+                self.assertIn("LOCKED", client("GET", keys[1]).text)
+            unlock(target, keys[1])
+        self.assertEqual([target("GET", key) for key in keys], [b"value"] * 2)
+        self.assertEqual((source("DBSIZE"), target("DBSIZE")), (0, 2))
+        return waited
+
+    def test_tools_tolerate_locked_keys(self):
+        (node,) = self.start(1, 0)
+        node("SET", "held", "value")
+        node("SET", "free", "value")
+        # The script probes use the first or the last slot of a node.
+        for key in ("held", *(next(key for key in map(str, range(10**6)) if slot_of(key) == slot) for slot in (0, 16383))):
+            lock(node, key)
+        report = self.cli("doctor", "--json").stdout
+        self.assertNotIn("scripts-rejected", report)
+        self.assertNotIn("keyway:{", report + self.cli("bigkeys").stdout)
+        self.good(self.cli("snapshot"))
+
+        destination = Cluster(1)
+        self.addCleanup(destination.stop)
+        proxy = Proxy(destination.addresses())
+        self.addCleanup(proxy.stop)
+        state = os.path.join(temp_dir("import"), "state")
+        words = ("import", node.addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
+        importer = harness.Worker(lambda: self.cli(*words, meta=False))
+        wait_until(lambda: destination.nodes[0]("EXISTS", "free"), 30, "the import to copy the unlocked key")
+        unlock(node, "held")
+        self.good(importer.finish(), "All keys have been copied")
+        self.assertEqual(sorted(destination.nodes[0]("KEYS", "*")), [b"free", b"held"])
