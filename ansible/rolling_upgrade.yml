@@ -1,6 +1,6 @@
-# Upgrades the metadata nodes, then Redis, then the proxies, one host at a time. Keyway's packages come from
-# keyway_packages, or from apt if that is empty. The playbook stops if the cluster is unhealthy. Fix the problem and run
-# it again to resume. See docs/operate/upgrades.md.
+# Upgrades the metadata nodes, then Redis and its module, then the proxies, one host at a time. Keyway's packages come
+# from keyway_packages, or from apt if that is empty. The playbook stops if the cluster is unhealthy. Fix the problem and
+# run it again to resume. See docs/operate/upgrades.md.
 - name: Upgrade the metadata nodes
   hosts: keyway_meta
   become: true
@@ -44,6 +44,13 @@
         tasks_from: install
       vars:
         keyway_install: [keyway-cli]
+        keyway_upgrades: true
+
+    - name: Upgrade the Keyway module
+      ansible.builtin.include_role:
+        name: redis_shard
+        tasks_from: upgrade_module
+      vars:
         keyway_upgrades: true
 
     - name: Check for a newer Redis package

@@ -60,6 +60,9 @@ if(TARGET keyway-meta)
   kw_install_service(keyway-meta meta.conf)
 endif()
 kw_install_program(keyway-cli 1)
+# Redis loads only executable modules. The directory is the same on all architectures, because redis.conf names it.
+install(TARGETS keyway-module LIBRARY DESTINATION lib/keyway COMPONENT keyway-module
+  PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)
 
 if(NOT CMAKE_CROSSCOMPILING)
   set(completion ${PROJECT_BINARY_DIR}/completion.bash)

@@ -1,4 +1,4 @@
-# The three Debian packages that `./dev package` builds. Packages built on Debian 12 also run on Debian 13.
+# The Debian packages that `./dev package` builds. Packages built on Debian 12 also run on Debian 13.
 
 # The default is a placeholder in a reserved domain, because the project has no contact address yet.
 set(KEYWAY_MAINTAINER "Keyway developers <keyway@example.org>" CACHE STRING "Maintainer of the Debian packages")
@@ -23,7 +23,7 @@ kw_package_service(keyway-meta meta.conf /var/lib/keyway)
 
 # Debian requires a changelog in its own format. string(TIMESTAMP) honors SOURCE_DATE_EPOCH.
 string(TIMESTAMP DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)
-set(CPACK_COMPONENTS_ALL keyway-proxy keyway-meta keyway-cli)
+set(CPACK_COMPONENTS_ALL keyway-proxy keyway-meta keyway-cli keyway-module)
 foreach(NAME ${CPACK_COMPONENTS_ALL})
   set(changelog ${PROJECT_BINARY_DIR}/doc/${NAME}/changelog)
   configure_file(${KEYWAY_PACKAGE_FILES}/changelog.in ${changelog} @ONLY)
@@ -54,4 +54,7 @@ failover, resharding and distributed locks.")
 set(CPACK_DEBIAN_KEYWAY-CLI_DESCRIPTION "command-line tool to manage Keyway clusters
 Adds and removes shards, migrates slots, imports data from a running Redis
 server, and diagnoses problems.")
+set(CPACK_DEBIAN_KEYWAY-MODULE_DESCRIPTION "Redis and Valkey module for Keyway's cross-slot transactions
+Enforces the key locks that let a transaction or script write to several
+shards atomically. Load it on every node of the cluster.")
 include(CPack)

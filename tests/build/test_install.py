@@ -99,6 +99,7 @@ def test_build_and_install(tmp_path):
         "bin/keyway-cli",
         "bin/keyway-proxy",
         "etc/keyway/proxy.conf",
+        "lib/keyway/keyway.so",
         "lib/systemd/system/keyway-proxy.service",
         "lib/sysusers.d/keyway.conf",
         "share/bash-completion/completions/keyway-cli",
@@ -108,6 +109,7 @@ def test_build_and_install(tmp_path):
         "share/man/man8/keyway-proxy.8",
     }
     assert run(prefix / "bin/keyway-proxy", "--version").stdout.startswith("keyway-proxy ")
+    assert os.access(prefix / "lib/keyway/keyway.so", os.X_OK), "Redis loads only executable modules"
     assert "feedface" in run("readelf", "--notes", prefix / "bin/keyway-proxy").stdout
     config = prefix / "etc/keyway/proxy.conf"
     unit = (prefix / "lib/systemd/system/keyway-proxy.service").read_text()

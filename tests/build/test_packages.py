@@ -9,21 +9,24 @@ pytestmark = pytest.mark.packages
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
-# Besides the program and its changelog. The Ansible roles depend on these paths.
+# Besides the changelog. The Ansible roles depend on these paths.
 FILES = {
     "keyway-proxy": [
+        "/usr/bin/keyway-proxy",
         "/etc/keyway/proxy.conf",
         "/lib/systemd/system/keyway-proxy.service",
         "/usr/share/keyway-proxy/alerts.yml",
         "/usr/share/man/man8/keyway-proxy.8.gz",
     ],
     "keyway-meta": [
+        "/usr/bin/keyway-meta",
         "/etc/keyway/meta.conf",
         "/lib/systemd/system/keyway-meta.service",
         "/usr/share/keyway-meta/alerts.yml",
         "/usr/share/man/man8/keyway-meta.8.gz",
     ],
-    "keyway-cli": ["/usr/share/bash-completion/completions/keyway-cli", "/usr/share/man/man1/keyway-cli.1.gz"],
+    "keyway-module": ["/usr/lib/keyway/keyway.so"],
+    "keyway-cli": ["/usr/bin/keyway-cli", "/usr/share/bash-completion/completions/keyway-cli", "/usr/share/man/man1/keyway-cli.1.gz"],
 }
 
 
@@ -37,7 +40,7 @@ def package(name):
 def test_contents(name):
     listing = subprocess.run(["dpkg-deb", "--contents", package(name)], check=True, capture_output=True, text=True).stdout
     paths = {line.split()[-1][1:] for line in listing.splitlines()}
-    assert {f"/usr/bin/{name}", f"/usr/share/doc/{name}/changelog.gz", *FILES[name]} <= paths
+    assert {f"/usr/share/doc/{name}/changelog.gz", *FILES[name]} <= paths
 
 
 def test_lintian_reports_no_errors():

@@ -36,7 +36,7 @@ SECRETS = {"keyway_secret": "metadata " + MARKER, "keyway_redis_password": 'no"d
 PLANTED = set()  # every secret that the inventory has contained
 SHARDS, FIRST = 3, 6  # the first six hosts: three shards with a replica each
 ADDRESS = hosts.NETWORK + ".200"
-SETTINGS = {"redis_maxmemory": "200mb", "keyway_address": ADDRESS, "keyway_proxy_settings": {"cross-slot": "yes"}}
+SETTINGS = {"redis_maxmemory": "200mb", "keyway_address": ADDRESS, "keyway_proxy_settings": {"mset-atomic": "no"}}
 BACKUP = hosts.STATE / "backup"
 CERTIFICATES = hosts.STATE / "certificates"
 BY_MITOGEN = set()
@@ -190,6 +190,7 @@ def install():
     journal = hosts.text_of(*hosts.Host("h1").inside("journalctl", "--no-pager", "--all"))
     assert "keyway-cli create" in journal, "the journal lacks Ansible's module arguments, so searching it for secrets proves nothing"
     assert sorted(s["slot_count"] for s in status()["shards"]) == [5461, 5461, 5462], status()["shards"]
+    wait_for(lambda: status().get("cross_slot_writes"), "cross-slot writes")
 
 
 def install_again():
@@ -226,6 +227,23 @@ def interrupted():
     assert redis("--user", "keyway", "CONFIG", "GET", "maxmemory", **node).split() == ["maxmemory", str(100 << 20)]
     wait_healthy()
     assert "healthy" in play("status.yml")[1]
+
+
+def remove_and_add_module():
+    assert redis("KEYWAY", "CONFIG", "SET", "cross-slot", "no") == "OK"
+    wait_for(lambda: status().get("cross_slot_writes") is False, "cross-slot writes to be disabled")
+    play("site.yml", "-e", "redis_keyway_module=false")
+    assert not any(module_mappings(hosts.Host("h%d" % (n + 1))) for n in range(FIRST))
+    assert redis("KEYWAY", "CONFIG", "DEL", "cross-slot") == "1"
+    play("rolling_upgrade.yml")
+    wait_for(lambda: status().get("cross_slot_writes"), "cross-slot writes")
+
+
+def module_mappings(host):
+    """Returns the names under which the host's Redis process has mapped the module."""
+    maps = hosts.text_of(*host.inside("sh", "-c", "cat /proc/$(systemctl show --property MainPID --value redis-server)/maps"))
+    assert maps
+    return set(re.findall(r"keyway\.so.*", maps))
 
 
 def add_shard():
@@ -395,9 +413,12 @@ def upgrade():
     newer = "keyway_packages=%s" % newer_packages()
     play("site.yml", "-e", newer, refusal="To change the installed version, run rolling_upgrade.yml")
     play("rolling_upgrade.yml", "-e", newer)
-    for name, package in (("h1", "keyway-meta"), ("h5", "keyway-proxy")):
+    for name, package in (("h1", "keyway-meta"), ("h6", "keyway-module"), ("h5", "keyway-proxy")):
         version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))
         assert version.endswith("+newer"), version
+    for host in (hosts.Host("h%d" % (n + 1)) for n in range(FIRST)):
+        assert module_mappings(host) == {"keyway.so"}, host.name
+    assert status()["cross_slot_writes"]
     wait_healthy()
     SETTINGS.update(keyway_packages=str(hosts.STATE / "newer"))
 
@@ -412,6 +433,7 @@ STEPS = [
     step("second_run_changes_nothing", install_again),
     step("every_port_requires_a_password", scan_ports),
     step("interrupted_run_resumes", interrupted, slow=True),
+    step("remove_and_add_module", under_load(remove_and_add_module), slow=True),
     step("add_shard_and_proxy", under_load(add_shard)),
     step("host_crash_and_reboot", under_load(crash_host, sudden=True)),
     step("metadata_host_partitioned", under_load(cut_off, sudden=True)),

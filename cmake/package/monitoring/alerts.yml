@@ -238,6 +238,16 @@ groups:
             Scripts, slot migration and cross-slot operations fail on its shard. Run `keyway-cli status` to see the
             node and its error. Unless an ACL denies the script, run `keyway-cli failover` for that shard.
 
+      - alert: KeywayModuleMissing
+        expr: max by (job) (keyway_meta_redis_nodes_without_module and keyway_meta_cross_slot_writes_enabled == 1) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A Redis node runs without the Keyway module"
+          description: >-
+            Such a replica is not promoted, and such a primary ignores locks and fails cross-slot writes. Run
+            `keyway-cli status` to see the node. Add 'loadmodule' for keyway.so to its configuration, and restart it.
+
       - alert: KeywaySlotMoveStalled
         expr: max by (job) (keyway_meta_slots_to_move > 0 and changes(keyway_meta_slots_to_move[30m]) == 0)
         for: 30m

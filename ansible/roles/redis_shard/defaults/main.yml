@@ -12,5 +12,9 @@ redis_maxmemory_policy: noeviction
 redis_appendonly: true
 redis_appendfsync: everysec
 
+# Install and load the Keyway module, which cross-slot writes require. Changing this restarts the nodes one at a time.
+# Before you turn it off in a running cluster, see docs/deploy/module.md.
+redis_keyway_module: true
+
 # Additional redis.conf directives, as a mapping of names to values.
 redis_settings: {}

@@ -18,6 +18,9 @@ argument_specs:
       redis_appendfsync:
         type: str
         description: How often to fsync the AOF (always, everysec or no).
+      redis_keyway_module:
+        type: bool
+        description: Install and load the Keyway module, which cross-slot writes require.
       redis_settings:
         type: dict
         description: Additional redis.conf directives.

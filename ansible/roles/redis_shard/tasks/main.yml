@@ -49,6 +49,9 @@
   diff: false # The file may contain passwords.
   ignore_errors: "{{ ansible_check_mode }}" # Redis is not installed before the first run.
 
+- name: Set up the Keyway module
+  ansible.builtin.import_tasks: module.yml
+
 - name: Start Redis
   ansible.builtin.systemd:
     name: redis-server
@@ -56,16 +59,8 @@
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
 
-- name: Restart Redis if its configuration changed
-  ansible.builtin.script:
-    cmd: restart_redis.sh {{ keyway_ip }}:{{ keyway_redis_port }} {{ redis_restart_note }}
-    removes: "{{ redis_restart_note }}"
-  environment: "{{ keyway_cli_environment | combine(redis_environment) }}"
-  vars:
-    redis_environment:
-      REDIS_CLI: "{{ keyway_redis_cli }}"
-      KEYWAY_META: "{{ keyway_meta_nodes }}"
-  throttle: 1
+- name: Apply the configuration
+  ansible.builtin.import_tasks: restart.yml
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
 - name: Reload the TLS certificates # noqa: command-instead-of-shell

@@ -4,3 +4,5 @@ redis_password_rules: >-
 
 # This marker file exists while Redis needs a restart to apply its configuration.
 redis_restart_note: /run/keyway-restart-redis
+
+redis_module_path: /usr/lib/keyway/keyway.so
