@@ -25,21 +25,30 @@ typedef struct {
     uint64_t version, flags, id;
 } rm_client_info;
 
+/* The data of RM_EVENT_VALKEY_MIGRATION. */
+typedef struct {
+    uint64_t version;
+    char job_name[41];
+    const struct { int first, last; } * ranges;
+    uint32_t range_count;
+} rm_migration_info;
+
 typedef int rm_command_fn(rm_context *context, rm_string **argv, int argc);
 typedef int rm_key_event_fn(rm_context *context, int type, const char *event, rm_string *key);
 typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, void *data);
 typedef void rm_filter_fn(rm_command *command);
 
 enum { RM_OK, RM_ERROR };
-enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_LOADING = 1 << 13 };
+enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_CLUSTER = 1 << 5, RM_IS_LOADING = 1 << 13 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LOADED = 1 << 12 };
-enum { RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
-enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
+enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
+enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16, RM_EVENT_VALKEY_MIGRATION = 19 };
+enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4 };
 enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
-enum { RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_ERROR = 1, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
+enum { RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
 
 #define RM_REQUIRED_API(X)                                                                                             \

@@ -3,7 +3,7 @@
  * client wakes up, so the module remembers what such commands will touch.
  *
  * The module is not told when a blocked client is served. A waiter therefore stays listed until its client sends
- * another blocking command or disconnects. That is harmless: CLIENT UNBLOCK ignores a client that is not blocked.
+ * another command or disconnects. That is harmless: CLIENT UNBLOCK ignores a client that is not blocked.
  */
 #include "module/module.h"
 
@@ -19,7 +19,8 @@ struct client {
     client *previous, *next; /* among the waiters of the slot */
 };
 
-int kw_multis_without_slot;
+int kw_tracked_clients;
+uint32_t kw_client_buckets[KW_CLIENT_BUCKETS];
 
 static rm_dict *clients; /* by ID */
 static struct { client *oldest, *newest; } waiters[KW_SLOTS];
@@ -29,7 +30,7 @@ void kw_clients_init(void) {
 }
 
 static client *find_client(uint64_t id) {
-    return rm.DictGetC(clients, &id, sizeof id, NULL);
+    return kw_client_may_be_tracked(id) ? rm.DictGetC(clients, &id, sizeof id, NULL) : NULL;
 }
 
 static client *find_or_add_client(uint64_t id) {
@@ -38,25 +39,32 @@ static client *find_or_add_client(uint64_t id) {
     c = rm.Calloc(1, sizeof *c);
     c->id = id;
     rm.DictSetC(clients, &id, sizeof id, c);
+    kw_tracked_clients++;
+    kw_client_buckets[id % KW_CLIENT_BUCKETS]++;
     return c;
 }
 
+/* Frees the client unless it has an open transaction. */
 static void remove_waiter(client *c) {
-    if (!c->keys) return;
-    *(c->previous ? &c->previous->next : &waiters[c->slot].oldest) = c->next;
-    *(c->next ? &c->next->previous : &waiters[c->slot].newest) = c->previous;
-    for (int i = 0; i < c->key_count; i++) rm.FreeString(NULL, c->keys[i]);
-    rm.Free(c->keys);
-    c->keys = NULL;
+    if (c->keys) {
+        *(c->previous ? &c->previous->next : &waiters[c->slot].oldest) = c->next;
+        *(c->next ? &c->next->previous : &waiters[c->slot].newest) = c->previous;
+        for (int i = 0; i < c->key_count; i++) rm.FreeString(NULL, c->keys[i]);
+        rm.Free(c->keys);
+        c->keys = NULL;
+    }
+    if (c->in_multi) return;
+    kw_tracked_clients--;
+    kw_client_buckets[c->id % KW_CLIENT_BUCKETS]--;
+    rm.DictDelC(clients, &c->id, sizeof c->id, NULL);
+    rm.Free(c);
 }
 
 void kw_client_forget(uint64_t id) {
     client *c = find_client(id);
     if (!c) return;
-    if (c->in_multi && c->multi.slot == KW_NO_SLOT) kw_multis_without_slot--;
+    c->in_multi = false;
     remove_waiter(c);
-    rm.DictDelC(clients, &id, sizeof id, NULL);
-    rm.Free(c);
 }
 
 kw_multi *kw_multi_find(uint64_t id) {
@@ -73,13 +81,6 @@ void kw_multi_begin(uint64_t id) {
     }
     c->in_multi = true;
     c->multi = (kw_multi){kw_lock_changes, KW_NO_SLOT, false};
-    kw_multis_without_slot++;
-}
-
-void kw_multi_set_slot(kw_multi *multi, int slot) {
-    if (multi->slot != KW_NO_SLOT) return;
-    multi->slot = slot;
-    kw_multis_without_slot--;
 }
 
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {

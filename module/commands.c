@@ -168,12 +168,27 @@ static rm_string *read_bulk(kw_text *frame) {
     return kw_text_skip(frame, "\r\n") ? rm.CreateString(NULL, bytes, length) : NULL;
 }
 
+static bool crosses_slots(rm_context *context, rm_string **argv, int argc) {
+    int count = 0;
+    int *positions = rm.GetCommandKeys(context, argv, argc, &count);
+    if (!positions) return false;
+    bool crosses = false;
+    for (int i = 1; i < count && !crosses; i++)
+        crosses = kw_text_slot(kw_text_of(argv[positions[i]])) != kw_text_slot(kw_text_of(argv[positions[i - 1]]));
+    rm.Free(positions);
+    return crosses && (rm.GetContextFlags(context) & RM_IS_CLUSTER);
+}
+
 static void reply_with_raw_result(rm_context *context, const char *format, rm_string **argv, size_t argc) {
-    static const char unknown[] = "-ERR unknown command\r\n";
     static bool running; /* unbounded recursion would overflow the stack */
     kw_text name = kw_text_of(argv[0]);
-    if (running || memchr(name.bytes, '\0', name.length)) {
-        rm.ReplyWithStringBuffer(context, unknown, sizeof unknown - 1);
+    const char *error = NULL;
+    if (running || memchr(name.bytes, '\0', name.length))
+        error = "-ERR unknown command\r\n";
+    else if (crosses_slots(context, argv, (int)argc)) /* the servers handle this case differently */
+        error = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+    if (error) {
+        rm.ReplyWithStringBuffer(context, error, strlen(error));
         return;
     }
     running = true;

@@ -14,7 +14,6 @@ typedef enum {
     ORDINARY,
     WHOLE_SLOT, /* may use keys that it does not name, or must not separate keys from their locks */
     BLOCKING,
-    WAIT,
     MULTI,
     EXEC,
     DISCARD,
@@ -33,8 +32,7 @@ static const struct {
     {"reset", DISCARD},      {"watch", WATCH},           {"blpop", BLOCKING},      {"brpop", BLOCKING},
     {"blmove", BLOCKING},    {"blmpop", BLOCKING},       {"brpoplpush", BLOCKING}, {"bzpopmin", BLOCKING},
     {"bzpopmax", BLOCKING},  {"bzmpop", BLOCKING},       {"xread", BLOCKING},      {"xreadgroup", BLOCKING},
-    {"wait", WAIT},          {"waitaof", WAIT},          {"flushall", FLUSH},      {"flushdb", FLUSH},
-    {"cluster", CLUSTER},
+    {"flushall", FLUSH},     {"flushdb", FLUSH},         {"cluster", CLUSTER},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -112,7 +110,7 @@ static bool keys_conflict(request *r) {
     for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
         rm_string *key = r->argv[positions[i]];
         int slot = kw_text_slot(kw_text_of(key));
-        if (r->multi) kw_multi_set_slot(r->multi, slot);
+        if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
         if (!kw_locks_in_slot(slot)) continue;
         if (r->kind == WHOLE_SLOT || in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
     }
@@ -198,10 +196,11 @@ static bool enforce(request *r, int tag_slot, bool overtakes) {
 }
 
 static void track_client(const request *r, uint64_t id, bool rejected) {
+    /* Any command ends the previous wait. Otherwise, KW.UNBLOCK could interrupt a command such as WAIT. */
+    bool may_block = r->kind == BLOCKING && !rejected && !in_script();
+    kw_waiter_set(id, r->argv, may_block ? r->argc : 0);
     if (r->kind == MULTI) kw_multi_begin(id);
     if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(id);
-    if (r->kind == WAIT) kw_waiter_set(id, NULL, 0); /* or KW.UNBLOCK would interrupt the WAIT */
-    if (r->kind == BLOCKING && !rejected && !in_script()) kw_waiter_set(id, r->argv, r->argc);
 }
 
 __attribute__((noinline)) static void inspect(rm_command *command, command_kind kind, int tag_slot, bool overtakes) {
@@ -220,6 +219,11 @@ __attribute__((noinline)) static void inspect(rm_command *command, command_kind 
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
 
+static bool may_be_tracked(rm_command *command) {
+    return kw_tracked_clients > 0 && rm.CommandFilterGetClientId &&
+           kw_client_may_be_tracked(rm.CommandFilterGetClientId(command));
+}
+
 void kw_filter(rm_command *command) {
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
@@ -233,6 +237,6 @@ void kw_filter(rm_command *command) {
     }
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
-    if (kind == ORDINARY && (entered || !(kw_locked_slots || kw_multis_without_slot || overtakes))) return;
+    if (kind == ORDINARY && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command)))) return;
     inspect(command, kind, tag_slot, overtakes);
 }

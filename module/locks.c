@@ -29,6 +29,7 @@ uint64_t kw_lock_changes;
 static lock_hash hashes[KW_SLOTS];
 static uint64_t bitmap[KW_SLOTS / 64]; /* keeps the common lookup within 2 KB */
 static bool needs_verification;
+static bool is_importing[KW_SLOTS]; /* Valkey only */
 static reservation slot_reservations[KW_SLOTS], node_reservation;
 
 bool kw_locks_in_slot(int slot) {
@@ -85,13 +86,8 @@ int kw_locks_on_key_event(rm_context *context, int type, const char *event, rm_s
 }
 
 /* Returns NULL if the key is missing or is not a hash. */
-static rm_key *open_hash(int slot) {
-    int mode = RM_OPEN_READ | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS;
-    /* If the key has expired, the lookup raises an event that frees the stored name. */
-    kw_text text = kw_text_of(hashes[slot].name);
-    rm_string *name = rm.CreateString(NULL, text.bytes, text.length);
-    rm_key *key = rm.OpenKey(kw_context, name, mode);
-    rm.FreeString(NULL, name);
+static rm_key *open_hash(rm_string *name) {
+    rm_key *key = rm.OpenKey(kw_context, name, RM_OPEN_READ | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
     if (!key || rm.KeyType(key) == RM_TYPE_HASH) return key;
     rm.CloseKey(key);
     return NULL;
@@ -102,13 +98,17 @@ void kw_locks_invalidate(void) {
 }
 
 static void verify_hash(int slot) {
-    rm_key *key = open_hash(slot);
+    /* If the hash has expired, the lookup raises an event that frees the stored name. */
+    kw_text text = kw_text_of(hashes[slot].name);
+    rm_string *name = rm.CreateString(NULL, text.bytes, text.length);
+    rm_key *key = open_hash(name);
     if (key) {
         hashes[slot].may_expire = rm.GetAbsExpire(key) != RM_NO_EXPIRY;
         rm.CloseKey(key);
     } else if (hashes[slot].name) {
         remove_hash(slot);
     }
+    rm.FreeString(NULL, name);
 }
 
 void kw_locks_verify(void) {
@@ -128,7 +128,7 @@ bool kw_locks_cover_key(int slot, rm_string *key) {
     if (kw_text_skip(&text, RECORD_PREFIX)) return true;
     /* A lookup could delete an expired hash, and a filter has no way to replicate that deletion. */
     if (hashes[slot].may_expire) return true;
-    rm_key *hash = open_hash(slot);
+    rm_key *hash = open_hash(hashes[slot].name);
     if (!hash) return true;
     int exists = 1;
     rm.HashGet(hash, RM_HASH_EXISTS, key, &exists, NULL);
@@ -141,16 +141,12 @@ uint64_t kw_locks_age_ms(int slot) {
 }
 
 bool kw_locks_slot_is_served(int slot) {
-    if (rm.ClusterCanAccessKeysInSlot) return rm.ClusterCanAccessKeysInSlot(slot);
-    if (!kw_valkey_migration) return true;
-    /* Valkey has no such function, but a dry run (D) fails if the command would be redirected. */
-    rm_reply *error = rm.Call(kw_context, "WATCH", "Ds", hashes[slot].name);
-    if (!error) return true;
-    size_t length;
-    const char *text = rm.CallReplyProto(error, &length);
-    bool redirected = memmem(text, length, "non local key", strlen("non local key")) != NULL;
-    rm.FreeCallReply(error);
-    return !redirected;
+    return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot) : !is_importing[slot];
+}
+
+void kw_locks_set_importing(int first_slot, int last_slot, bool importing) {
+    for (int slot = first_slot; slot >= 0 && slot <= last_slot && slot < KW_SLOTS; slot++)
+        is_importing[slot] = importing;
 }
 
 static bool is_older(const reservation *held, uint64_t since_ms) {

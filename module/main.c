@@ -8,7 +8,16 @@ enum { MODULE_VERSION = 1, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
-bool kw_valkey_migration;
+
+static void on_valkey_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
+    (void)event;
+    /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
+    bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));
+    if (!started && phase != RM_IMPORT_ABORTED && phase != RM_IMPORT_COMPLETED) return;
+    const rm_migration_info *info = data;
+    for (uint32_t i = 0; i < info->range_count; i++)
+        kw_locks_set_importing(info->ranges[i].first, info->ranges[i].last, started);
+}
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)context;
@@ -20,6 +29,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_CLIENT:
         if (phase == RM_CLIENT_DISCONNECTED) kw_client_forget(((const rm_client_info *)data)->id);
         break;
+    case RM_EVENT_ROLE: kw_locks_set_importing(0, KW_SLOTS - 1, false); break;
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
     default: /* a flush, a load, or the periodic timer */
         if (kw_locked_slots > 0) kw_locks_invalidate();
@@ -27,7 +37,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
 }
 
 static bool subscribe(rm_context *context) {
-    static const uint64_t events[] = {RM_EVENT_LOOP,  RM_EVENT_CLIENT,  RM_EVENT_CONFIG,
+    static const uint64_t events[] = {RM_EVENT_ROLE,  RM_EVENT_LOOP,    RM_EVENT_CLIENT, RM_EVENT_CONFIG,
                                       RM_EVENT_FLUSH, RM_EVENT_LOADING, RM_EVENT_CRON};
     for (size_t i = 0; i < sizeof events / sizeof *events; i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
@@ -63,12 +73,15 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
                "Add a loadmodule directive to the configuration and restart the server.");
         return RM_ERROR;
     }
-    void *valkey_only;
-    kw_valkey_migration = look_up("ValkeyModule_GetModuleOptionsAll", &valkey_only) == RM_OK &&
-                          rm.GetModuleOptionsAll && (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION);
+    /* The numbers of this option and this event are specific to Valkey. */
+    void *function;
+    bool valkey_migration =
+        look_up("ValkeyModule_GetModuleOptionsAll", &function) == RM_OK && rm.GetModuleOptionsAll &&
+        (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION) &&
+        rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
     /* Without the implicit signal, KW.EXPIREAT leaves WATCH and client tracking alone. */
     rm.SetModuleOptions(context, RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD |
-                                     (kw_valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
+                                     (valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
 
     kw_context = rm.GetDetachedThreadSafeContext(context);
     kw_clients_init();

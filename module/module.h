@@ -16,8 +16,7 @@ enum { KW_SLOTS = 16384, KW_NO_SLOT = -1 };
 /* main.c */
 
 extern rm_api rm;
-extern rm_context *kw_context;   /* for calls outside of a command; has database 0 selected */
-extern bool kw_valkey_migration; /* the server has Valkey's atomic slot migration */
+extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
 
 /* text.c */
 
@@ -62,8 +61,10 @@ bool kw_locks_changed_since(int slot, uint64_t changes);
 bool kw_locks_cover_key(int slot, rm_string *key);
 /* Returns how long the slot has had locks without interruption. The slot must have locks. */
 uint64_t kw_locks_age_ms(int slot);
-/* Returns false if the node only stores the slot, as during an atomic import. The slot must have locks. */
+/* Returns false if the node only stores the slot, as during an atomic import. */
 bool kw_locks_slot_is_served(int slot);
+/* Records the start or the end of an atomic import on Valkey. Ignores slots that are out of range. */
+void kw_locks_set_importing(int first_slot, int last_slot, bool importing);
 
 /* Reserves a slot, or the node if `slot` is KW_NO_SLOT, unless an older reservation holds it. */
 void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms);
@@ -81,7 +82,14 @@ typedef struct {
     bool needs_node;       /* conflicts with a lock in any slot */
 } kw_multi;
 
-extern int kw_multis_without_slot; /* while this is 0, ordinary commands need no client lookup */
+/* How many clients have a transaction or a blocking command, in total and by a hash of their ID. */
+enum { KW_CLIENT_BUCKETS = 4096 };
+extern int kw_tracked_clients;
+extern uint32_t kw_client_buckets[KW_CLIENT_BUCKETS];
+
+static inline bool kw_client_may_be_tracked(uint64_t id) {
+    return kw_client_buckets[id % KW_CLIENT_BUCKETS] > 0;
+}
 
 void kw_clients_init(void);
 /* Forgets the client's transaction and blocking command. */
@@ -89,7 +97,6 @@ void kw_client_forget(uint64_t id);
 /* Returns the client's open transaction, or NULL. It stays valid until kw_client_forget(). */
 kw_multi *kw_multi_find(uint64_t id);
 void kw_multi_begin(uint64_t id);
-void kw_multi_set_slot(kw_multi *multi, int slot);
 /* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */

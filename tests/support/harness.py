@@ -407,7 +407,10 @@ def slot_of(key):
 
 
 class Server:
-    """One redis-server process; standalone unless a Cluster made it. By default, only cluster nodes load keyway.so."""
+    """
+    One redis-server process; standalone unless a Cluster made it. By default, only cluster nodes load keyway.so. In an
+    ASan build, module="instrumented" loads a copy that is built with the sanitizers, which slows the whole server down.
+    """
 
     def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None):
         self.module = cluster if module is None else module
@@ -448,8 +451,13 @@ class Server:
         if self.cluster:
             argv += ["--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
         if self.module:
-            argv += ["--loadmodule", os.path.abspath(bin_path("keyway.so"))]
+            argv += ["--loadmodule", os.path.abspath(bin_path("keyway-asan.so" if self._instrumented() else "keyway.so"))]
+        if self._instrumented():
+            argv = ["env", "LD_PRELOAD=" + os.path.abspath(bin_path("asan-runtime.so")), "LSAN_OPTIONS=detect_leaks=0"] + argv
         return argv
+
+    def _instrumented(self):
+        return self.module == "instrumented" and SANITIZER == "address"
 
     def spawn(self):
         """Starts the process without waiting; takes other ports as long as none was ever used."""
