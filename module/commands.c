@@ -144,10 +144,9 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (!kw_string_to_number(argv[1], INT64_MAX, &min_age_ms)) return rm.ReplyWithError(context, BAD_NUMBER);
     uint16_t found[MAX_LISTED_SLOTS];
     int count = 0;
-    if (kw_locked_slots > 0 && !(rm.GetContextFlags(context) & RM_IS_REPLICA))
-        for (int slot = 0; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot++)
-            if (kw_locks_in_slot(slot) && kw_locks_age_ms(slot) >= min_age_ms && kw_locks_slot_is_served(slot))
-                found[count++] = (uint16_t)slot;
+    int slot = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
+    for (; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
+        if (kw_locks_age_ms(slot) >= min_age_ms && kw_locks_slot_is_served(slot)) found[count++] = (uint16_t)slot;
     rm.ReplyWithArray(context, count);
     for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
     return RM_OK;

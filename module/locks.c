@@ -36,6 +36,14 @@ bool kw_locks_in_slot(int slot) {
     return (bitmap[slot / 64] >> (slot % 64)) & 1;
 }
 
+int kw_locks_next_slot(int first) {
+    for (int slot = first; slot < KW_SLOTS && kw_locked_slots > 0; slot = (slot / 64 + 1) * 64) {
+        uint64_t bits = bitmap[slot / 64] >> (slot % 64);
+        if (bits) return slot + __builtin_ctzll(bits);
+    }
+    return KW_SLOTS;
+}
+
 static void remove_hash(int slot) {
     rm.FreeString(NULL, hashes[slot].name);
     hashes[slot].name = NULL;
@@ -114,9 +122,7 @@ static void verify_hash(int slot) {
 void kw_locks_verify(void) {
     if (!needs_verification || (rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING))) return;
     needs_verification = false;
-    for (int first = 0; first < KW_SLOTS; first += 64)
-        for (int slot = first; slot < first + 64 && bitmap[first / 64]; slot++)
-            if (kw_locks_in_slot(slot)) verify_hash(slot);
+    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1)) verify_hash(slot);
 }
 
 bool kw_locks_changed_since(int slot, uint64_t changes) {

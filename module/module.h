@@ -55,6 +55,8 @@ void kw_locks_invalidate(void);
 /* Runs the requested check, if any. Call it only from a server event between commands. */
 void kw_locks_verify(void);
 bool kw_locks_in_slot(int slot);
+/* Returns the lowest slot with locks that is at least `first`, or KW_SLOTS if there is none. */
+int kw_locks_next_slot(int first);
 /* Returns true if the slot has locks and its hash has changed since kw_lock_changes had the value `changes`. */
 bool kw_locks_changed_since(int slot, uint64_t changes);
 /* Returns true if the key is locked. The slot must have locks. Reads the hash, so never call it inside a script. */

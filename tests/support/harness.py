@@ -453,7 +453,7 @@ class Server:
         if self.module:
             argv += ["--loadmodule", os.path.abspath(bin_path("keyway-asan.so" if self._instrumented() else "keyway.so"))]
         if self._instrumented():
-            argv = ["env", "LD_PRELOAD=" + os.path.abspath(bin_path("asan-runtime.so")), "LSAN_OPTIONS=detect_leaks=0"] + argv
+            argv = ["env", "LD_PRELOAD=" + os.path.realpath(bin_path("asan-runtime.so")), "LSAN_OPTIONS=detect_leaks=0"] + argv
         return argv
 
     def _instrumented(self):

@@ -656,14 +656,45 @@ class AtomicMigration(ModuleTest):
             raise unittest.SkipTest("the server has no atomic slot migration")
         super().setUpClass()
 
+    def start_migration(self, source, target, keys):
+        """Migrates the slots of the keys. Returns once the source has begun a snapshot that takes several seconds."""
+        source("CONFIG", "SET", "rdb-key-save-delay", 100000)
+        for number in range(30):
+            source("SET", keys[0] + str(number), "x" * 20000)
+        ranges = sorted(slot_of(key) for key in keys * 2)
+        forks = int(source.info("stats")["total_forks"])
+        if self.is_valkey:
+            source("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id)
+        else:
+            target("CLUSTER", "MIGRATION", "IMPORT", *ranges)
+        wait_until(lambda: int(source.info("stats")["total_forks"]) > forks)
+
+    def test_a_canceled_import_does_not_exempt_its_slot(self):
+        source, target = self.node, self.cluster.primary_of(1)
+        key = self.cluster.key(0, n=4)
+        lock(self.c, key)
+        self.start_migration(source, target, [key])
+        self.assertEqual(target("KW.SLOTS", 0), [])
+        if self.is_valkey:
+            source("CLUSTER", "CANCELSLOTMIGRATIONS")
+            wait_until(lambda: b"failed" in target("CLUSTER", "GETSLOTMIGRATIONS")[0])
+        else:
+            for node in (target, source):
+                node("CLUSTER", "MIGRATION", "CANCEL", "ALL")
+        self.assertRejected(self.c("GET", key))
+        unlock(self.c, key)
+        # The servers refuse SETSLOT until they have cleaned up.
+        wait_until(lambda: self.cluster.migrate_slot(slot_of(key), target), 30)
+        lock(self.connect(target), key)
+        self.assertEnforces(target, key, key + "free")
+        unlock(self.connect(target), key)
+
     def test_locks_records_and_writes_arrive(self):
         source, target = self.node, self.cluster.primary_of(1)
         standby = self.cluster.replicas_of(target)[0]
         a, b, record = self.a, self.b, lock_hash(self.a).replace("locks", "record")
         late, released = self.other, self.cluster.key(0, n=2)
         staying = self.cluster.key(0, n=3)
-        slots = sorted(slot_of(key) for key in (a, late, released))
-        ranges = [slot for slot in slots for _ in range(2)]
         self.c.ok("RPUSH", a, "snapshot")
         self.c.ok("SET", b, 0, "EX", 9999)
         for key in (a, released):
@@ -671,15 +702,7 @@ class AtomicMigration(ModuleTest):
         engine(self.c, "HSET", record, "snapshot", 1)
 
         # While the target is frozen, the source cannot finish. Everything after the snapshot goes into the stream.
-        source("CONFIG", "SET", "rdb-key-save-delay", 100000)
-        for number in range(20):
-            self.c.ok("SET", a + str(number), "x" * 20000)
-        forks = int(source.info("stats")["total_forks"])
-        if self.is_valkey:
-            source("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.id)
-        else:
-            target("CLUSTER", "MIGRATION", "IMPORT", *ranges)
-        wait_until(lambda: int(source.info("stats")["total_forks"]) > forks)
+        self.start_migration(source, target, [a, late, released])
         target.freeze()
         try:
             lock(self.c, late)

@@ -1,0 +1,425 @@
+/*
+ * Drives the filter and the commands of keyway.so through a fake server. Each line of the input is one step. Words are
+ * separated by spaces, and within a word, ~ stands for CRLF and ^ for a null byte. The first word selects the step:
+ *
+ *     0 to 3 COMMAND...     a top-level command from that client
+ *     s COMMAND...          a call from a script, which runs until a line of another kind
+ *     k EVENT KEY [FIELD]   changes the keyspace: hset, del, expire, or vanish (a deletion without an event)
+ *     e EVENT PHASE [SLOT]  a server event
+ *     d CLIENT              a disconnection
+ *     t r|p|m               toggles the replica role, a client pause, or memory pressure
+ *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
+ *
+ * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects nothing, and that
+ * the module looks keys up only where that is safe.
+ */
+#include "module/module.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define CHECK(condition)                                                                                               \
+    do {                                                                                                               \
+        if (!(condition)) fprintf(stderr, "line %d: %s\n", __LINE__, #condition), abort();                             \
+    } while (0)
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_WORDS = 40, MAX_KEYS = 8, MAX_COMMANDS = 16, MAX_EVENTS = 32 };
+
+struct rm_context {
+    int (*look_up)(const char *, void *);
+};
+struct rm_string {
+    size_t length;
+    char bytes[];
+};
+struct rm_command {
+    rm_string *argv[MAX_WORDS + 1];
+    int argc;
+};
+struct rm_key {
+    rm_string *name, *field; /* both NULL if the entry is unused */
+    bool expires;
+};
+
+static struct {
+    struct {
+        const char *name;
+        rm_command_fn *run;
+    } commands[MAX_COMMANDS];
+    int command_count;
+    rm_filter_fn *filter;
+    rm_key_event_fn *on_key;
+    rm_event_fn *on_event[MAX_EVENTS];
+    rm_key keys[MAX_KEYS];
+    void *clients[CLIENTS + 1]; /* the module's only dictionary */
+    uint64_t client, now_us;
+    long allocations, open_keys, replies_due;
+    bool in_script, in_filter, in_key_event, is_replica, is_paused, is_full, has_migrated;
+} server;
+
+static int look_up(const char *name, void *target);
+static rm_context context = {look_up};
+
+/* The API ---------------------------------------------------------------------------------------------------------- */
+
+#pragma GCC diagnostic ignored "-Wunused-parameter"
+
+static void *fake_Calloc(size_t count, size_t size) {
+    server.allocations++;
+    return calloc(count, size);
+}
+
+static void fake_Free(void *memory) {
+    server.allocations--;
+    free(memory);
+}
+
+static rm_string *fake_CreateString(rm_context *c, const char *bytes, size_t length) {
+    rm_string *string = fake_Calloc(1, sizeof *string + length + 1);
+    string->length = length;
+    memcpy(string->bytes, bytes, length);
+    return string;
+}
+
+static const char *fake_StringPtrLen(const rm_string *string, size_t *length) {
+    *length = string->length;
+    return string->bytes;
+}
+
+static rm_string *copy_of(const rm_string *string) {
+    return fake_CreateString(NULL, string->bytes, string->length);
+}
+
+static bool is(const rm_string *string, const char *word) {
+    return kw_text_is(kw_text_of(string), word);
+}
+
+static int fake_CreateCommand(rm_context *c, const char *name, rm_command_fn *run, const char *flags, int first,
+                              int last, int step) {
+    CHECK(server.command_count < MAX_COMMANDS);
+    server.commands[server.command_count].name = name;
+    server.commands[server.command_count++].run = run;
+    return RM_OK;
+}
+
+static rm_string *fake_CommandFilterArgGet(rm_command *command, int i) {
+    CHECK(i >= 0 && i < command->argc);
+    return command->argv[i];
+}
+
+static int fake_CommandFilterArgInsert(rm_command *command, int i, rm_string *string) {
+    CHECK(i >= 0 && i <= command->argc && !server.in_script); /* a script's argument vector must not be reallocated */
+    memmove(&command->argv[i + 1], &command->argv[i], (size_t)(command->argc++ - i) * sizeof string);
+    command->argv[i] = string;
+    return RM_OK;
+}
+
+static int fake_CommandFilterArgReplace(rm_command *command, int i, rm_string *string) {
+    fake_Free(fake_CommandFilterArgGet(command, i));
+    command->argv[i] = string;
+    return RM_OK;
+}
+
+static int fake_CommandFilterArgDelete(rm_command *command, int i) {
+    CHECK(command->argc > 1);
+    fake_Free(fake_CommandFilterArgGet(command, i));
+    memmove(&command->argv[i], &command->argv[i + 1], (size_t)(--command->argc - i) * sizeof *command->argv);
+    return RM_OK;
+}
+
+/* Every argument is a key, except in the module's own commands and in scripts. */
+static int *fake_GetCommandKeys(rm_context *c, rm_string **argv, int argc, int *count) {
+    CHECK(argc > 0);
+    if (argc == 1 || strncmp(argv[0]->bytes, "KW.", 3) == 0 || is(argv[0], "eval")) return NULL;
+    *count = argc - 1;
+    int *positions = fake_Calloc((size_t)*count, sizeof *positions);
+    for (int i = 0; i < *count; i++) positions[i] = i + 1;
+    return positions;
+}
+
+static rm_key *find_key(const rm_string *name) {
+    for (rm_key *key = server.keys; key < server.keys + MAX_KEYS; key++)
+        if (key->name && kw_text_equals(kw_text_of(key->name), kw_text_of(name))) return key;
+    return NULL;
+}
+
+static void notify(int type, const char *event, rm_string *name) {
+    server.in_key_event = true;
+    server.on_key(&context, type, event, name);
+    server.in_key_event = false;
+}
+
+static void delete_key(rm_key *key) {
+    if (!key || !key->name) return;
+    fake_Free(key->name);
+    fake_Free(key->field);
+    *key = (rm_key){0};
+}
+
+static rm_key *fake_OpenKey(rm_context *c, rm_string *name, int mode) {
+    CHECK(!server.in_key_event && !(server.in_filter && server.in_script));
+    rm_key *key = find_key(name);
+    if (key && key->expires && !server.is_paused) {
+        CHECK(!server.in_filter);
+        delete_key(key);
+        notify(RM_ON_EXPIRED, "expired", name);
+        key = find_key(name); /* like the server, use the name again */
+    }
+    if (key) server.open_keys++;
+    return key;
+}
+
+static int fake_HashGet(rm_key *key, int flags, ...) {
+    va_list arguments;
+    va_start(arguments, flags);
+    bool exists = kw_text_equals(kw_text_of(key->field), kw_text_of(va_arg(arguments, rm_string *)));
+    *va_arg(arguments, int *) = exists;
+    va_end(arguments);
+    return RM_OK;
+}
+
+static void **client_entry(const void *key, size_t length) {
+    uint64_t id;
+    CHECK(length == sizeof id);
+    memcpy(&id, key, length);
+    CHECK(id % KW_CLIENT_BUCKETS <= 1 && id / KW_CLIENT_BUCKETS <= CLIENTS);
+    return &server.clients[id / KW_CLIENT_BUCKETS];
+}
+
+/* Some of the IDs share a bucket. */
+static uint64_t id_of(uint64_t client) {
+    return client * KW_CLIENT_BUCKETS + client % 2;
+}
+
+static void run_command(rm_command *command);
+
+static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, ...) {
+    CHECK(!server.in_filter && !server.in_key_event);
+    rm_command command = {{fake_CreateString(NULL, name, strlen(name))}, 1};
+    if (strchr(format, 'v')) {
+        va_list arguments;
+        va_start(arguments, format);
+        rm_string **argv = va_arg(arguments, rm_string **);
+        size_t argc = va_arg(arguments, size_t);
+        va_end(arguments);
+        for (size_t i = 0; i < argc && command.argc < MAX_WORDS; i++) command.argv[command.argc++] = copy_of(argv[i]);
+    }
+    run_command(&command);
+    return server.is_full ? NULL : fake_Calloc(1, 1);
+}
+
+static int count_reply(long elements) {
+    CHECK(server.replies_due > 0);
+    server.replies_due += elements - 1;
+    return RM_OK;
+}
+
+/* clang-format off */
+static void fake_SetModuleAttribs(rm_context *c, const char *name, int version, int api) {}
+static void fake_SetModuleOptions(rm_context *c, int options) {}
+static int fake_GetModuleOptionsAll(void) { return RM_OPTION_VALKEY_MIGRATION; }
+static void *fake_RegisterCommandFilter(rm_context *c, rm_filter_fn *f, int flags) { server.filter = f; return c; }
+static int fake_SubscribeToKeyspaceEvents(rm_context *c, int types, rm_key_event_fn *f) { server.on_key = f; return 0; }
+static int fake_SubscribeToServerEvent(rm_context *c, rm_event e, rm_event_fn *f) { server.on_event[e.id] = f; return 0; }
+static rm_context *fake_GetDetachedThreadSafeContext(rm_context *c) { return c; }
+static int fake_GetContextFlags(rm_context *c) {
+    return RM_IS_CLUSTER | (server.in_script ? RM_IN_SCRIPT : 0) | (server.is_replica ? RM_IS_REPLICA : 0);
+}
+static int fake_GetSelectedDb(rm_context *c) { return 0; }
+static unsigned long long fake_GetClientId(rm_context *c) { return id_of(server.client); }
+static unsigned long long fake_CommandFilterGetClientId(rm_command *command) { return id_of(server.client); }
+static int fake_AvoidReplicaTraffic(void) { return server.is_paused; }
+static float fake_GetUsedMemoryRatio(void) { return server.is_full ? 1 : 0; }
+static uint64_t fake_MonotonicMicroseconds(void) { return server.now_us; }
+static rm_info *fake_GetServerInfo(rm_context *c, const char *section) { return fake_Calloc(1, 1); }
+static const char *fake_ServerInfoGetFieldC(rm_info *info, const char *name) { return server.is_paused ? NULL : "0"; }
+static void fake_FreeServerInfo(rm_context *c, rm_info *info) { fake_Free(info); }
+static void fake_Log(rm_context *c, const char *level, const char *format, ...) {}
+static int fake_CommandFilterArgsCount(rm_command *command) { return command->argc; }
+static int fake_CallReplyType(rm_reply *reply) { return RM_REPLY_INTEGER; }
+static long long fake_CallReplyInteger(rm_reply *reply) { return !server.is_paused; }
+static const char *fake_CallReplyProto(rm_reply *reply, size_t *length) { *length = 1; return (char *)reply; }
+static void fake_FreeCallReply(rm_reply *reply) { fake_Free(reply); }
+static int fake_Replicate(rm_context *c, const char *name, const char *format, ...) { return RM_OK; }
+static int fake_ReplyWithError(rm_context *c, const char *text) { return count_reply(0); }
+static int fake_ReplyWithSimpleString(rm_context *c, const char *text) { return count_reply(0); }
+static int fake_ReplyWithStringBuffer(rm_context *c, const char *bytes, size_t length) {
+    fake_Free(fake_CreateString(c, bytes, length));
+    return count_reply(0);
+}
+static int fake_ReplyWithLongLong(rm_context *c, long long number) { return count_reply(0); }
+static int fake_ReplyWithArray(rm_context *c, long length) { return count_reply(length); }
+static int fake_WrongArity(rm_context *c) { return count_reply(0); }
+static void fake_FreeString(rm_context *c, rm_string *string) { fake_Free(string); }
+static int fake_KeyType(rm_key *key) { return RM_TYPE_HASH; }
+static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_NO_EXPIRY; }
+static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }
+static void fake_CloseKey(rm_key *key) { if (key) server.open_keys--; }
+static rm_dict *fake_CreateDict(rm_context *c) { return (rm_dict *)server.clients; }
+static int fake_DictSetC(rm_dict *d, void *key, size_t n, void *value) { *client_entry(key, n) = value; return RM_OK; }
+static void *fake_DictGetC(rm_dict *d, void *key, size_t n, int *missing) { return *client_entry(key, n); }
+static int fake_DictDelC(rm_dict *d, void *key, size_t n, void *old) { *client_entry(key, n) = NULL; return RM_OK; }
+/* clang-format on */
+
+static int look_up(const char *name, void *target) {
+    name = strchr(name, '_') + 1;
+#define PROVIDE(result, function, ...)                                                                                 \
+    if (strcmp(name, #function) == 0) {                                                                                \
+        result (*pointer)(__VA_ARGS__) = fake_##function;                                                              \
+        memcpy(target, &pointer, sizeof pointer);                                                                      \
+        return RM_OK;                                                                                                  \
+    }
+    RM_REQUIRED_API(PROVIDE)
+    PROVIDE(int, GetModuleOptionsAll, void)
+    return RM_ERROR;
+}
+
+/* The steps -------------------------------------------------------------------------------------------------------- */
+
+/* Returns true if the key is certainly locked: keyway:{a}locks lists it. */
+static bool is_locked(const rm_string *name) {
+    int slot = kw_text_slot(kw_text_of(name));
+    if (!kw_locks_slot_is_served(slot)) return false;
+    for (rm_key *key = server.keys; key < server.keys + MAX_KEYS; key++)
+        if (key->name && strcmp(key->name->bytes, "keyway:{a}locks") == 0 &&
+            key->name->length == strlen(key->name->bytes))
+            return slot == kw_text_slot(kw_text_of(key->name)) &&
+                   kw_text_equals(kw_text_of(key->field), kw_text_of(name));
+    return false;
+}
+
+static bool has_rival_hash; /* another key name in the slot of keyway:{a}locks has been used */
+
+/* Filters and runs the command, and frees its arguments. */
+static void run_command(rm_command *command) {
+    bool must_reject = !server.in_script && !server.is_replica && !has_rival_hash && command->argc == 2 &&
+                       is(command->argv[0], "get") && is_locked(command->argv[1]);
+    uint64_t rejections = kw_rejections;
+    server.in_filter = true;
+    server.filter(command);
+    server.in_filter = false;
+    if (must_reject) CHECK(kw_rejections == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
+    if (server.is_replica) CHECK(kw_rejections == rejections);
+
+    for (int i = 0; i < server.command_count; i++) {
+        if (!is(command->argv[0], server.commands[i].name)) continue;
+        long outer = server.replies_due;
+        server.replies_due = 1;
+        server.commands[i].run(&context, command->argv, command->argc);
+        CHECK(server.replies_due == 0);
+        server.replies_due = outer;
+    }
+    for (int i = 0; i < command->argc; i++) fake_Free(command->argv[i]);
+}
+
+static void change_key(rm_string **words, int count) {
+    rm_key *key = find_key(words[1]);
+    if (kw_text_slot(kw_text_of(words[1])) == kw_text_slot((kw_text){"a", 1}) &&
+        !kw_text_equals(kw_text_of(words[1]), (kw_text){"keyway:{a}locks", 15}))
+        has_rival_hash = true;
+    if (is(words[0], "hset") && count > 2) {
+        for (int i = 0; i < MAX_KEYS && !key; i++)
+            if (!server.keys[i].name) key = &server.keys[i];
+        if (!key) return;
+        bool expires = key->expires;
+        delete_key(key);
+        *key = (rm_key){copy_of(words[1]), copy_of(words[2]), expires};
+        notify(RM_ON_HASH, "hset", words[1]);
+    } else if (key && is(words[0], "expire")) {
+        key->expires = true;
+        notify(RM_ON_GENERIC, "expire", words[1]);
+    } else if (key) {
+        delete_key(key);
+        if (is(words[0], "del")) notify(RM_ON_GENERIC, "del", words[1]);
+    }
+}
+
+static void fire(uint64_t id, uint64_t phase, void *data) {
+    if (server.on_event[id]) server.on_event[id](&context, (rm_event){id, 1}, phase, data);
+}
+
+static void disconnect(uint64_t client) {
+    fire(RM_EVENT_CLIENT, RM_CLIENT_DISCONNECTED, &(rm_client_info){1, 0, id_of(client)});
+}
+
+static uint64_t number(const rm_string *word, uint64_t limit) {
+    return strtoull(word->bytes, NULL, 10) % limit;
+}
+
+static void run_step(char step, rm_string **words, int count) {
+    server.now_us += 20000;
+    server.in_script = step == 's';
+    if (step == 's' || (step >= '0' && step < '0' + CLIENTS)) {
+        server.client = step == 's' ? SCRIPT_CLIENT : (uint64_t)(step - '0');
+        rm_command command = {.argc = count};
+        for (int i = 0; i < count; i++) command.argv[i] = copy_of(words[i]);
+        run_command(&command);
+    } else if (step == 'k' && count > 1) {
+        change_key(words, count);
+    } else if (step == 'e' && count > 1 && number(words[0], MAX_EVENTS) != RM_EVENT_CLIENT) {
+        int first = (int)number(words[count - 1], 2 * KW_SLOTS) - 1;
+        server.has_migrated |= number(words[0], MAX_EVENTS) == RM_EVENT_VALKEY_MIGRATION;
+        int range[2] = {first, first + 2};
+        fire(number(words[0], MAX_EVENTS), number(words[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
+    } else if (step == 'd') {
+        disconnect(number(words[0], CLIENTS));
+    } else if (step == 't') {
+        server.is_replica ^= is(words[0], "r");
+        server.is_paused ^= is(words[0], "p");
+        server.is_full ^= is(words[0], "m");
+    }
+    CHECK(server.open_keys == 0);
+}
+
+static rm_string *decode_word(const char *start, const char *end) {
+    rm_string *word = fake_Calloc(1, sizeof *word + 2 * (size_t)(end - start) + 1);
+    for (; start < end; start++) {
+        if (*start == '~') word->bytes[word->length++] = '\r';
+        word->bytes[word->length++] = *start == '~' ? '\n' : *start == '^' ? '\0' : *start;
+    }
+    return word;
+}
+
+static void run_line(const char *line, const char *end) {
+    rm_string *words[MAX_WORDS];
+    int count = 0;
+    for (const char *space = memchr(line, ' ', (size_t)(end - line)); space && count < MAX_WORDS;) {
+        const char *start = space + 1;
+        space = memchr(start, ' ', (size_t)(end - start));
+        words[count++] = decode_word(start, space ? space : end);
+    }
+    if (count > 0) run_step(line[0], words, count);
+    while (count > 0) fake_Free(words[--count]);
+}
+
+/* The module cannot be unloaded, so remove everything through its events. Nothing may stay allocated. */
+static void reset(void) {
+    server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = false;
+    server.now_us += 2000000;
+    for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
+    for (uint64_t client = 0; client <= CLIENTS; client++) disconnect(client);
+    if (server.has_migrated) fire(RM_EVENT_ROLE, 0, NULL); /* slow under the sanitizers */
+    server.has_migrated = false;
+    fire(RM_EVENT_CONFIG, 0, NULL);
+    fire(RM_EVENT_FLUSH, 0, NULL);
+    for (int i = 0; i < 2; i++) fire(RM_EVENT_LOOP, RM_LOOP_AFTER_SLEEP, NULL);
+    CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_filter_has_postponed() && server.allocations == 0);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
+    if (!server.filter) CHECK(RedisModule_OnLoad(&context, NULL, 0) == RM_OK);
+    rm.CommandFilterGetClientId = size >= 3 && memcmp(data, "old", 3) == 0 ? NULL : fake_CommandFilterGetClientId;
+    for (const char *line = (const char *)data; size > 0;) {
+        const char *newline = memchr(line, '\n', size);
+        size_t length = newline ? (size_t)(newline - line) + 1 : size;
+        run_line(line, newline ? newline : line + size);
+        line += length;
+        size -= length;
+    }
+    reset();
+    return 0;
+}
