@@ -7,3 +7,10 @@ foreach(file ${page})
   string(MAKE_C_IDENTIFIER ${name} name)
   kw_embed(kw_cluster kw_page_${name} cluster/status/page.h ${file})
 endforeach()
+
+# Embed each part of the scripts for cross-slot transactions as a string (see txn/scripts.h).
+file(GLOB_RECURSE scripts CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/lua/scripts/*.lua)
+foreach(file ${scripts})
+  get_filename_component(name ${file} NAME_WE)
+  kw_embed(kw_cluster kw_lua_${name} cluster/txn/scripts.h ${file})
+endforeach()

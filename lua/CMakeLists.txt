@@ -6,13 +6,6 @@ kw_embed(kw_lua kw_library_text lua/library.h ${library})
 
 kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.lua)
 
-# Embed each script for cross-slot transactions as a string (see across/texts.h).
-file(GLOB steps CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/across/*.lua)
-foreach(step ${steps})
-  get_filename_component(name ${step} NAME_WE)
-  kw_embed(kw_lua kw_across_${name} lua/across/texts.h ${step})
-endforeach()
-
 # Embed the parts of the scripts for FENCED (see fence.h).
 foreach(name check gate record)
   kw_embed(kw_lua kw_fence_${name}_text lua/fence.h ${CMAKE_CURRENT_SOURCE_DIR}/fence/${name}.lua)

@@ -9,7 +9,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
-#include "lua/across/texts.h"
 #include "lua/tokens.h"
 
 /* The work grows with the square of the length. Longer scripts are taken to do anything. */
@@ -98,9 +97,13 @@ static bool deletes(const struct kw_command *cmd) {
     return false;
 }
 
+static bool covers_database(const struct kw_command *cmd) {
+    return cmd->acl_categories & KW_ACL_KEYSPACE;
+}
+
 /* Of one call. `at` is behind the name of its command. */
 static unsigned reach_of_call(const struct text *text, const struct kw_command *cmd, size_t at) {
-    if (!cmd->container && cmd->key_spec_count == 0) return kw_across_command_is_known(cmd) ? 0 : KW_REACH_NODE;
+    if (!cmd->container && cmd->key_spec_count == 0) return covers_database(cmd) ? KW_REACH_UNKNOWN : 0;
     if (cmd->container || !cmd->keys_simple) return KW_REACH_UNKNOWN;
     unsigned reach = 0;
     for (int nth = 1; is(text, at, ",") && (cmd->last_key < 0 || nth <= cmd->last_key); nth++) {
@@ -108,10 +111,17 @@ static unsigned reach_of_call(const struct text *text, const struct kw_command *
         at = end_of_item(text, first);
         if (nth < cmd->first_key || (nth - cmd->first_key) % cmd->key_step != 0) continue;
         bool all = is_of_keys(text, first, "unpack") && at == first + 4;
-        if (all || nth > cmd->first_key) reach |= KW_REACH_JOINS;
         if (!all && !is_key(text, first, at)) reach |= KW_REACH_UNKNOWN;
     }
     return reach;
+}
+
+/* Returns true where the script changes KEYS, or gets at `redis` in a way that this analysis cannot follow. */
+static bool is_opaque(const struct text *text, size_t at) {
+    if (is(text, at, "_G") || is(text, at, "loadstring") || is(text, at, "load")) return true;
+    if (!is_keys(text, at)) return false;
+    size_t next = is(text, at + 1, "[") ? end_of_item(text, at + 2) + 1 : at + 1;
+    return (is(text, next, "=") && !is(text, next + 1, "=")) || (is(text, at - 1, "(") && is(text, at - 2, "insert"));
 }
 
 static unsigned reach_of_text(const struct text *text) {
@@ -119,6 +129,7 @@ static unsigned reach_of_text(const struct text *text) {
     bool deleted = false, jumps = false;
     for (size_t at = 0; at < text->count; at++) {
         jumps |= is(text, at, "do") || is(text, at, "repeat") || is(text, at, "function");
+        if (is_opaque(text, at)) return KW_REACH_UNKNOWN;
         if (!is(text, at, "redis") && !is(text, at, "server")) continue;
         if (is(text, at + 1, ".") && !is(text, at + 2, "call") && !is(text, at + 2, "pcall")) continue;
         bool named = is(text, at + 1, ".") && is(text, at + 3, "(") && is_kind(text, at + 4, KW_LUA_STRING) &&

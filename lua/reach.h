@@ -11,12 +11,10 @@ enum kw_reach {
     KW_REACH_READ = 1 << 0,    /* always set: so 0 may stand for a text that nobody has looked at */
     KW_REACH_ROAMS = 1 << 1,   /* it may touch keys that are not among its KEYS */
     KW_REACH_RETURNS = 1 << 2, /* it may touch a key after it has deleted it, or taken its last element */
-    KW_REACH_JOINS = 1 << 3,   /* one of its commands may have several keys */
-    KW_REACH_NODE = 1 << 4,    /* it calls what concerns a whole node, such as SCAN or INFO */
-    KW_REACH_UNKNOWN = KW_REACH_READ | KW_REACH_ROAMS | KW_REACH_RETURNS | KW_REACH_JOINS,
+    KW_REACH_UNKNOWN = KW_REACH_READ | KW_REACH_ROAMS | KW_REACH_RETURNS,
 };
 
-/* The flags for this text. In doubt one is set. A script that changes its table KEYS is not noticed. */
+/* The flags for this text. In doubt one is set. */
 unsigned kw_script_reach(const char *text, size_t len);
 
 /* The same for all functions of a library together. Their first parameter is taken to be called keys, or KEYS. */

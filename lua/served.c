@@ -125,23 +125,6 @@ const char *kw_served_script(const struct kw_command *cmd) {
     return NULL;
 }
 
-bool kw_served_sorts_by_others(const struct kw_arg *argv, size_t argc) {
-    for (size_t i = 2; i < argc; i++) {
-        const struct kw_arg *word = &argv[i];
-        if (kw_arg_is_option(word, "limit")) {
-            i += 2;
-        } else if (kw_arg_is_option(word, "store")) {
-            i++;
-        } else if (i + 1 < argc && kw_arg_is_option(word, "get")) {
-            return true;
-        } else if (i + 1 < argc && kw_arg_is_option(word, "by")) {
-            i++;
-            if (memchr(argv[i].data, '*', argv[i].len)) return true;
-        }
-    }
-    return false;
-}
-
 size_t kw_served_words(const struct kw_arg *argv, size_t argc) {
     static const size_t mark = sizeof(MARK) - 1;
     long long number_of_keys;

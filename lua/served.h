@@ -18,9 +18,6 @@
  * thread. */
 const char *kw_served_script(const struct kw_command *cmd);
 
-/* Whether SORT has a pattern for other keys. A node in cluster mode refuses these. */
-bool kw_served_sorts_by_others(const struct kw_arg *argv, size_t argc);
-
 /*
  * Where the client's own words begin in the command that is sent to the node; 0: it is no such command. Any thread.
  */

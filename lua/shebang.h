@@ -5,8 +5,17 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-/* Whether the script declares that it only reads. */
-bool kw_script_declares_no_writes(const char *text, size_t len);
+#include "base/str.h"
+
+/* Returns false, and writes Redis's error to the empty string `error`, if the script has an invalid first line. */
+bool kw_script_check_shebang(const char *text, size_t len, struct kw_str *error);
+
+/* Returns true if the script declares the flag, such as "allow-oom". */
+bool kw_script_has_flag(const char *text, size_t len, const char *flag);
+
+static inline bool kw_script_declares_no_writes(const char *text, size_t len) {
+    return kw_script_has_flag(text, len, "no-writes");
+}
 
 /* Where the script begins behind "#!lua". */
 size_t kw_script_behind_shebang(const char *text, size_t len);

@@ -5,6 +5,7 @@
  * the functions that it needs, and this file fills the table.
  */
 #include "proxy/commands/acl/scripts.h"
+#include "proxy/commands/cross_slot.h"
 #include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/run.h"
@@ -69,6 +70,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .blocked_piece = kw_delivery_piece,
     .published = kw_publish_count,
     .script_reply = kw_restricted_script_reply,
+    .resume_script = kw_cross_slot_resume_script,
     .name = client_name,
     .address = client_address,
 };

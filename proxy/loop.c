@@ -15,7 +15,6 @@
 #include "base/log.h"
 #include "cluster/acl/users.h"
 #include "lua/mapper.h"
-#include "proxy/across/engine.h"
 #include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/family_stats.h"
 #include "proxy/commands/lock.h"
@@ -37,6 +36,7 @@
 #include "proxy/thread/slowlog.h"
 #include "proxy/thread/worker.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/engine.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -81,11 +81,11 @@ static void end_of_turn(struct kw_worker *worker) {
     for (int round = 0; round < TURN_ROUNDS; round++) {
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
         if (KW_UNLIKELY(worker->monitor_lines.len > 0)) kw_monitor_flush(worker);
-        if (KW_UNLIKELY(worker->across != NULL)) kw_across_turn(worker);
+        if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_turn(worker);
         kw_link_flush_all(worker);
         kw_session_flush_all(worker);
         if (worker->recheck_paused) kw_upstream_recheck_paused(worker);
-        if (!worker->dirty_links && !worker->dirty_pipelines && !kw_across_is_due(worker)) break;
+        if (!worker->dirty_links && !worker->dirty_pipelines && !kw_txn_engine_has_work(worker)) break;
     }
     if (worker->retry_wanted && !worker->retry_armed) {
         worker->retry_armed = true;
@@ -93,7 +93,8 @@ static void end_of_turn(struct kw_worker *worker) {
     }
     worker->retry_wanted = false;
     /* Work that is left over must not wait for the next event. */
-    if (worker->dirty_links || worker->dirty_pipelines || kw_across_is_due(worker)) uv_async_send(&worker->wakeup);
+    if (worker->dirty_links || worker->dirty_pipelines || kw_txn_engine_has_work(worker))
+        uv_async_send(&worker->wakeup);
 }
 
 static void after_poll(uv_check_t *handle) {
@@ -113,7 +114,7 @@ static void begin_stop(struct kw_worker *worker) {
     end_of_turn(worker);
     kw_linger_stop(worker);
     kw_worker_leader_close(worker);
-    kw_across_stop(worker);
+    kw_txn_engine_stop(worker);
     uv_close((uv_handle_t *)&worker->before_poll, NULL);
     uv_close((uv_handle_t *)&worker->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->tick, NULL);
@@ -149,7 +150,7 @@ static void on_tick(uv_timer_t *handle) {
         if (worker->index == 0) kw_alloc_give_back();
     }
     kw_put_back_tick(worker);
-    if (worker->across || kw_server_limits(worker->server)->cross_slot) kw_across_tick_all(worker);
+    kw_txn_engine_tick(worker);
     kw_script_texts_tick(worker);
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
@@ -158,7 +159,7 @@ static void on_tick(uv_timer_t *handle) {
 }
 
 static void on_loop_ended(struct kw_worker *worker) {
-    kw_across_deinit(worker);
+    kw_txn_engine_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_outq_clear(&worker->park, worker->pool);
     kw_node_sweep(worker);

@@ -31,7 +31,7 @@
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
-#include "lua/across/advice.h"
+#include "cluster/txn/advice.h"
 #include "lua/scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/families.h"
@@ -139,13 +139,6 @@ int kw_apply_cluster_username(void *process, char *why, size_t why_size) {
     int err = kw_settings_check_usernames(of->settings, why, why_size);
     if (!err) settings_changed(of);
     return err;
-}
-
-int kw_apply_cross_slot(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    struct kw_process *of = process;
-    settings_changed(of);
-    if (of->server.follow && of->settings->cross_slot) kw_follow_settings(of->server.follow);
-    return 0;
 }
 
 int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {

@@ -132,7 +132,6 @@ extern const struct kw_config_topic kw_settings_topics[];
 /* What a changed setting brings about, in process.c; `process` is its struct kw_process. 0, or a code and why not. */
 int kw_apply_limits(void *process, char *why, size_t why_size);
 int kw_apply_cluster_username(void *process, char *why, size_t why_size);
-int kw_apply_cross_slot(void *process, char *why, size_t why_size);
 int kw_apply_requirepass(void *process, char *why, size_t why_size);
 int kw_apply_maxclients(void *process, char *why, size_t why_size);
 int kw_apply_log(void *process, char *why, size_t why_size);

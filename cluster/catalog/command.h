@@ -271,6 +271,9 @@ int kw_command_keys_early(const struct kw_command *cmd, const struct kw_arg *arg
 int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                               struct kw_key_positions *out, struct kw_key_positions *flags);
 
+/* Returns true for a SORT whose BY or GET pattern reads other keys. A node in cluster mode rejects that. */
+bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
 /* Whether any form of the command has keys. COMMAND GETKEYS checks this first. */
 bool kw_command_has_keys(const struct kw_command *cmd);
 

@@ -343,6 +343,24 @@ static int parse_xread(struct scan *scan) {
 
 /* ---- The whole request. */
 
+bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (cmd->extractor != KW_EXTRACT_SORT && cmd->extractor != KW_EXTRACT_SORT_RO) return false;
+    for (size_t i = 2; i < argc; i++) {
+        const struct kw_arg *word = &argv[i];
+        if (kw_arg_is_option(word, "limit")) {
+            i += 2;
+        } else if (kw_arg_is_option(word, "store")) {
+            i++;
+        } else if (i + 1 < argc && kw_arg_is_option(word, "get")) {
+            return true;
+        } else if (i + 1 < argc && kw_arg_is_option(word, "by")) {
+            i++;
+            if (memchr(argv[i].data, '*', argv[i].len)) return true;
+        }
+    }
+    return false;
+}
+
 bool kw_command_has_keys(const struct kw_command *cmd) {
     bool variable = false;
     return cmd->keys_simple || cmd->extractor != KW_EXTRACT_NONE || real_specs(cmd, true, &variable) > 0 ||

@@ -47,7 +47,7 @@ void kw_asides_add(struct kw_asides **asides, struct kw_session *session, unsign
     all->places[all->count++] = queued;
     kw_str_resp_array(&all->frames, argc);
     for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&all->frames, argv[i].data, argv[i].len);
-    if (queued == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_has_marks(&session->pipeline)) {
+    if (queued == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_spans_slots(&session->pipeline)) {
         all->early = all->count;
     } else if (cmd->serving->how == KW_SERVE_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE) {
         all->sees_keys = cmd;

@@ -10,7 +10,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/across/wait.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
 #include "proxy/request/complete.h"
@@ -20,6 +19,7 @@
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
+#include "proxy/txn/wait.h"
 #include "proxy/upstream/link.h"
 
 enum { AGAIN_MS = 2 };
@@ -122,7 +122,7 @@ static void search_step(struct kw_worker *worker, struct kw_message *message) {
         uv_timer_start(&search->again, on_again, AGAIN_MS, 0);
         return;
     }
-    if (!req) search->done = kw_across_unblock(worker, search->id, search->error);
+    if (!req) search->done = kw_txn_unblock(worker, search->id, search->error);
     search->next++;
     search_on(search);
 }

@@ -13,8 +13,7 @@
 #include "lua/functions.h"
 #include "lua/scripts.h"
 #include "lua/shebang.h"
-#include "proxy/across/engine.h"
-#include "proxy/commands/across.h"
+#include "proxy/commands/cross_slot.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/run.h"
 #include "proxy/commands/transaction.h"
@@ -156,7 +155,9 @@ static const char *slot_obstacle(struct kw_session *session, const struct kw_com
         return "its keys are in different slots. Give them a common hash tag.";
     if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
-    if (kw_across_is_on(session) && kw_across_roams(session, cmd, argv, argc, plan))
+    /* With a hash tag, a script's other keys are assumed to have the same tag. */
+    bool is_tagged_script = kw_name_rule_runs_script(kw_name_rule(cmd)) && kw_slot_has_tag(argv[3].data, argv[3].len);
+    if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, plan))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
     return kw_client_user_may(cmd) ? NULL : "it is not allowed in scripts";
 }

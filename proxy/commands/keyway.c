@@ -13,7 +13,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/secret.h"
-#include "lua/across/advice.h"
+#include "cluster/txn/advice.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/meta/follow.h"
 #include "proxy/request/visit.h"

@@ -15,10 +15,9 @@
 #include "lua/calls.h"
 #include "lua/reach.h"
 #include "lua/scripts.h"
-#include "proxy/across/engine.h"
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/acl/scripts.h"
-#include "proxy/commands/across.h"
+#include "proxy/commands/cross_slot.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
@@ -228,8 +227,7 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
 /* An EVALSHA records which scripts are known now. See lua/scripts.h. */
 static void note_call(struct kw_worker *worker, struct kw_request *req) {
     req->script_use = worker->script_use;
-    /* Slots may be moving, or shut: see request/bundle.h. */
-    bool unsteady = worker->any_open || worker->server->move || kw_server_limits(worker->server)->cross_slot;
+    bool unsteady = worker->any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
     if (unsteady && req->slot >= 0 && kw_script_texts_reach(worker) & KW_REACH_RETURNS) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
@@ -326,8 +324,10 @@ static bool see_large(struct kw_session *session, const struct kw_command *cmd, 
     /* A script may get a line in front. */
     bool all = session->pipeline.space && cmd->traits & KW_TRAIT_SCRIPT_TEXT;
     all |= session->user->restricted; /* any argument may be a channel, or an option that needs more rights */
-    /* It may have keys in several slots. */
-    all |= kw_server_limits(session->worker->server)->cross_slot && !(cmd->keys_simple && cmd->last_key == 1);
+    /* It may become a cross-slot transaction. */
+    const struct kw_limits *limits = kw_server_limits(session->worker->server);
+    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
+    all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (!parse->args[i].big || (!all && !must_see(cmd, i, parse->argc_seen))) continue;
         if (!flatten(session->worker, frame, i, keep)) return false;
@@ -385,8 +385,6 @@ static void note_script(struct kw_session *session, const struct kw_command *cmd
  * ones.
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
-    bool counts_keys = kind == KW_PLAN_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE;
-    if (counts_keys && kw_across_holds_back(&session->pipeline)) return true;
     if (!session->pipeline.queue_head) return false;
     bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_spread(session);
     if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE && !spread)
@@ -431,8 +429,8 @@ __attribute__((noinline)) static bool refuses_names(struct kw_session *session, 
 typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Begins work over several slots when all before it is answered. False when it must wait. */
-__attribute__((noinline)) static bool run_across(struct kw_session *session, const struct kw_command *cmd, size_t argc,
-                                                 begin_fn *begin) {
+__attribute__((noinline)) static bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd,
+                                                     size_t argc, begin_fn *begin) {
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
     if (kw_names_reserved_anywhere(session, cmd, worker->argv, argc, &worker->scratch)) {
@@ -447,9 +445,29 @@ __attribute__((noinline)) static bool run_across(struct kw_session *session, con
     return true;
 }
 
-static bool roams(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan, size_t argc) {
-    return cmd->flags & KW_CMD_MOVABLEKEYS && kw_across_is_on(session) &&
-           kw_across_roams(session, cmd, session->worker->argv, argc, plan);
+/* Runs a command that may use keys outside its slot. Returns false if it must wait. */
+__attribute__((noinline)) static bool run_roaming(struct kw_session *session, const struct kw_command *cmd, int slot,
+                                                  size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_str *frame = &worker->scratch;
+    kw_str_clear(frame);
+    if (slot < 0 || !kw_cross_slot_wrap_script(session, cmd, worker->argv, argc, (unsigned)slot, frame))
+        return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
+    struct kw_request *req = request_for(session, cmd, slot);
+    req->wrapped_script = true;
+    req->flags |= KW_REQF_EVALSHA;
+    req->script_use = worker->script_use;
+    req->moment = kw_scripts_moment(worker->server->scripts);
+    req->replicas = worker->names_durable;
+    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (frame->len < KW_REF_MIN) {
+        kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
+    } else if (kw_request_keep_copy(worker, req, frame->data, frame->len)) {
+        fail_memory(session, req);
+    } else {
+        kw_dispatch_new(&session->pipeline, req, NULL, 0);
+    }
+    return true;
 }
 
 /* The planner has refused the command: for keys in several slots, or another reason. Or it may not be split. False when
@@ -461,13 +479,13 @@ __attribute__((noinline)) static bool run_refused(struct kw_session *session, co
     kw_str_clear(&worker->scratch);
     if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
         /* for this client */
-    } else if (plan->kind == KW_PLAN_SPLIT || (plan->crosses && kw_across_is_on(session))) {
-        if (kw_across_serves(session, cmd, worker->argv, argc, &worker->scratch))
-            return run_across(session, cmd, argc, kw_across_command);
+    } else if (plan->kind == KW_PLAN_SPLIT || (plan->crosses && kw_cross_slot_is_on(session))) {
+        if (kw_cross_slot_accepts(session, cmd, &worker->scratch))
+            return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
     } else {
         kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
     }
-    if (plan->crosses) kw_across_note_refused(session, worker->argv, plan);
+    if (plan->crosses) kw_cross_slot_note_rejected(session, worker->argv, plan);
     reject(session, cmd, &worker->scratch);
     return true;
 }
@@ -494,22 +512,25 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
     kw_hot_keys_see(&worker->hot_keys, &plan, worker->argv);
-    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_across_watches(session, worker->argv, argc, &plan)) {
-        return run_across(session, cmd, argc, kw_across_watch);
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_cross_slot_note_watch(session, worker->argv, argc, &plan)) {
+        return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
-        if (KW_UNLIKELY(kw_names_may_be_reserved(session, cmd, worker->argv, &plan))) { /* with cross-slot always */
-            if (refuses_names(session, cmd, &plan, argc)) break;
-            if (roams(session, cmd, &plan, argc)) return run_across(session, cmd, argc, kw_across_command);
+        if (KW_UNLIKELY(kw_names_may_be_reserved(cmd, worker->argv, &plan)) &&
+            refuses_names(session, cmd, &plan, argc)) {
+            break;
         }
+        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) &&
+            kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc, &plan))
+            return run_roaming(session, cmd, plan.slot, argc);
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && refuses_forward(session, cmd, &plan)) break;
         forward(session, cmd, frame, &plan, argc);
         break;
     case KW_PLAN_SPLIT:
-        if (plan.serve == KW_SERVE_SPLIT_SET && kw_server_limits(worker->server)->mset_atomic) {
+        if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
             return run_refused(session, cmd, &plan, argc);
         }
         if (!refuses_names(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);

@@ -13,8 +13,8 @@
 #include "cluster/names/rules.h"
 #include "lua/calls.h"
 #include "proxy/commands/acl/access.h"
-#include "proxy/commands/across.h"
 #include "proxy/commands/aside.h"
+#include "proxy/commands/cross_slot.h"
 #include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/run.h"
@@ -38,7 +38,8 @@ struct kw_transaction {
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool spoiled;
-    bool spread;              /* over several slots: see across.h */
+    bool spread;              /* its keys are in several slots: see cross_slot.h */
+    bool may_leave_slot;      /* it has a script that may use undeclared keys */
     struct kw_str unfit;      /* own; the error that says why a queued command cannot be in such a one */
     struct kw_asides *asides; /* own; NULL: none */
     bool publishes;
@@ -96,7 +97,10 @@ void kw_transaction_discard(struct kw_session *session) {
 }
 
 bool kw_transaction_is_spread(const struct kw_session *session) {
-    return session->transaction && (session->transaction->spread || kw_watch_has_marks(&session->pipeline));
+    const struct kw_transaction *txn = session->transaction;
+    if (!txn) return false;
+    return txn->spread || kw_watch_spans_slots(&session->pipeline) ||
+           (txn->may_leave_slot && !txn->unfit.len && !kw_transaction_is_fenced(session));
 }
 
 int kw_transaction_length(const struct kw_session *session) {
@@ -120,9 +124,9 @@ static bool selects_same(const struct kw_session *session, const struct kw_arg *
  * The transaction gets keys in several slots. Whether it may; `error` has the reason, or nothing when the setting
  * cross-slot is off.
  */
-static bool spreads(struct kw_session *session, const struct kw_command *cmd, size_t argc, struct kw_str *error) {
+static bool spreads(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     struct kw_transaction *txn = session->transaction;
-    if (!kw_across_serves(session, cmd, NULL, argc, error)) return false;
+    if (!kw_cross_slot_accepts(session, cmd, error)) return false;
     kw_str_append(error, txn->unfit.data ? txn->unfit.data : "", txn->unfit.len);
     txn->spread = !txn->unfit.len;
     return txn->spread;
@@ -150,18 +154,18 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
-        if (kw_across_is_on(session) && kw_across_roams(session, cmd, argv, argc, &plan))
-            return spreads(session, cmd, argc, error);
+        session->transaction->may_leave_slot |=
+            cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan);
         if (kw_client_user_may(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
         if (plan.crosses && kw_names_reserved_anywhere(session, cmd, argv, argc, error)) return false;
         /* Of MSET without its last value the reply to EXEC tells. */
-        if ((plan.crosses || plan.serve == KW_SERVE_SPLIT_SET) && spreads(session, cmd, argc, error)) return true;
+        if ((plan.crosses || plan.serve == KW_SERVE_SPLIT_SET) && spreads(session, cmd, error)) return true;
         if (!error->len) kw_names_clean(session->pipeline.space, plan.error, error);
         return false;
     case KW_PLAN_SPLIT:
-        if (spreads(session, cmd, argc, error)) return true;
+        if (spreads(session, cmd, error)) return true;
         if (error->len) return false;
         kw_str_resp_error(error,
                           "CROSSSLOT Keys in request don't hash to the same slot: '%s' cannot be split across slots "
@@ -258,12 +262,12 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     }
     int slot = -1;
     struct kw_str later = {0};
-    bool aside = kw_across_is_on(session) && kw_aside_fits(cmd);
+    bool aside = kw_cross_slot_is_on(session) && kw_aside_fits(cmd);
     bool ok = aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
     if (ok && !aside && txn->asides) ok = kw_asides_allow(txn->asides, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
-    if (ok && !aside && (crosses || txn->spread || kw_watch_has_marks(&session->pipeline)) &&
-        (spreads(session, cmd, argc, &reply) || reply.len)) {
+    if (ok && !aside && (crosses || txn->spread || kw_watch_spans_slots(&session->pipeline)) &&
+        (spreads(session, cmd, &reply) || reply.len)) {
         ok = reply.len == 0;
     } else if (ok && crosses) {
         kw_str_resp_error(&reply,
@@ -276,7 +280,7 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         kw_asides_add(&txn->asides, session, txn->count, argv, argc);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
-        if (!txn->unfit.len) (void)kw_across_serves(session, cmd, NULL, argc, &txn->unfit);
+        if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, cmd, &txn->unfit);
         note_command(txn, cmd, slot);
         if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
@@ -404,7 +408,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
     } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_holds(&session->pipeline) &&
-               !kw_watch_has_marks(&session->pipeline)) {
+               !kw_watch_spans_slots(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
         if (session->rights_changed) check_again(session);
@@ -413,7 +417,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
             if (txn->brings_scripts) {
                 kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
-            kw_across_transaction(session, cmd, &txn->frames, txn->count, txn->replicas);
+            kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
             kw_watch_release(&session->pipeline);
         } else {
             send_all(session, cmd);

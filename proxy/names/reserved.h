@@ -35,13 +35,10 @@ static inline bool kw_name_may_be_internal(const struct kw_arg *name) {
     return name->len >= sizeof(prefix) && name->data && memcmp(name->data, prefix, sizeof(prefix) - 1) == 0;
 }
 
-/*
- * A fast filter that is false for nearly all scripts and commands with one key. With cross-slot execution it is always
- * true, because the caller has more to check then.
- */
-static inline bool kw_names_may_be_reserved(const struct kw_session *session, const struct kw_command *cmd,
-                                            const struct kw_arg *argv, const struct kw_plan *plan) {
-    if (kw_server_limits(session->worker->server)->cross_slot || kw_space_may_own(plan->slot)) return true;
+/* A fast filter that is false for nearly all scripts and commands with one key. */
+static inline bool kw_names_may_be_reserved(const struct kw_command *cmd, const struct kw_arg *argv,
+                                            const struct kw_plan *plan) {
+    if (kw_space_may_own(plan->slot)) return true;
     if (!plan->keys) return plan->slot >= 0 && kw_name_may_be_internal(&argv[1]);
     if (plan->kind != KW_PLAN_FORWARD || !(cmd->flags & KW_CMD_NOSCRIPT)) return true;
     for (unsigned i = 0; i < plan->key_count; i++) {
@@ -54,8 +51,7 @@ static inline bool kw_names_may_be_reserved(const struct kw_session *session, co
 static inline bool kw_names_reserved(const struct kw_session *session, const struct kw_command *cmd,
                                      const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
                                      struct kw_str *error) {
-    return kw_names_may_be_reserved(session, cmd, argv, plan) &&
-           kw_names_reserved_slowly(session, cmd, argv, argc, plan, error);
+    return kw_names_may_be_reserved(cmd, argv, plan) && kw_names_reserved_slowly(session, cmd, argv, argc, plan, error);
 }
 
 #endif

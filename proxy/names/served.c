@@ -24,7 +24,7 @@ static bool serve_by_script(struct kw_mapping *mapping, const struct kw_key_posi
 }
 
 bool kw_map_sort(struct kw_mapping *mapping) {
-    if (!kw_served_sorts_by_others(mapping->argv, mapping->argc)) return kw_map_keys(mapping);
+    if (!kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc)) return kw_map_keys(mapping);
     if (!kw_space_is_whole(mapping->space))
         return kw_mapping_fail(mapping, "ERR SORT with BY or GET patterns is not supported through Keyway for key "
                                         "families or in distributed databases ('databases-spread')");

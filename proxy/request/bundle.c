@@ -32,6 +32,7 @@ static bool fits(const struct kw_request *req) {
                            KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO;
     const struct kw_worker *worker = req->pipeline->worker;
     if (req->flags & alone || req->skip_total || req->parent || req->target || req->attempts) return false;
+    if (req->wrapped_script) return false; /* it can take locks, which the rest of a MULTI would ignore */
     if (req->flags & KW_REQF_SCRIPT && kw_server_limits(worker->server)->script_kill_us) return false;
     return req->cmd->origin != KW_COMMAND_LEARNED && !(req->cmd->flags & KW_CMD_NO_MULTI);
 }

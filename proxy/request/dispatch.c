@@ -248,7 +248,7 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
 
 /* Sends a parked request; where `prefer` is given, by that link only (see order.h). True: it is not parked any more. */
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
-    if (req->fence && req->fence_query) return false;
+    if ((req->fence && req->fence_query) || req->flags & KW_REQF_ASYNC) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) return kw_exclusive_start(worker, req);
     struct kw_link *link = kw_route_link(worker, req, prefer);
     if (!link) {
@@ -384,7 +384,7 @@ void kw_dispatch_expire(struct kw_worker *worker) {
         struct kw_request *next;
         for (struct kw_request *req = worker->irregular[at - 1]->active_head; req; req = next) {
             next = req->active_next;
-            if (req->state != KW_REQ_PARKED) continue;
+            if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC) continue;
             bool late = now_us - req->start_us >= timeout_us;
             /* It blocks at this very node, which serves no slots any more: it would wait in vain. */
             bool gone = req->target && !req->ask && req->flags & KW_REQF_UNBOUNDED && !req->target->serves_slots;

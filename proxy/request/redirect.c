@@ -21,6 +21,7 @@
 #include "proxy/request/script_noperm.h"
 #include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
+#include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
@@ -118,7 +119,8 @@ static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
 /* At the slot's next owner it would miss the keys that have not come yet: a script, or a step of FLUSHDB. */
 static bool needs_whole_slot(const struct kw_request *req) {
     if (req->parent) return req->parent->cmd->key_spec_count == 0;
-    return req->guard || (req->flags & KW_REQF_SCRIPT && req->space && kw_space_is_whole(kw_space_of(req->space)));
+    return req->guard || req->wrapped_script ||
+           (req->flags & KW_REQF_SCRIPT && req->space && kw_space_is_whole(kw_space_of(req->space)));
 }
 
 static bool refused(struct kw_link *link, struct kw_request *req, const struct refusal *row, const char *text,
@@ -167,7 +169,7 @@ static bool tells_busy(struct kw_link *link, const struct kw_request *req, const
 static bool load_script(struct kw_link *link, struct kw_request *req) {
     const char *sha1;
     size_t len;
-    if (req->attempts >= LOADS_MAX || !(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST) ||
+    if (req->attempts >= LOADS_MAX || !(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->wrapped_script) ||
         !kw_script_digest(req, &sha1, &len)) {
         return false;
     }
@@ -178,6 +180,7 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
 }
 
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (req->wrapped_script && kw_pipeline_client.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct refusal *row = find_refusal(text, len);
     if (KW_LIKELY(!row)) return false;

@@ -5,6 +5,7 @@
 
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
+#include "proxy/request/watch_set.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
 #include "proxy/upstream/upstream.h"
@@ -21,8 +22,8 @@ bool kw_watch_holds(const struct kw_pipeline *pipeline) {
     return kw_watch_slot(pipeline) >= 0;
 }
 
-bool kw_watch_has_marks(const struct kw_pipeline *pipeline) {
-    return pipeline->rare && pipeline->rare->mark_words > 0;
+bool kw_watch_spans_slots(const struct kw_pipeline *pipeline) {
+    return pipeline->rare && pipeline->rare->watch_set;
 }
 
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
@@ -52,12 +53,28 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
         pipeline->rare->watch_link = NULL;
         pipeline->rare->watch_slot = -1;
         pipeline->rare->watch_lost = false;
-        kw_str_deinit(&pipeline->rare->marks);
-        pipeline->rare->mark_words = 0;
         kw_str_deinit(&pipeline->rare->watched);
-        pipeline->rare->watched_count = 0;
+        struct kw_watch_set *set = pipeline->rare->watch_set;
+        pipeline->rare->watch_set = NULL;
+        kw_watch_set_free(set);
     }
     return link;
+}
+
+struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
+    struct kw_pipeline_rare *rare = pipeline->rare;
+    if (!rare->watch_set) rare->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
+    if (rare->watch_link) kw_watch_set_adopt(rare->watch_set, rare->watch_link, (unsigned)rare->watch_slot);
+    rare->watch_link = NULL;
+    rare->watch_slot = -1;
+    return rare->watch_set;
+}
+
+struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
+    if (!kw_watch_holds(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
+    struct kw_watch_set *set = kw_watch_widen(pipeline);
+    pipeline->rare->watch_set = NULL;
+    return set;
 }
 
 void kw_watch_release(struct kw_pipeline *pipeline) {

@@ -14,6 +14,7 @@
 struct kw_link;
 struct kw_request;
 struct kw_pipeline;
+struct kw_watch_set;
 struct kw_worker;
 
 /* The slot of what is watched, or -1. */
@@ -24,10 +25,15 @@ struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline);
 
 /* True when the client watches something, even if the link was lost since. */
 bool kw_watch_holds(const struct kw_pipeline *pipeline);
-/* True when digests stand for what is watched: see commands/across.h. */
-bool kw_watch_has_marks(const struct kw_pipeline *pipeline);
+/* Returns true if the client's watches are in a set, which only a cross-slot EXEC can check. */
+bool kw_watch_spans_slots(const struct kw_pipeline *pipeline);
 /* True when EXEC can only answer nil. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline);
+
+/* Moves the client's watches into a set, and returns it. pipeline->rare must exist. The pipeline owns the set. */
+struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline);
+/* Likewise, but the caller owns the set. Returns NULL if the client watches nothing. */
+struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline);
 
 /* Ends what the client watches; the link goes back to the pool. */
 void kw_watch_release(struct kw_pipeline *pipeline);

@@ -21,6 +21,7 @@
 struct kw_link;
 struct kw_node;
 struct kw_request;
+struct kw_watch_set;
 struct kw_worker;
 
 /* What CLIENT CACHING has said for the command that is being handled. */
@@ -40,13 +41,10 @@ struct kw_pipeline_rare {
     struct kw_link *watch_link; /* borrowed while the client watches keys; see request/watch.h */
     int watch_slot;             /* slot of the watched keys; -1: none */
     bool watch_lost;            /* the link that watched them was lost, or EXEC has to answer nil for another reason */
-    /* WATCH over several slots: see commands/across.h. */
-    struct kw_str marks;   /* own; the watched keys, each with a digest of its value, in RESP */
-    unsigned mark_words;   /* how many strings that are */
-    struct kw_str watched; /* own; the keys that watch_link watches, in RESP */
-    unsigned watched_count;
-    struct kw_outq *gathers; /* borrowed; gets the replies in place of the client: see commands/aside.h */
-    bool restricted_scripts; /* the client has run some: see commands/acl/scripts.h */
+    struct kw_watch_set *watch_set; /* own; replaces watch_link once the watched keys are in several slots */
+    struct kw_str watched;          /* own; the names of the watched keys in RESP, if cross-slot is on */
+    struct kw_outq *gathers;        /* borrowed; gets the replies in place of the client: see commands/aside.h */
+    bool restricted_scripts;        /* the client has run some: see commands/acl/scripts.h */
 };
 
 struct kw_pipeline {
@@ -77,7 +75,7 @@ struct kw_pipeline {
     bool dirty : 1;         /* it is in worker->dirty_pipelines */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */
-    bool blocked : 1;       /* it waits for keys of several slots: see across/wait.h */
+    bool blocked : 1;       /* it waits for keys of several slots: see txn/wait.h */
     bool wait_idle : 1;     /* the next command waits until everything before it has been answered */
     bool resp3 : 1;         /* the client speaks RESP3 */
     bool reply_off : 1;     /* CLIENT REPLY OFF */
@@ -110,6 +108,8 @@ struct kw_pipeline_client {
     void (*published)(struct kw_link *link, struct kw_request *req);
     /* req->reply is about to leave, for a client with `restricted_scripts`. */
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
+    /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
+    bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
     /* The client's name, borrowed, "" for none; and its address, 0 or an error of libuv. */
     const char *(*name)(const struct kw_pipeline *pipeline);
     int (*address)(const struct kw_pipeline *pipeline, struct sockaddr *addr, int *addr_size);

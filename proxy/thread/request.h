@@ -161,6 +161,7 @@ struct kw_request {
     bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has asked the node to end it with -UNBLOCKED */
+    bool wrapped_script : 1;    /* it calls a script inside the cross-slot runtime: see commands/cross_slot.h */
     char reply_type;            /* first byte of the reply */
     uint8_t space;              /* whose names the frame has: see cluster/names/space.h */
     uint8_t guard;              /* enum kw_guard */

@@ -39,7 +39,7 @@ struct kw_script_ask;
 struct kw_script_uses;
 struct kw_slowlog;
 struct kw_alert;
-struct kw_across_engine;
+struct kw_txn_engine;
 struct kw_worker;
 
 /* Which later requests of a slot may be sent in a dispatch pass: all, reads only, or none. */
@@ -168,7 +168,7 @@ struct kw_worker {
     uint32_t abandoned;            /* blocked requests at nodes whose clients have left; see abandoned.h */
     struct kw_put_back *put_backs; /* own; list; see put_back.h */
     struct kw_move_latency move_latency;
-    struct kw_across_engine *across; /* own; NULL: there was no work over several slots yet; see across/engine.h */
+    struct kw_txn_engine *txn; /* own; NULL until it is first needed; see txn/engine.h */
 
     struct kw_hot_keys hot_keys;
     struct kw_users *users;                          /* own reference; see users/publish.h */

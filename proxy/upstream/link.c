@@ -197,7 +197,7 @@ static const struct {
     [KW_LINK_SHARED3] = {true, false, false},  [KW_LINK_REPLICA3] = {true, true, false},
     [KW_LINK_ADMIN] = {false, false, false},   [KW_LINK_ADMIN3] = {true, false, false},
     [KW_LINK_DURABLE] = {false, false, false}, [KW_LINK_DURABLE3] = {true, false, false},
-    [KW_LINK_ACROSS] = {false, false, false},  [KW_LINK_ACROSS3] = {true, false, false},
+    [KW_LINK_TXN] = {false, false, false},     [KW_LINK_TXN3] = {true, false, false},
     [KW_LINK_PRIVATE] = {false, false, true},  [KW_LINK_PUSH] = {true, false, true},
 };
 

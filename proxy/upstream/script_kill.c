@@ -32,7 +32,8 @@ void kw_script_kill_late(struct kw_link *link, uint64_t now_us) {
     if (link->killed_us == req->sent_us || now_us - req->sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
     struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
-    bool is_script = req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST);
+    bool is_script = req->flags & KW_REQF_CALL || req->wrapped_script ||
+                     req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST);
     if (!admin) return;
     link->killed_us = req->sent_us;
     kw_link_send_internal(admin, is_script ? script : function, is_script ? sizeof(script) - 1 : sizeof(function) - 1,

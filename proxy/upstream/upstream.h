@@ -40,8 +40,8 @@ enum kw_link_kind {
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for writes that replicas must have: see confirm.h */
     KW_LINK_DURABLE3,
-    KW_LINK_ACROSS, /* the same user as KW_LINK_ADMIN; for the steps of across/engine.h */
-    KW_LINK_ACROSS3,
+    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/transfer.c */
+    KW_LINK_TXN3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
     KW_LINK_PUSH,                           /* RESP3; for what the node sends unasked: messages, invalidations */
@@ -156,8 +156,7 @@ struct kw_link {
 };
 
 static inline bool kw_link_is_admin(const struct kw_link *link) {
-    return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3 || link->kind == KW_LINK_ACROSS ||
-           link->kind == KW_LINK_ACROSS3;
+    return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3;
 }
 
 static inline bool kw_link_is_durable(const struct kw_link *link) {

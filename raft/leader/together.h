@@ -1,6 +1,6 @@
 /*
  * Slots that keep meeting come to one shard, where work over them needs no locks. Proxies say which slot meets which
- * anchor (proxy/across/meetings.c). That slot is a guest: it goes where its anchor is, also after that has moved, and
+ * anchor (proxy/txn/affinity.c). That slot is a guest: it goes where its anchor is, also after that has moved, and
  * home again when nobody has spoken of it for a while.
  *
  * A guest keeps its anchor, and an anchor is nobody's guest: so no slot goes back and forth. A shard has no more guests

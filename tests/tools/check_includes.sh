@@ -15,6 +15,7 @@ cluster
 cluster/catalog cluster/topology cluster/status
 cluster/names cluster/acl
 cluster/failover cluster/moves
+cluster/txn
 lua
 raft/state
 raft/store
@@ -25,7 +26,7 @@ proxy/settings
 proxy/thread
 proxy/upstream
 proxy/request
-proxy/across
+proxy/txn
 proxy/session
 proxy/pubsub proxy/tracking proxy/meta
 proxy/names proxy/users

@@ -1,0 +1,155 @@
+/*
+ * The coordinator of one cross-slot transaction: a state machine that says which step to run on which shard, and takes
+ * the replies. It does no I/O and has no clock. docs/decisions/0015-cross-slot.md describes the protocol.
+ *
+ *   LOCK the other shards -> BEGIN on the home shard (the commit point) -> APPLY or HOP ... -> RELEASE
+ *
+ * Before the commit point, any obstacle releases the locks and starts a new attempt with a new ID. After it, the
+ * transaction only moves forward, and every step can be repeated, even by several coordinators at once. A transaction
+ * that stays on one shard consists of BEGIN alone. One that only reads runs under WATCH instead of locks.
+ *
+ * One thread.
+ */
+#ifndef KW_CLUSTER_TXN_COORDINATOR_H
+#define KW_CLUSTER_TXN_COORDINATOR_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/txn/program.h"
+
+enum {
+    KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
+    KW_TXN_ID_SIZE = 80,
+    KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
+};
+
+struct kw_txn_time {
+    uint64_t now_us;   /* monotonic */
+    long long wall_ms; /* affects only fairness and how soon a recovery starts */
+};
+
+enum kw_txn_locking { KW_TXN_LOCKING_UNKNOWN, KW_TXN_LOCKING_AVAILABLE, KW_TXN_LOCKING_UNAVAILABLE };
+
+/* The coordinator's view of the cluster, which can change at any time. */
+struct kw_txn_cluster {
+    /* Returns a number that is the same for all slots of one shard. */
+    unsigned (*shard_of)(void *ctx, unsigned slot);
+    /* If locks are unavailable, sets `*reason` to a static text for the client that says how to fix that. */
+    enum kw_txn_locking (*locking)(void *ctx, const char **reason);
+    void *ctx;
+};
+
+struct kw_txn_options {
+    char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
+    struct kw_txn_cluster cluster;
+    uint64_t timeout_us;
+    long long max_bytes;   /* of a value that a command copies to another slot */
+    uint16_t default_slot; /* the home of a program without keys */
+    bool takes_token;      /* its scripts are expected to lock undeclared keys */
+    bool expects_reads;    /* its scripts are not expected to write, although they may */
+    bool client_watches;   /* the client has watched keys, which are among the program's */
+    bool tracking;         /* the client has CLIENT TRACKING on */
+    bool durable;          /* even a single shard's writes must be replicated before the reply */
+};
+
+enum kw_txn_call_kind {
+    KW_TXN_CALL_SCRIPT,
+    KW_TXN_CALL_GUARDED_SCRIPT, /* in a MULTI on the connection that has the client's watches; EXEC's null is a reply */
+    KW_TXN_CALL_VALIDATE_READS, /* checks the keys that this attempt has watched; see kw_txn_take_validation() */
+    KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches likewise */
+};
+
+/* A step for the primary that owns `slot`. It is valid until its outcome is reported. */
+struct kw_txn_call {
+    enum kw_txn_call_kind kind;
+    uint16_t slot;
+    const struct kw_txn_script *script; /* to be called without declared keys */
+    struct kw_str args;                 /* in RESP */
+    size_t argc;
+    bool read_only;
+    bool runs_commands;        /* of the client, so it can take long and can read tracked keys */
+    bool replicate;            /* its outcome is known only when a replica has its writes, if the shard has one */
+    bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
+    struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
+    size_t watch_count;
+};
+
+enum kw_txn_outcome {
+    KW_TXN_REPLIED,
+    KW_TXN_NOT_SENT, /* there is no usable node now */
+    KW_TXN_LOST,     /* it may have run, and its writes may not survive a failover */
+};
+
+/* What has happened so far, for statistics and for learning about scripts. */
+struct kw_txn_summary {
+    unsigned attempts;
+    bool distributed;    /* it involved several shards */
+    bool used_remote;    /* it needed an undeclared key on another shard */
+    bool ran;            /* all commands ran, and all scripts compiled */
+    bool recovered;      /* it finished another coordinator's transaction */
+    bool stale_topology; /* a node did not have a slot that was sent to it */
+    const char *fault;   /* why it ended after its commit point without finishing; NULL otherwise */
+};
+
+struct kw_txn;
+
+/* Starts a transaction. `program` is moved into it and left empty. */
+struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
+                          const struct kw_txn_time *time);
+
+/* Continues the committed transaction `id`, which a forwarded script has started. Returns NULL if `id` is malformed. */
+struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
+                             const struct kw_txn_options *options, const struct kw_txn_time *time);
+
+/*
+ * Recovers the transaction `id`, which holds a lock in `slot`, unless its coordinator turns out to be alive. Returns
+ * NULL if `id` is malformed or not overdue yet. A recovery has no reply.
+ */
+struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
+                              const struct kw_txn_time *time);
+
+/* No call may be outstanding. */
+void kw_txn_free(struct kw_txn *txn);
+
+/* Returns the next call to make now, or NULL. Also handles timeouts, so call it at kw_txn_wake_us() at the latest. */
+struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Reports a call's outcome, exactly once. `reply` is the node's reply, or an optional error with KW_TXN_NOT_SENT. */
+void kw_txn_take(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome, const struct kw_arg *reply,
+                 const struct kw_txn_time *time);
+
+/* Reports a validation's outcome instead. `unchanged` is false if a key was touched, or if that is not known. */
+void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
+                            const struct kw_txn_time *time);
+
+/* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
+struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Returns when kw_txn_next_call() has work even without an outcome, or UINT64_MAX. */
+uint64_t kw_txn_wake_us(const struct kw_txn *txn);
+
+/* Returns true if no call is outstanding and there will be no more. */
+bool kw_txn_is_finished(const struct kw_txn *txn);
+
+/* Returns true if the first attempt is going to take locks. */
+bool kw_txn_will_lock(const struct kw_txn *txn);
+
+/* These are borrowed from the transaction. The ID is that of the current attempt. */
+const char *kw_txn_id(const struct kw_txn *txn);
+const struct kw_txn_program *kw_txn_program_of(const struct kw_txn *txn);
+const struct kw_txn_summary *kw_txn_summary_of(const struct kw_txn *txn);
+
+/* Appends the name of the slot's lock hash. */
+void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
+
+/* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->args afterward. */
+void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count);
+
+/* Returns true for the error of a node that has run nothing, and may be able to later. */
+bool kw_txn_is_transient_error(const char *reply, size_t len);
+
+#endif

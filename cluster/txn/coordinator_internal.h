@@ -1,0 +1,145 @@
+/* The coordinator's state, shared by coordinator.c, which decides, and steps.c, which writes the requests. */
+#ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
+#define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
+
+#include "cluster/moves/slot_set.h"
+#include "cluster/txn/coordinator.h"
+
+/*
+ * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They lock this
+ * key first, which keeps them from running at the same time.
+ */
+#define KW_TXN_TOKEN "keyway:{@@@@}token"
+
+enum kw_txn_phase {
+    KW_PHASE_STARTING,
+    KW_PHASE_READING,        /* without locks */
+    KW_PHASE_CHECKING_READS, /* whether the keys that were read have changed */
+    KW_PHASE_LOCKING,
+    KW_PHASE_CHECKING_CLIENT, /* whether the keys that the client watches have changed */
+    KW_PHASE_BEGINNING,
+    KW_PHASE_RESOLVING,  /* whether BEGIN has run */
+    KW_PHASE_APPLYING,   /* the other shards' parts of a batch */
+    KW_PHASE_HOPPING,    /* one hop */
+    KW_PHASE_ACQUIRING,  /* a lock on an undeclared key */
+    KW_PHASE_CONFIRMING, /* that the transaction has not finished since */
+    KW_PHASE_INSPECTING, /* what the holder of that key is waiting for */
+    KW_PHASE_RELEASING_HOME,
+    KW_PHASE_RELEASING,
+    KW_PHASE_PURGING, /* the locks on one node of a transaction that has no record */
+    KW_PHASE_FINISHED,
+};
+
+/* How a step ended. If the steps of a phase differ, the later constant counts. */
+enum kw_txn_status {
+    KW_STATUS_OK,
+    KW_STATUS_COMMITTED,
+    KW_STATUS_ABORTED,
+    KW_STATUS_GONE, /* another coordinator has finished the transaction */
+    KW_STATUS_RESTART,
+    KW_STATUS_WRITE, /* a read without locks tried to write */
+    KW_STATUS_CONFLICT,
+    KW_STATUS_RESERVED,
+    KW_STATUS_PAUSED,
+    KW_STATUS_LATE,
+    KW_STATUS_MOVED, /* or the node is unavailable; nothing ran */
+    KW_STATUS_LOST,
+    KW_STATUS_NOMODULE,
+    KW_STATUS_EVICTING,
+    KW_STATUS_CHANGED, /* a watched key was touched */
+    KW_STATUS_ERROR,
+};
+
+struct kw_txn_step {
+    struct kw_txn_call call;
+    struct kw_txn_step *next; /* in the list of those not sent yet */
+    unsigned shard;
+    struct kw_str slots;    /* own; an array of uint16_t: those that it locks or releases */
+    struct kw_str commands; /* own; an array of size_t: the commands of a batch that it runs */
+};
+
+struct kw_txn_reply {
+    size_t offset, len; /* in `reply_bytes`; a length of 0 means that the reply was lost */
+    bool ran;
+};
+
+struct kw_txn {
+    struct kw_txn_program program;
+    struct kw_txn_options options;
+    struct kw_txn_summary summary;
+    char id[KW_TXN_ID_SIZE];
+    long long since_ms; /* its priority for reservations */
+    uint64_t random;
+
+    /* The current phase. */
+    enum kw_txn_phase phase;
+    bool planned;     /* its steps have been created */
+    uint64_t plan_us; /* they are not created before this time */
+    struct kw_txn_step *unsent;
+    unsigned outstanding, retries;
+    enum kw_txn_status status;
+    struct kw_str detail; /* own; the lock holder, key or error that came with `status` */
+
+    /* What earlier attempts have learned. */
+    uint16_t home_slot;
+    unsigned conflicts, failed_reads, deadline_ms, reserve_ms;
+    long long skew_ms;        /* the home node's clock minus ours */
+    const char *lock_failure; /* why a node has refused to take locks; static */
+    struct kw_str last_error; /* own; of an unavailable node */
+    bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
+
+    /* The current attempt. */
+    uint64_t attempt_us;
+    struct kw_slot_set locked; /* slots that may have its locks */
+    bool can_lock, has_token;
+    bool distributed; /* it took locks before BEGIN */
+    bool locks_home;  /* also on the home shard */
+    bool committed;
+    bool retry_after_release;
+    struct kw_txn_reply *replies; /* own; one for each command */
+    struct kw_str reply_bytes;    /* own */
+
+    /* Progress through the hops. */
+    size_t cursor, window_end; /* the first unfinished command, and the end of those that the hop gets */
+    unsigned hop;
+    struct kw_str segments; /* own; the journal of the command at `cursor`, as RESP strings */
+    size_t segment_count;
+    struct kw_str entry_key; /* own; where the next hop starts, unless `at_home` */
+    char nonce[KW_TXN_ID_SIZE];
+    bool at_home, has_written, acquired, deadlocked;
+    bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
+
+    /* Deadlock detection. */
+    uint64_t blocked_us;
+    char waits_for[KW_TXN_ID_SIZE], inspected[KW_TXN_ID_SIZE];
+    unsigned chain_length;
+    bool is_victim;
+
+    /* Recovery. */
+    bool recovering, takes_over;
+    uint16_t seen_slot;
+    long long heartbeat; /* as last seen; -1: never */
+
+    /* Liveness and the client. */
+    struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
+    uint64_t renew_us, progress_us, reply_us;
+    struct kw_str reply; /* own; empty until it is known */
+    bool replied;
+};
+
+static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
+    return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
+}
+
+/* Creates the steps of the current phase in txn->unsent. There may be none. */
+void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Returns a new step that renews the heartbeat. */
+struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn);
+
+void kw_txn_step_free(struct kw_txn_step *step);
+
+/* Reads the fields of an ID. Returns false if it is malformed. */
+bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token);
+
+#endif

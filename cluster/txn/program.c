@@ -1,0 +1,169 @@
+/* See program.h. */
+#include "cluster/txn/program.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/catalog/command.h"
+#include "cluster/slot.h"
+#include "cluster/txn/streams.h"
+
+/* Makes room for one more element in an array whose capacity is its count, rounded up to a power of two. */
+static void *grow(void *array, size_t count, size_t size) {
+    return count & (count - 1) ? array : kw_realloc(array, (count ? 2 * count : 1) * size);
+}
+
+void kw_txn_program_deinit(struct kw_txn_program *program) {
+    for (size_t i = 0; i < program->key_count; i++) kw_free(program->keys[i]);
+    for (size_t i = 0; i < program->source_count; i++) kw_str_deinit(&program->sources[i].text);
+    kw_table_deinit(&program->key_index);
+    kw_str_deinit(&program->frames);
+    kw_str_deinit(&program->runtime.text);
+    kw_free(program->commands);
+    kw_free(program->keys);
+    kw_free(program->sources);
+    *program = (struct kw_txn_program){0};
+}
+
+struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name) {
+    struct kw_table_node *node = kw_table_find(&program->key_index, name->data, name->len);
+    return node ? KW_CONTAINER_OF(node, struct kw_txn_key, node) : NULL;
+}
+
+struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const struct kw_arg *name) {
+    struct kw_txn_key *key = kw_txn_program_find_key(program, name);
+    if (key) return key;
+    key = kw_calloc(1, sizeof(*key) + name->len);
+    key->slot = (uint16_t)kw_slot_of_key(name->data, name->len);
+    key->len = name->len;
+    memcpy(key->name, name->data, name->len);
+    kw_table_add(&program->key_index, &key->node, key->name, key->len);
+    program->keys = grow(program->keys, program->key_count, sizeof(struct kw_txn_key *));
+    program->keys[program->key_count++] = key;
+    return key;
+}
+
+static struct kw_txn_command *begin_command(struct kw_txn_program *program, enum kw_txn_kind kind) {
+    program->commands = grow(program->commands, program->command_count, sizeof(*program->commands));
+    struct kw_txn_command *command = &program->commands[program->command_count++];
+    *command = (struct kw_txn_command){.offset = program->frames.len, .slot = -1, .kind = kind};
+    return command;
+}
+
+static void end_command(struct kw_txn_program *program, struct kw_txn_command *command, const struct kw_arg *args,
+                        size_t count) {
+    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(&program->frames, args[i].data, args[i].len);
+    command->len = program->frames.len - command->offset;
+    program->needs_hops |= command->kind == KW_TXN_EMULATED || command->kind == KW_TXN_SCRIPT;
+}
+
+/* Returns true if the key is in the slot of the command's first key. */
+static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *command, const struct kw_arg *name) {
+    struct kw_txn_key *key = kw_txn_program_add_key(program, name);
+    key->declared = true;
+    if (command->slot < 0) command->slot = key->slot;
+    return command->slot == key->slot;
+}
+
+static bool is_move(const struct kw_command *cmd) {
+    return strcmp(cmd->name, "lmove") == 0 || strcmp(cmd->name, "rpoplpush") == 0 || strcmp(cmd->name, "smove") == 0;
+}
+
+void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_command *cmd, const struct kw_arg *argv,
+                                size_t argc) {
+    struct kw_key_positions keys;
+    struct kw_txn_command *command = begin_command(program, KW_TXN_READ);
+    bool has_patterns = kw_command_has_sort_patterns(cmd, argv, argc);
+    /* Redis 7.0 does not let a script run a blocking command, although it would not block there. */
+    bool emulated = has_patterns || kw_txn_command_blocks(cmd, argv, argc);
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* the node reports invalid arguments */
+    for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, &argv[keys.pos[i]]);
+    kw_key_positions_deinit(&keys);
+
+    /* PFCOUNT of one key can update the key's cached cardinality. */
+    bool writes = cmd->flags & KW_CMD_WRITE || cmd->serving->how == KW_SERVE_PUBLISH ||
+                  (!emulated && strcmp(cmd->name, "pfcount") == 0);
+    command->kind = emulated ? KW_TXN_EMULATED : writes ? KW_TXN_WRITE : KW_TXN_READ;
+    program->writes |= writes;
+    program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
+    program->has_undeclared |= has_patterns;
+    if (argc > program->max_argc && !emulated) program->max_argc = argc;
+    /* A move ends at its destination. Starting there too saves a hop. */
+    if (program->command_count == 1 && program->key_count == 2 && is_move(cmd)) program->home_key = 1;
+    kw_str_resp_array(&program->frames, argc);
+    end_command(program, command, argv, argc);
+}
+
+static void add_source(struct kw_txn_program *program, const struct kw_arg *sha1, const struct kw_arg *text) {
+    for (size_t i = 0; i < program->source_count; i++) {
+        if (kw_arg_is(sha1, program->sources[i].sha1)) return;
+    }
+    program->sources = grow(program->sources, program->source_count, sizeof(*program->sources));
+    struct kw_txn_source *source = &program->sources[program->source_count++];
+    *source = (struct kw_txn_source){0};
+    snprintf(source->sha1, sizeof(source->sha1), "%.*s", (int)sha1->len, sha1->data);
+    kw_str_append(&source->text, text->data, text->len);
+}
+
+static void add_script_call(struct kw_txn_program *program, const struct kw_arg *sha1, bool read_only,
+                            const struct kw_arg *args, size_t count) {
+    struct kw_txn_command *command = begin_command(program, KW_TXN_SCRIPT);
+    long long key_count = 0;
+    (void)kw_arg_int(&args[0], &key_count);
+    for (size_t i = 1; i < count && (long long)i <= key_count; i++) (void)declare_key(program, command, &args[i]);
+    program->script_writes |= !read_only;
+    kw_str_resp_array(&program->frames, 2 + count);
+    kw_str_resp_text(&program->frames, read_only ? "EVALSHA_RO" : "EVALSHA");
+    kw_str_resp_bulk(&program->frames, sha1->data, sha1->len);
+    end_command(program, command, args, count);
+}
+
+void kw_txn_program_add_script(struct kw_txn_program *program, const char *sha1, const struct kw_arg *source,
+                               bool read_only, const struct kw_arg *args, size_t count) {
+    const struct kw_arg digest = {sha1, KW_SHA1_HEX};
+    add_source(program, &digest, source);
+    add_script_call(program, &digest, read_only, args, count);
+}
+
+void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply) {
+    struct kw_txn_command *command = begin_command(program, KW_TXN_READ);
+    kw_str_append(&program->frames, reply->data, reply->len);
+    end_command(program, command, NULL, 0);
+}
+
+static bool load_command(struct kw_txn_program *program, struct kw_resp_reader *frames) {
+    if (kw_resp_peek(frames) != '*') {
+        struct kw_arg reply = kw_resp_take_raw(frames);
+        kw_txn_program_add_reply(program, &reply);
+        return !frames->failed;
+    }
+    size_t argc = kw_resp_take_array(frames);
+    struct kw_arg *argv = kw_calloc(argc + 1, sizeof(*argv));
+    for (size_t i = 0; i < argc; i++) argv[i] = kw_resp_take_string(frames);
+    const struct kw_command *cmd = argc && !frames->failed ? kw_command_resolve(argv, argc) : NULL;
+    if (cmd && cmd->traits & KW_TRAIT_SCRIPT_DIGEST && argc >= 3) {
+        add_script_call(program, &argv[1], cmd->flags & KW_CMD_READONLY, argv + 2, argc - 2);
+    } else if (cmd) {
+        kw_txn_program_add_command(program, cmd, argv, argc);
+    }
+    kw_free(argv);
+    return cmd != NULL;
+}
+
+bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record) {
+    size_t count = kw_resp_take_array(record);
+    struct kw_arg protocol = kw_resp_take_string(record), resp = kw_resp_take_string(record);
+    struct kw_arg bytes = kw_resp_take_string(record);
+    for (size_t i = 3; i + 1 < count; i += 2) {
+        struct kw_arg sha1 = kw_resp_take_string(record), text = kw_resp_take_string(record);
+        add_source(program, &sha1, &text);
+    }
+    program->resp = kw_arg_is(&resp, "3") ? 3 : 2;
+    struct kw_resp_reader frames = kw_resp_reader_over(bytes.data, bytes.len);
+    bool valid = !record->failed;
+    while (valid && kw_resp_peek(&frames)) valid = load_command(program, &frames);
+    return valid && program->needs_hops == kw_arg_is(&protocol, "hops");
+}

@@ -1,0 +1,96 @@
+/*
+ * The commands of a cross-slot transaction, and the keys that they declare. A program is what the transaction record
+ * stores, so that any proxy can finish the transaction. One thread.
+ */
+#ifndef KW_CLUSTER_TXN_PROGRAM_H
+#define KW_CLUSTER_TXN_PROGRAM_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/arg.h"
+#include "base/resp_reader.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "cluster/txn/scripts.h"
+
+struct kw_command;
+
+/* How a node runs a command. lua/scripts/txn/hops.lua uses the same letters. */
+enum kw_txn_kind {
+    KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
+    KW_TXN_WRITE = 'w',    /* likewise */
+    KW_TXN_EMULATED = 'e', /* as several single-slot commands */
+    KW_TXN_SCRIPT = 's',
+};
+
+struct kw_txn_command {
+    size_t offset, len; /* of its frame in `frames` */
+    int slot;           /* of its first key; -1: it has none */
+    enum kw_txn_kind kind;
+};
+
+struct kw_txn_key {
+    struct kw_table_node node;
+    uint16_t slot;
+    bool declared; /* by a command, so that every coordinator of the transaction knows it */
+    bool watched;  /* by the current attempt to read without locks */
+    size_t len;
+    char name[];
+};
+
+struct kw_txn_source {
+    char sha1[KW_SHA1_HEX + 1];
+    struct kw_str text; /* own */
+};
+
+/* An empty program is all zeros. */
+struct kw_txn_program {
+    struct kw_str frames;            /* own; each command as a RESP array, or its predetermined reply */
+    struct kw_txn_command *commands; /* own */
+    size_t command_count;
+    struct kw_txn_key **keys; /* own; distinct, in the order of first use */
+    size_t key_count;
+    struct kw_table key_index;
+    struct kw_txn_source *sources; /* own; of the scripts that the commands call */
+    size_t source_count;
+    struct kw_txn_script runtime; /* own; the runtime with sources[0] embedded; its text is empty if there is none */
+    size_t home_key;              /* index of the key whose shard should run the first hop */
+    size_t max_argc;
+    int resp;
+    bool is_multi;       /* the reply is an array of the commands' replies */
+    bool needs_hops;     /* false for a batch, whose commands each use one slot */
+    bool writes;         /* some command other than a script writes */
+    bool script_writes;  /* some script is allowed to write */
+    bool needs_memory;   /* some command is rejected above maxmemory */
+    bool has_undeclared; /* some command may use keys that it does not declare */
+};
+
+void kw_txn_program_deinit(struct kw_txn_program *program);
+
+static inline bool kw_txn_program_may_write(const struct kw_txn_program *program) {
+    return program->writes || program->script_writes;
+}
+
+/* Appends a command other than a script call. The arguments are copied, and must be contiguous. */
+void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_command *cmd, const struct kw_arg *argv,
+                                size_t argc);
+
+/* Appends a call of a script. `args` starts with numkeys, which must be valid. Everything is copied. */
+void kw_txn_program_add_script(struct kw_txn_program *program, const char *sha1, const struct kw_arg *source,
+                               bool read_only, const struct kw_arg *args, size_t count);
+
+/* Appends a command that only replies. `reply` is one line of RESP: a status or an error. */
+void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply);
+
+/* Adds a key to lock or watch, unless the program has it. Returns the key, which the program owns. */
+struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const struct kw_arg *name);
+
+/* Returns NULL if the program does not have the key. */
+struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name);
+
+/* Fills an empty program from the array in a transaction record. Returns false if that is malformed. */
+bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record);
+
+#endif

@@ -1,0 +1,69 @@
+/* See scripts.h. */
+#include "cluster/txn/scripts.h"
+
+#include <pthread.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "cluster/names/space.h"
+#include "cluster/slot.h"
+
+enum { TAG_TABLE_SLOTS = 128, MAX_FILES = 9 };
+
+static const char no_embedded_script[] = "local EMBEDDED = { specs = {} }\n";
+
+static const char *const files[KW_TXN_SCRIPT_COUNT][MAX_FILES] = {
+    [KW_TXN_SCRIPT_CONTROL] = {kw_lua_locks, kw_lua_control},
+    [KW_TXN_SCRIPT_BATCH] = {kw_lua_locks, kw_lua_resp3, kw_lua_frames, kw_lua_batch},
+    [KW_TXN_SCRIPT_HOPS] = {kw_lua_locks, kw_lua_resp3, kw_lua_frames, kw_lua_journal, kw_lua_keyspecs,
+                            kw_lua_emulation, kw_lua_sandbox, kw_lua_hops},
+};
+
+static struct kw_txn_script scripts[KW_TXN_SCRIPT_COUNT];
+static pthread_once_t once = PTHREAD_ONCE_INIT;
+
+static void append_constants(struct kw_str *out) {
+    kw_str_append_text(out, "local SLOT_TAGS = '");
+    for (unsigned i = 0; i < 2 * TAG_TABLE_SLOTS; i++) {
+        unsigned slot = i < TAG_TABLE_SLOTS ? i : (i - TAG_TABLE_SLOTS) * TAG_TABLE_SLOTS;
+        kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    }
+    kw_str_append_text(out, "'\nlocal DATABASE_PREFIXES = '");
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
+        kw_str_append(out, kw_space_of(database)->tag, kw_space_of(database)->tag_len);
+    }
+    kw_str_append_text(out, "'\n");
+}
+
+/* Drops indentation, blank lines and comment lines. The files have no multiline strings. */
+static void append_minified(struct kw_str *out, const char *text) {
+    while (*text) {
+        text += strspn(text, " \n");
+        size_t len = strcspn(text, "\n");
+        if (len && strncmp(text, "--", 2) != 0) {
+            kw_str_append(out, text, len);
+            kw_str_append(out, "\n", 1);
+        }
+        text += len;
+    }
+}
+
+static void build_scripts(void) {
+    for (size_t kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
+        struct kw_str *text = &scripts[kind].text;
+        if (kind == KW_TXN_SCRIPT_HOPS) kw_str_append_text(text, no_embedded_script);
+        append_constants(text);
+        for (const char *const *file = files[kind]; *file; file++) append_minified(text, *file);
+        kw_sha1_hex(text->data, text->len, scripts[kind].sha1);
+    }
+}
+
+const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind) {
+    pthread_once(&once, build_scripts);
+    return &scripts[kind];
+}
+
+struct kw_arg kw_txn_runtime(void) {
+    const struct kw_str *text = &kw_txn_script(KW_TXN_SCRIPT_HOPS)->text;
+    return (struct kw_arg){text->data + strlen(no_embedded_script), text->len - strlen(no_embedded_script)};
+}

@@ -1,0 +1,33 @@
+/*
+ * The Lua scripts that run the steps of a transaction on the nodes, assembled from lua/scripts/. They are built on
+ * first use, after the databases have been configured, and are constant from then on. Any thread.
+ */
+#ifndef KW_CLUSTER_TXN_SCRIPTS_H
+#define KW_CLUSTER_TXN_SCRIPTS_H
+
+#include "base/arg.h"
+#include "base/digest.h"
+#include "base/str.h"
+
+struct kw_txn_script {
+    struct kw_str text;
+    char sha1[KW_SHA1_HEX + 1];
+};
+
+enum kw_txn_script_kind {
+    KW_TXN_SCRIPT_CONTROL, /* takes and releases locks, and maintains the transaction record */
+    KW_TXN_SCRIPT_BATCH,   /* runs single-slot commands */
+    KW_TXN_SCRIPT_HOPS,    /* runs anything, and compiles the user's scripts on every call */
+    KW_TXN_SCRIPT_COUNT,
+};
+
+const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind);
+
+/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/txn_script.c supplies. */
+struct kw_arg kw_txn_runtime(void);
+
+/* The embedded files. */
+extern const char kw_lua_resp3[], kw_lua_locks[], kw_lua_control[], kw_lua_frames[], kw_lua_batch[], kw_lua_journal[],
+    kw_lua_keyspecs[], kw_lua_emulation[], kw_lua_sandbox[], kw_lua_hops[];
+
+#endif

@@ -1,0 +1,478 @@
+/* Writes the requests for the steps of each phase. read_request() in lua/scripts/txn/locks.lua reads them. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator_internal.h"
+
+enum {
+    WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
+    ACQUIRE_RESERVE_MS = 20,
+    /* Before this, no other coordinator can have run a step, whose writes a plain WAIT would not cover. */
+    UNCONTESTED_US = KW_TXN_DEADLINE_MS * 1000 / 2,
+};
+
+/* The arguments that all steps have. */
+struct header {
+    const char *step, *id;
+    struct kw_str flags, keys;
+    size_t key_count;
+    long long since_ms;
+    unsigned reserve_ms;
+};
+
+/* ---- Building blocks */
+
+void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
+    kw_str_printf(out, "keyway:{%.*s}locks", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
+}
+
+bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token) {
+    char *rest;
+    *deadline_ms = strtoll(id, &rest, 10);
+    long slot = rest > id && *rest == '-' ? strtol(rest + 1, &rest, 10) : -1;
+    if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-') return false;
+    *home_slot = (uint16_t)slot;
+    *has_token = rest[1] == 'T';
+    return true;
+}
+
+void kw_txn_step_free(struct kw_txn_step *step) {
+    kw_str_deinit(&step->call.args);
+    kw_str_deinit(&step->slots);
+    kw_str_deinit(&step->commands);
+    kw_free(step->call.watch);
+    kw_free(step);
+}
+
+static struct kw_txn_step *new_step(const struct kw_txn *txn, unsigned slot) {
+    struct kw_txn_step *step = kw_calloc(1, sizeof(*step));
+    step->call.slot = (uint16_t)slot;
+    step->call.script = kw_txn_script(KW_TXN_SCRIPT_CONTROL);
+    step->shard = kw_txn_shard(txn, slot);
+    return step;
+}
+
+/* Returns this phase's step for the slot's shard, and creates it if necessary. */
+static struct kw_txn_step *step_for(struct kw_txn *txn, unsigned slot) {
+    unsigned shard = kw_txn_shard(txn, slot);
+    struct kw_txn_step **at = &txn->unsent;
+    while (*at && (*at)->shard != shard) at = &(*at)->next;
+    if (!*at) *at = new_step(txn, slot);
+    return *at;
+}
+
+static void add_slot(struct kw_txn_step *step, unsigned slot) {
+    uint16_t value = (uint16_t)slot;
+    kw_str_append(&step->slots, &value, sizeof(value));
+}
+
+static void put_bytes(struct kw_txn_step *step, const char *bytes, size_t len) {
+    kw_str_resp_bulk(&step->call.args, bytes ? bytes : "", len);
+    step->call.argc++;
+}
+
+static void put_text(struct kw_txn_step *step, const char *text) {
+    put_bytes(step, text, strlen(text));
+}
+
+static void put_number(struct kw_txn_step *step, unsigned long long number) {
+    kw_str_resp_count(&step->call.args, number);
+    step->call.argc++;
+}
+
+static struct header new_header(const struct kw_txn *txn, const char *step) {
+    return (struct header){.step = step, .id = txn->id, .since_ms = txn->since_ms};
+}
+
+static void set_flag(struct header *header, const char *name, bool value) {
+    if (!value) return;
+    kw_str_append_text(&header->flags, name);
+    kw_str_append(&header->flags, " ", 1);
+}
+
+static void add_key(struct header *header, const char *name, size_t len, unsigned slot) {
+    kw_str_resp_count(&header->keys, slot);
+    kw_str_resp_bulk(&header->keys, name ? name : "", len);
+    header->key_count++;
+}
+
+/* Writes the header and the step's slots, and frees the header. */
+static void put_header(struct kw_txn_step *step, struct header *header, int resp) {
+    size_t slot_count = step->slots.len / sizeof(uint16_t);
+    put_text(step, header->step);
+    put_text(step, header->id);
+    put_bytes(step, header->flags.data, header->flags.len);
+    put_number(step, (unsigned long long)header->since_ms);
+    put_number(step, header->reserve_ms);
+    put_number(step, (unsigned)resp);
+    put_number(step, header->key_count);
+    if (header->key_count) kw_str_append(&step->call.args, header->keys.data, header->keys.len);
+    step->call.argc += 2 * header->key_count;
+    put_number(step, slot_count);
+    for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
+    kw_str_deinit(&header->flags);
+    kw_str_deinit(&header->keys);
+}
+
+static unsigned token_slot(void) {
+    return kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN));
+}
+
+/* Adds the program's keys on the step's shard, and the token if it is there. Returns how many are not the token. */
+static size_t add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
+                             bool adds_slots) {
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        const struct kw_txn_key *key = txn->program.keys[i];
+        if (kw_txn_shard(txn, key->slot) != step->shard) continue;
+        add_key(header, key->name, key->len, key->slot);
+        if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
+    }
+    size_t count = header->key_count;
+    if (txn->has_token && kw_txn_shard(txn, token_slot()) == step->shard) {
+        add_key(header, KW_TXN_TOKEN, strlen(KW_TXN_TOKEN), token_slot());
+        if (adds_slots) add_slot(step, token_slot());
+    }
+    return count;
+}
+
+/* Calls `visit` for each slot that may have the transaction's locks. */
+static void each_locked_slot(struct kw_txn *txn, void (*visit)(struct kw_txn *txn, unsigned slot)) {
+    for (unsigned word = 0; word < KW_ARRAY_LEN(txn->locked.bits); word++) {
+        for (uint64_t bits = txn->locked.bits[word]; bits; bits &= bits - 1) {
+            visit(txn, word * 64 + (unsigned)__builtin_ctzll(bits));
+        }
+    }
+}
+
+static void add_slot_to_its_step(struct kw_txn *txn, unsigned slot) {
+    add_slot(step_for(txn, slot), slot);
+}
+
+static void add_slot_to_first_step(struct kw_txn *txn, unsigned slot) {
+    if (kw_txn_shard(txn, slot) == txn->unsent->shard) add_slot(txn->unsent, slot);
+}
+
+/* ---- Programs */
+
+static void put_frame(struct kw_txn_step *step, const struct kw_txn_program *program, size_t index) {
+    put_bytes(step, program->frames.data + program->commands[index].offset, program->commands[index].len);
+}
+
+static unsigned slot_of_command(const struct kw_txn *txn, size_t index) {
+    int slot = txn->program.commands[index].slot;
+    return slot < 0 ? txn->home_slot : (unsigned)slot;
+}
+
+static bool is_pending_on(const struct kw_txn *txn, size_t index, unsigned shard) {
+    return !txn->replies[index].ran && kw_txn_shard(txn, slot_of_command(txn, index)) == shard;
+}
+
+/* Writes the commands of a batch that are to run on the step's shard. */
+static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
+    step->call.script = kw_txn_script(KW_TXN_SCRIPT_BATCH);
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        if (is_pending_on(txn, i, step->shard)) kw_str_append(&step->commands, &i, sizeof(i));
+    }
+    size_t count = step->commands.len / sizeof(size_t);
+    put_number(step, 2 * count);
+    for (size_t i = 0; i < count; i++) {
+        size_t index = ((const size_t *)step->commands.data)[i];
+        put_number(step, slot_of_command(txn, index));
+        put_frame(step, &txn->program, index);
+    }
+}
+
+static void put_remote_frames(const struct kw_txn *txn, struct kw_txn_step *step) {
+    struct kw_str frames = {0};
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        const struct kw_txn_command *command = &txn->program.commands[i];
+        if (!is_pending_on(txn, i, step->shard))
+            kw_str_append(&frames, txn->program.frames.data + command->offset, command->len);
+    }
+    put_bytes(step, frames.data, frames.len);
+    kw_str_deinit(&frames);
+}
+
+static bool is_single_slot(const struct kw_txn_command *command) {
+    return command->kind == KW_TXN_READ || command->kind == KW_TXN_WRITE;
+}
+
+/* Limits what each hop of a long MULTI has to parse. A run of single-slot commands shares a journal, so it is not cut.
+ */
+static size_t window_end(const struct kw_txn *txn) {
+    const struct kw_txn_command *commands = txn->program.commands;
+    size_t end = txn->cursor + 1, bytes = 0;
+    for (; end < txn->program.command_count; end++) {
+        bytes += commands[end].len;
+        if (bytes > WINDOW_BYTES && !(is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]))) break;
+    }
+    return end < txn->program.command_count ? end : txn->program.command_count;
+}
+
+/* Writes the commands from txn->cursor to txn->window_end, and the scripts that they call. */
+static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) {
+    const struct kw_txn_program *program = &txn->program;
+    bool embedded = program->runtime.text.len > 0;
+    struct kw_str kinds = {0};
+    step->call.script = embedded ? &program->runtime : kw_txn_script(KW_TXN_SCRIPT_HOPS);
+    put_number(step, (unsigned long long)txn->options.max_bytes);
+    for (size_t i = txn->cursor; i < txn->window_end; i++) {
+        kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
+    }
+    put_bytes(step, kinds.data, kinds.len);
+    put_number(step, kinds.len);
+    for (size_t i = txn->cursor; i < txn->window_end; i++) put_frame(step, program, i);
+    put_number(step, 2 * program->source_count);
+    for (size_t i = 0; i < program->source_count; i++) {
+        put_text(step, program->sources[i].sha1);
+        put_bytes(step, program->sources[i].text.data, embedded && i == 0 ? 0 : program->sources[i].text.len);
+    }
+    kw_str_deinit(&kinds);
+}
+
+static void put_hop_state(const struct kw_txn *txn, struct kw_txn_step *step) {
+    put_number(step, txn->hop);
+    put_text(step, txn->nonce);
+    put_bytes(step, txn->entry_key.data, txn->deadlocked ? txn->entry_key.len : 0);
+    put_number(step, txn->segment_count);
+    if (txn->segment_count) kw_str_append(&step->call.args, txn->segments.data, txn->segments.len);
+    step->call.argc += txn->segment_count;
+}
+
+static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
+    struct header header = new_header(txn, name);
+    step->call.runs_commands = true;
+    set_flag(&header, "can_lock", txn->can_lock);
+    set_flag(&header, "tracking", txn->options.tracking);
+    return header;
+}
+
+static unsigned entry_slot(const struct kw_txn *txn) {
+    return txn->at_home ? txn->home_slot : kw_slot_of_key(txn->entry_key.data, txn->entry_key.len);
+}
+
+/* ---- Phases */
+
+static void watch_shard_keys(struct kw_txn *txn, struct kw_txn_step *step) {
+    step->call.watch = kw_calloc(txn->program.key_count + 1, sizeof(struct kw_txn_key *));
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        struct kw_txn_key *key = txn->program.keys[i];
+        if (key->watched || kw_txn_shard(txn, key->slot) != step->shard) continue;
+        key->watched = true;
+        step->call.watch[step->call.watch_count++] = key;
+    }
+}
+
+static void plan_read(struct kw_txn *txn) {
+    step_for(txn, entry_slot(txn));
+    for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
+        step_for(txn, txn->program.keys[i]->slot);
+    }
+    txn->window_end = window_end(txn);
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = command_header(txn, step, "read");
+        add_shard_keys(txn, step, &header, false);
+        watch_shard_keys(txn, step);
+        put_header(step, &header, txn->program.resp);
+        if (txn->program.needs_hops) {
+            put_hop_program(txn, step); /* it may need temporary keys, so it is not read-only */
+            put_hop_state(txn, step);
+        } else {
+            put_batch(txn, step);
+            step->call.read_only = true;
+        }
+    }
+}
+
+static void plan_lock(struct kw_txn *txn) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (txn->locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
+    }
+    if (txn->has_token && (txn->locks_home || kw_txn_shard(txn, token_slot()) != home)) step_for(txn, token_slot());
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = new_header(txn, "lock");
+        header.reserve_ms = txn->reserve_ms;
+        set_flag(&header, "needs_memory", add_shard_keys(txn, step, &header, true) && txn->program.needs_memory);
+        put_header(step, &header, txn->program.resp);
+        step->call.replicate = true;
+    }
+}
+
+static void plan_begin(struct kw_txn *txn) {
+    const struct kw_txn_program *program = &txn->program;
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    struct header header = command_header(txn, step, "begin");
+    bool will_lock = txn->distributed || txn->has_token, may_write = kw_txn_program_may_write(program);
+    bool is_lone_script = !program->is_multi && program->source_count > 0; /* the node applies its own rule to that */
+    header.reserve_ms = txn->reserve_ms;
+    add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->locks_home);
+    set_flag(&header, "distributed", txn->distributed);
+    set_flag(&header, "writes", program->writes);
+    set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
+    set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
+    set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
+    put_header(step, &header, program->resp);
+    txn->window_end = program->command_count;
+    if (program->needs_hops) {
+        put_hop_program(txn, step);
+    } else {
+        put_batch(txn, step);
+        put_remote_frames(txn, step);
+        step->call.read_only = !may_write && !txn->distributed;
+    }
+    step->call.replicate = will_lock || (txn->options.durable && may_write);
+    if (txn->options.client_watches && !txn->watches_consumed) {
+        step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
+        txn->watches_consumed = true;
+    }
+}
+
+static void plan_apply(struct kw_txn *txn) {
+    struct kw_slot_set pending = {0};
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        unsigned slot = slot_of_command(txn, i);
+        if (txn->replies[i].ran || kw_slot_set_has(&pending, slot)) continue;
+        kw_slot_set_add(&pending, slot);
+        add_slot_to_its_step(txn, slot);
+    }
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = command_header(txn, step, "apply");
+        for (size_t i = 0; i < txn->program.key_count; i++) {
+            const struct kw_txn_key *key = txn->program.keys[i];
+            if (!kw_slot_set_has(&pending, key->slot) || kw_txn_shard(txn, key->slot) != step->shard) continue;
+            kw_slot_set_remove(&pending, key->slot); /* a slot's locks are released together, so one key suffices */
+            add_key(&header, key->name, key->len, key->slot);
+        }
+        put_header(step, &header, txn->program.resp);
+        put_batch(txn, step);
+        step->call.replicate = true;
+    }
+}
+
+static void plan_hop(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct header header = command_header(txn, step, "hop");
+    txn->window_end = window_end(txn);
+    add_key(&header, txn->entry_key.data, txn->at_home ? 0 : txn->entry_key.len, entry_slot(txn));
+    if (!txn->locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
+    set_flag(&header, "distributed", true);
+    set_flag(&header, "at_home", txn->at_home);
+    set_flag(&header, "has_written", txn->has_written);
+    set_flag(&header, "has_more", txn->window_end < txn->program.command_count);
+    set_flag(&header, "releases", !txn->locked_on_demand);
+    set_flag(&header, "deadlocked", txn->deadlocked);
+    put_header(step, &header, txn->program.resp);
+    put_hop_program(txn, step);
+    put_hop_state(txn, step);
+    step->call.replicate = true;
+    step->call.needs_barrier = txn->hop == 0; /* this only fetches a result */
+}
+
+/* A committed transaction has the highest priority, and holds a reservation while it waits. */
+static void plan_acquire(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct header header = new_header(txn, "acquire");
+    header.since_ms = 0;
+    header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
+    add_key(&header, txn->entry_key.data, txn->entry_key.len, entry_slot(txn));
+    add_slot(step, entry_slot(txn));
+    put_header(step, &header, txn->program.resp);
+    snprintf(txn->nonce, sizeof(txn->nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
+    put_text(step, txn->nonce);
+}
+
+static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step, const char *waits_for) {
+    struct header header = new_header(txn, "renew");
+    put_header(step, &header, txn->program.resp);
+    put_number(step, txn->hop);
+    put_text(step, waits_for);
+}
+
+struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
+    struct kw_txn_step *step = new_step(txn, txn->home_slot);
+    put_renewal(txn, step, "");
+    return step;
+}
+
+static void plan_inspect(struct kw_txn *txn) {
+    long long deadline_ms;
+    uint16_t home_slot;
+    bool has_token;
+    if (!kw_txn_parse_id(txn->inspected, &deadline_ms, &home_slot, &has_token)) return;
+    struct header header = new_header(txn, "inspect");
+    header.id = txn->inspected;
+    put_header(step_for(txn, home_slot), &header, txn->program.resp);
+}
+
+static void plan_resolve(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    struct header header = new_header(txn, "resolve");
+    set_flag(&header, "take_over", txn->takes_over);
+    put_header(step, &header, txn->program.resp);
+    step->call.replicate = step->call.needs_barrier = true;
+}
+
+static void plan_release(struct kw_txn *txn) {
+    bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
+    if (txn->phase == KW_PHASE_PURGING) {
+        step_for(txn, txn->seen_slot);
+    } else if (home_first) {
+        step_for(txn, txn->home_slot);
+        each_locked_slot(txn, add_slot_to_first_step);
+    } else {
+        each_locked_slot(txn, add_slot_to_its_step);
+    }
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = new_header(txn, "release");
+        if (txn->retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
+        set_flag(&header, "home_first", home_first);
+        set_flag(&header, "everywhere", txn->phase == KW_PHASE_PURGING);
+        put_header(step, &header, txn->program.resp);
+        step->call.replicate = home_first;
+    }
+}
+
+void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
+    switch (txn->phase) {
+    case KW_PHASE_READING: plan_read(txn); break;
+    case KW_PHASE_CHECKING_READS: step_for(txn, txn->home_slot)->call.kind = KW_TXN_CALL_VALIDATE_READS; break;
+    case KW_PHASE_LOCKING: plan_lock(txn); break;
+    case KW_PHASE_CHECKING_CLIENT:
+        step_for(txn, txn->home_slot)->call.kind = KW_TXN_CALL_VALIDATE_CLIENT;
+        txn->watches_consumed = true;
+        break;
+    case KW_PHASE_BEGINNING: plan_begin(txn); break;
+    case KW_PHASE_RESOLVING: plan_resolve(txn); break;
+    case KW_PHASE_APPLYING: plan_apply(txn); break;
+    case KW_PHASE_HOPPING: plan_hop(txn); break;
+    case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
+    case KW_PHASE_CONFIRMING:
+        put_renewal(txn, step_for(txn, txn->home_slot), txn->acquired ? "" : txn->waits_for);
+        break;
+    case KW_PHASE_INSPECTING: plan_inspect(txn); break;
+    case KW_PHASE_RELEASING_HOME:
+    case KW_PHASE_RELEASING:
+    case KW_PHASE_PURGING: plan_release(txn); break;
+    case KW_PHASE_STARTING:
+    case KW_PHASE_FINISHED: break;
+    }
+    bool contested = txn->recovering || txn->retries || time->now_us - txn->attempt_us > UNCONTESTED_US;
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        step->call.needs_barrier |= contested || txn->options.durable;
+    }
+}
+
+void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count) {
+    struct kw_txn_step step = {.call = {.slot = slots[0], .script = kw_txn_script(KW_TXN_SCRIPT_CONTROL)}};
+    struct header header = {.step = "sample", .id = "0-0"};
+    kw_str_append(&step.slots, slots, count * sizeof(*slots));
+    put_header(&step, &header, 2);
+    kw_str_deinit(&step.slots);
+    *call = step.call;
+}

@@ -1,0 +1,149 @@
+/* See streams.h. */
+#include "cluster/txn/streams.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/catalog/command.h"
+#include "cluster/txn/coordinator.h"
+
+/* What a consumer has been given behind this id is nothing; but the node looks for the group. */
+static const char far_id[] = "18446744073709551615-0";
+static const char one_pair[] = "%1\r\n";
+
+struct stream {
+    struct kw_str key, id; /* own */
+    struct kw_str answer;  /* own; an error, or entries */
+    bool checked;
+};
+
+struct kw_streams {
+    struct kw_str head; /* own; the words up to STREAMS in RESP, without BLOCK */
+    size_t head_count, count;
+    bool group, checked;
+    struct stream each[];
+};
+
+/* Where the next option begins. */
+static size_t behind(const struct kw_arg *argv, size_t at) {
+    return at + (kw_arg_is(&argv[at], "group") ? 3 : kw_arg_is(&argv[at], "noack") ? 1 : 2);
+}
+
+bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (cmd->serving->how != KW_SERVE_BLOCKING || cmd->serving->timeout != KW_TIMEOUT_BEHIND_BLOCK)
+        return cmd->serving->how == KW_SERVE_BLOCKING && cmd->key_spec_count > 0;
+    for (size_t at = 1; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = behind(argv, at)) {
+        if (kw_arg_is(&argv[at], "block")) return true;
+    }
+    return false;
+}
+
+struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t count, long long *block_ms,
+                                  struct kw_str *error) {
+    size_t keys = argc - 2 * count;
+    struct kw_streams *streams = kw_calloc(1, sizeof(*streams) + count * sizeof(streams->each[0]));
+    streams->count = count;
+    streams->group = kw_arg_is(&argv[0], "xreadgroup");
+    for (size_t at = 0, next = 1; at < keys && !error->len; at = next, next = behind(argv, at)) {
+        if (!kw_arg_is(&argv[at], "block")) {
+            for (; at < next && at < keys; at++, streams->head_count++) {
+                kw_str_resp_bulk(&streams->head, argv[at].data, argv[at].len);
+            }
+        } else if (!kw_arg_int(&argv[at + 1], block_ms)) {
+            kw_str_resp_error(error, "ERR timeout is not an integer or out of range");
+        } else if (*block_ms < 0) {
+            kw_str_resp_error(error, "ERR timeout is negative");
+        }
+    }
+    for (size_t i = 0; i < count; i++) {
+        kw_str_resp_bulk(&streams->each[i].key, argv[keys + i].data, argv[keys + i].len);
+        kw_str_resp_bulk(&streams->each[i].id, argv[keys + count + i].data, argv[keys + count + i].len);
+    }
+    if (!error->len) return streams;
+    kw_streams_free(streams);
+    return NULL;
+}
+
+void kw_streams_free(struct kw_streams *streams) {
+    if (!streams) return;
+    for (size_t i = 0; i < streams->count; i++) {
+        kw_str_deinit(&streams->each[i].key);
+        kw_str_deinit(&streams->each[i].id);
+        kw_str_deinit(&streams->each[i].answer);
+    }
+    kw_str_deinit(&streams->head);
+    kw_free(streams);
+}
+
+static bool wants_last(const struct kw_streams *streams, const struct stream *stream) {
+    return !streams->group && strcmp(stream->id.data, "$1\r\n$\r\n") == 0;
+}
+
+void kw_streams_ask(const struct kw_streams *streams, size_t nth, struct kw_str *out) {
+    const struct stream *stream = &streams->each[nth];
+    if (wants_last(streams, stream)) {
+        kw_str_append_text(out, "*6\r\n$9\r\nXREVRANGE\r\n");
+        kw_str_append(out, stream->key.data, stream->key.len);
+        kw_str_append_text(out, "$1\r\n+\r\n$1\r\n-\r\n$5\r\nCOUNT\r\n$1\r\n1\r\n");
+        return;
+    }
+    kw_str_resp_array(out, streams->head_count + 2);
+    kw_str_append(out, streams->head.data, streams->head.len);
+    kw_str_append(out, stream->key.data, stream->key.len);
+    if (streams->checked) {
+        kw_str_append(out, stream->id.data, stream->id.len);
+    } else {
+        kw_str_resp_text(out, far_id);
+    }
+}
+
+/* "*1 *2 id fields", or "*0". */
+static void take_last(struct stream *stream, const char *answer, size_t len) {
+    const char *end = answer + len, *header = memchr(answer, '$', len);
+    const char *id = header ? memchr(header, '\n', (size_t)(end - header)) : NULL;
+    const char *id_end = id ? memchr(id, '\r', (size_t)(end - id)) : NULL;
+    kw_str_clear(&stream->id);
+    kw_str_resp_bulk(&stream->id, id_end ? id + 1 : "0", id_end ? (size_t)(id_end - id - 1) : 1);
+}
+
+bool kw_streams_take(struct kw_streams *streams, size_t nth, const char *answer, size_t len) {
+    struct stream *stream = &streams->each[nth];
+    if (!answer || kw_txn_is_transient_error(answer, len)) return false;
+    if (answer[0] == '-' || (streams->checked && strncmp(answer, one_pair, strlen(one_pair)) == 0)) {
+        kw_str_append(&stream->answer, answer, len);
+    } else if (wants_last(streams, stream)) {
+        take_last(stream, answer, len);
+    }
+    stream->checked = true;
+    return true;
+}
+
+enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct kw_str *reply) {
+    const struct kw_str *error = NULL;
+    size_t full = 0, checked = 0;
+    for (size_t i = streams->count; i-- > 0;) {
+        const struct kw_str *answer = &streams->each[i].answer;
+        checked += streams->each[i].checked;
+        full += answer->len && answer->data[0] == '%';
+        if (answer->len && answer->data[0] == '-') error = answer;
+    }
+    /* What a group has handed out must reach its consumer: the error comes again next time. */
+    if (error && !(full && streams->group)) {
+        kw_str_append(reply, error->data, error->len);
+        return KW_STREAMS_REPLY;
+    }
+    if (!streams->checked && checked == streams->count) {
+        streams->checked = true;
+        return KW_STREAMS_AGAIN;
+    }
+    if (!full) return KW_STREAMS_EMPTY;
+    kw_str_printf(reply, "%c%zu\r\n", resp == 3 ? '%' : '*', full);
+    for (size_t i = 0; i < streams->count; i++) {
+        const struct kw_str *answer = &streams->each[i].answer;
+        if (!answer->len || answer->data[0] != '%') continue;
+        if (resp == 2) kw_str_resp_array(reply, 2);
+        kw_str_append(reply, answer->data + strlen(one_pair), answer->len - strlen(one_pair));
+    }
+    return KW_STREAMS_REPLY;
+}

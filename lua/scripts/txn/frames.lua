@@ -1,0 +1,64 @@
+-- Runs a client's command, which arrives as a RESP frame. Follows locks.lua and resp3.lua.
+--
+-- A reply for the client is either a string of raw RESP, or a list with one Lua value that the server converts. An
+-- empty list stands for a null.
+
+local function parse_frame(frame)
+  local _, position, count = find(frame, '^%*(%d+)\r\n')
+  local args = {}
+  for i = 1, tonumber(count) do
+    local _, header_end, length = find(frame, '^%$(%d+)\r\n', position + 1)
+    args[i] = sub(frame, header_end + 1, header_end + length)
+    position = header_end + length + 2
+  end
+  return args
+end
+
+local function build_frame(args)
+  local parts = { '*' .. #args .. '\r\n' }
+  for i, arg in ipairs(args) do
+    parts[i + 1] = '$' .. #arg .. '\r\n' .. arg .. '\r\n'
+  end
+  return table.concat(parts)
+end
+
+local function null_array()
+  return request.resp == 3 and '_\r\n' or '*-1\r\n'
+end
+
+-- Without the module, the reply passes through Lua, which has no null array and no 64-bit integers.
+local function run_without_module(args)
+  local name = lower(args[1])
+  if request.resp == 3 and sub(name, 1, 4) ~= 'incr' and sub(name, 1, 4) ~= 'decr' and name ~= 'hincrby' then
+    return { in_resp3(args, #args) }
+  end
+  local reply = try(unpack(args))
+  if type(reply) == 'number' and math.abs(reply) >= 2 ^ 53 then
+    if name == 'hincrby' then
+      return ':' .. call('HGET', args[2], args[3]) .. '\r\n'
+    elseif sub(name, 1, 4) == 'incr' or sub(name, 1, 4) == 'decr' then
+      return ':' .. call('GET', args[2]) .. '\r\n'
+    end
+  elseif reply == false and (find(name, '^[lz]mpop$') or find(name, '^xread') or find(name, '^[lr]pop$') and args[3]) then
+    return null_array()
+  elseif name == 'geopos' and not is_error(reply) then
+    local parts = { '*' .. #reply .. '\r\n' }
+    for i, position in ipairs(reply) do
+      parts[i + 1] = position and build_frame(position) or null_array()
+    end
+    return table.concat(parts)
+  end
+  return { reply }
+end
+
+-- A frame that is not an array is a reply that the proxy has determined in advance.
+local function run_frame(frame, writes)
+  if sub(frame, 1, 1) ~= '*' then
+    return frame
+  end
+  -- Redis 7.0 does not track the reads of a module for client-side caching.
+  if module_loaded and not (request.tracking and #frame < 6 * MAX_UNPACK) then
+    return call(writes and 'KW.CALL' or 'KW.CALL_RO', request.resp, frame)
+  end
+  return run_without_module(parse_frame(frame))
+end

@@ -1,0 +1,232 @@
+-- Runs a user's script with a `redis` table whose calls go through the journal. Follows emulation.lua.
+
+-- The names that a script gets as parameters instead of as globals. lua/txn_script.c has the same list.
+local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load'
+
+-- Calls -----------------------------------------------------------------------------------------------------------
+
+local function dispatch_slowly(...)
+  local args = { ... }
+  for i = 1, select('#', ...) do
+    if type(args[i]) == 'number' then
+      args[i] = format('%.17g', args[i])
+    elseif type(args[i]) ~= 'string' then
+      return try(...) -- the server's own error
+    end
+  end
+  local spec = args[1] and spec_of(args)
+  if args[1] and find(args[1], '^[Kk][Ww]%.') then
+    return try('') -- the module's commands are unknown to clients
+  elseif not spec then
+    return try(...)
+  end
+  local keys, writes = keys_of(spec, args), sub(spec, 1, 1) == 'w'
+  if writes and hop.read_only then
+    return { err = 'ERR Write commands are not allowed from read-only scripts.' }
+  end
+  for _, key in ipairs(keys) do
+    if is_internal(key) then
+      return { err = "ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway" }
+    end
+  end
+  if share_slot(keys) and not needs_emulation(args, spec) then
+    redis.setresp(hop.resp)
+    return invoke(args[1], keys[1], keys[2] and keys, writes, try, ...)
+  elseif request.forwarded and hop.read_only then
+    suspend({ 'RESTART' }) -- the node does not allow temporary keys in a read-only call
+  end
+  hop.emulate = hop.emulate or create_emulator(false)
+  return hop.emulate(args, keys, writes)
+end
+
+local function dispatch(...)
+  local name, key = ...
+  local spec = specs[name]
+  local writes = spec == 'w'
+  if (spec == 'r' or writes and not hop.read_only) and (availability[key] or type(key) == 'string' and not is_internal(key)) then
+    local done, reply = attempt(name, key, nil, writes, try, ...)
+    if not done then
+      suspend()
+    end
+    return reply
+  elseif hop.resp == 2 then
+    return dispatch_slowly(...)
+  end
+  redis.setresp(2)
+  local reply = dispatch_slowly(...)
+  redis.setresp(3)
+  return reply
+end
+
+-- Errors ----------------------------------------------------------------------------------------------------------
+
+-- A call in a return statement leaves no stack frame, so its line must be found in the source.
+local function guess_line(source, command)
+  local first
+  local number = 0
+  for line in string.gmatch(source .. '\n', '([^\n]*)\n') do
+    number = number + 1
+    if find(line, 'return%s+[%w_.]*call%s*%(') then
+      first = first or number
+      if find(line, tostring(command), 1, true) then
+        return number
+      end
+    end
+  end
+  return first or 1
+end
+
+-- Words an uncaught error as the server does.
+local function script_error(failure, script)
+  local line = failure.caller_line or failure.command and guess_line(script.source, failure.command) or failure.line or 1
+  local origin = (redis.VALKEY_VERSION_NUM or 0) >= 0x90100 and '' or script.sha1 .. ', '
+  return { err = tostring(failure.err or 'ERR unknown error') .. ' script: ' .. origin .. 'on @user_script:' .. line .. '.' }
+end
+
+-- Globals ---------------------------------------------------------------------------------------------------------
+
+local function reject_assignment()
+  local _, location = pcall(error, '', 3)
+  error({ err = 'ERR ' .. location .. 'Attempt to modify a readonly table', caller_line = match(location, ':(%d+):') })
+end
+
+local function read_only_view(overrides, original)
+  return setmetatable({}, { __index = setmetatable(overrides, { __index = original }), __newindex = reject_assignment })
+end
+
+local function create_redis_table()
+  local api = { pcall = dispatch }
+
+  function api.call(...)
+    local reply = dispatch(...)
+    if type(reply) == 'table' and reply.err then
+      local _, location = pcall(error, '', 3)
+      error({ err = reply.err, caller_line = match(location, ':(%d+):'), command = ... or '' })
+    end
+    return reply
+  end
+
+  function api.setresp(...)
+    redis.setresp(...)
+    hop.resp, hop.emulate = tonumber((...)), nil
+  end
+
+  return read_only_view(api, redis)
+end
+
+-- A script must not catch its own suspension.
+local function rethrow_suspension(...)
+  if hop.suspended then
+    error(SUSPENDED)
+  end
+  return ...
+end
+
+local function guarded_pcall(callee, ...)
+  if callee == error and type(select(2, ...)) == 'number' and select(2, ...) > 1 then
+    return pcall(error, ..., select(2, ...) + 1) -- skips this function
+  end
+  return rethrow_suspension(pcall(callee, ...))
+end
+
+local function guarded_xpcall(...)
+  return rethrow_suspension(xpcall(...))
+end
+
+-- Random numbers are journaled, unless the script has chosen its own seed.
+local function create_math_table()
+  local api, seeded = {}, false
+
+  function api.randomseed(...)
+    seeded = true
+    return math.randomseed(...)
+  end
+
+  function api.random(...)
+    if seeded then
+      return math.random(...)
+    end
+    return (invoke('random', nil, nil, false, math.random, ...))
+  end
+
+  return read_only_view(api, math)
+end
+
+-- Compiles `source` so that it takes the values of SHADOWED_GLOBALS from a function, which only its first line sees.
+local function compile(source, chunk_name, get_globals)
+  local chunk, message = loadstring('local ' .. SHADOWED_GLOBALS .. '=(...)();' .. source, chunk_name)
+  return chunk and function()
+    local given = false
+    return chunk(function()
+      if not given then
+        given = true
+        return get_globals()
+      end
+    end)
+  end, message
+end
+
+-- Returns a function that returns the values of SHADOWED_GLOBALS.
+local function create_globals(keys, args)
+  local api, random = create_redis_table(), create_math_table()
+  local get_globals
+
+  local function guarded_resume(...)
+    return rethrow_suspension(coroutine.resume(...))
+  end
+
+  local function guarded_loadstring(source, chunk_name)
+    return compile(source, chunk_name or source, get_globals)
+  end
+
+  local function guarded_load(reader, chunk_name)
+    local pieces = {}
+    for piece in reader do
+      if piece == '' then
+        break
+      end
+      pieces[#pieces + 1] = piece
+    end
+    return compile(table.concat(pieces), chunk_name or '=(load)', get_globals)
+  end
+
+  local coroutines = read_only_view({ resume = guarded_resume }, coroutine)
+  local overrides = { redis = api, KEYS = keys, ARGV = args, pcall = guarded_pcall, math = random, loadstring = guarded_loadstring }
+  local globals = read_only_view(overrides, _G)
+
+  function get_globals()
+    return api, api, keys, args, guarded_pcall, guarded_xpcall, random, coroutines, globals, guarded_loadstring, guarded_load
+  end
+
+  return get_globals
+end
+
+-- Scripts ---------------------------------------------------------------------------------------------------------
+
+-- Runs a script from its beginning, and returns its result. That is meaningless if hop.suspended is set afterward.
+local function run_script(script, keys, args, read_only)
+  local get_globals = create_globals(keys, args)
+  local main, message
+  if script.main then
+    main = function()
+      return script.main(get_globals())
+    end
+  else
+    main, message = compile(string.gsub(script.source, '^#![^\n]*', ''), '@user_script', get_globals)
+    if not main then
+      return { err = 'ERR Error compiling script (new function): ' .. message }
+    end
+  end
+  if sub(script.source, 1, 2) == '#!' and find(script.source, '^[^\n]*allow%-oom') and not read_only and not hop.watched then
+    start_writing(request.entry_slot)
+  end
+  hop.read_only, hop.resp, hop.emulate = read_only, 2, nil
+  local succeeded, result = xpcall(main, __redis__err__handler)
+  hop.read_only = false
+  redis.setresp(2)
+  redis.set_repl(redis.REPL_ALL)
+  if succeeded then
+    return result
+  end
+  return not hop.suspended and script_error(type(result) == 'table' and result or { err = result }, script)
+end

@@ -1,0 +1,73 @@
+/*
+ * Records which keys are used together: by name for KEYWAY ADVICE, and by slot so that the metadata leader can move
+ * slots to one shard (raft/leader/together.h).
+ *
+ * A transaction's anchor is its lowest slot. Each other slot remembers one anchor and the time that transactions with
+ * it have taken. Transactions with other anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a
+ * slot whose partners keep changing never qualifies. Counting time instead of transactions makes a pair that is slow
+ * because of network latency qualify as soon as one that is merely frequent.
+ */
+#include <string.h>
+
+#include "base/base.h"
+#include "cluster/txn/advice.h"
+#include "proxy/thread/leader.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/txn/engine_internal.h"
+
+enum {
+    ROUND_US = 10 * 1000 * 1000, /* all costs are reset this often */
+    THRESHOLD_US = 200 * 1000,   /* about what it costs to migrate a slot with 10,000 small keys */
+    MIN_COST_US = 1000,
+    MAX_COST_US = THRESHOLD_US / 10, /* so that one stall does not move a slot */
+    OTHER_ANCHOR_WEIGHT = 4,
+};
+
+static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, uint32_t cost_us) {
+    struct kw_txn_partner *partner = &engine->partners[slot];
+    if (partner->cost_us >= THRESHOLD_US) return;
+    if (partner->anchor == anchor) {
+        partner->cost_us += cost_us;
+        if (partner->cost_us >= THRESHOLD_US)
+            kw_worker_leader_tell(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
+    } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
+        partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
+    } else {
+        *partner = (struct kw_txn_partner){anchor, cost_us};
+    }
+}
+
+/* Slots that already share a shard count with what they would cost apart, so that they stay together. */
+static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t elapsed_us) {
+    uint64_t cost_us = distributed ? elapsed_us : engine->distributed_us;
+    cost_us = cost_us < MIN_COST_US ? MIN_COST_US : cost_us > MAX_COST_US ? MAX_COST_US : cost_us;
+    if (distributed) engine->distributed_us = (3 * engine->distributed_us + cost_us) / 4;
+    return (uint32_t)cost_us;
+}
+
+void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us) {
+    const struct kw_txn_program *program = kw_txn_program_of(txn);
+    const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
+    struct kw_meeting meeting = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
+    uint64_t now_us = kw_worker_now_us(engine->worker);
+    uint16_t anchor = KW_SLOT_COUNT, highest = 0;
+    if (now_us - engine->round_us > ROUND_US) {
+        memset(engine->partners, 0, sizeof(engine->partners));
+        engine->round_us = now_us;
+    }
+    for (size_t i = 0; i < program->key_count; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        if (!key->declared) continue;
+        kw_meeting_add(&meeting, &(struct kw_arg){key->name, key->len});
+        if (key->slot < anchor) anchor = key->slot;
+        if (key->slot > highest) highest = key->slot;
+    }
+    if (highest <= anchor) return;
+    kw_advice_note(engine->worker->server->advice, &meeting);
+    uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
+    for (size_t i = 0; i < program->key_count && summary->ran; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        if (key->declared && key->slot != anchor) vote(engine, key->slot, anchor, cost_us);
+    }
+}

@@ -1,0 +1,324 @@
+/* See engine.h. A run is driven when one of its calls is answered, and when its coordinator's wake time has come. */
+#include "proxy/txn/engine.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "proxy/request/dispatch.h"
+#include "proxy/request/visit.h"
+#include "proxy/request/watch_set.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/wait.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    QUEUE_STALL_US = 1000 * 1000, /* a run that takes longer lets its successors start, whose shards may be fine */
+    TOKEN_BUCKET = 0,
+};
+
+struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
+    return (struct kw_txn_time){kw_worker_now_us(worker), (long long)(kw_clock_wall_us() / 1000)};
+}
+
+static void on_timer(uv_timer_t *timer) {
+    struct kw_txn_engine *engine = timer->data;
+    engine->timer_fired = true;
+    uv_async_send(&engine->worker->wakeup); /* the loop would otherwise wait for I/O first */
+}
+
+struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker) {
+    if (worker->txn) return worker->txn;
+    struct kw_txn_engine *engine = kw_calloc(1, sizeof(*engine));
+    engine->worker = worker;
+    engine->answered_end = &engine->answered;
+    engine->timer_us = UINT64_MAX;
+    uv_timer_init(&worker->loop, &engine->timer);
+    engine->timer.data = engine;
+    return worker->txn = engine;
+}
+
+struct kw_script_profiles *kw_txn_engine_profiles(struct kw_worker *worker) {
+    return &kw_txn_engine_of(worker)->profiles;
+}
+
+static void arm_timer(struct kw_txn_engine *engine, uint64_t wake_us) {
+    uint64_t now_us = kw_worker_now_us(engine->worker);
+    if (wake_us >= engine->timer_us || engine->worker->stopping) return;
+    engine->timer_us = wake_us;
+    /* Timers count whole milliseconds. A shorter delay polls the loop. */
+    uv_timer_start(&engine->timer, on_timer, wake_us > now_us ? (wake_us - now_us + 750) / 1000 : 0, 0);
+}
+
+/* ---- The cluster */
+
+static unsigned shard_of(void *ctx, unsigned slot) {
+    const struct kw_worker *worker = ctx;
+    return worker->owner[slot];
+}
+
+static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
+    const struct kw_server *server = ((struct kw_worker *)ctx)->server;
+    if (server->may_lock) return KW_TXN_LOCKING_AVAILABLE;
+    if (!server->follow) {
+        *reason =
+            "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
+    } else if (server->detached) {
+        *reason = "Cross-slot writes require an attached cluster: run `keyway-cli attach`, or give the keys a common "
+                  "hash tag.";
+    } else if (!server->may_lock_known) {
+        *reason = "The metadata service has not enabled cross-slot writes yet. Check it with `keyway-cli status`.";
+        return KW_TXN_LOCKING_UNKNOWN;
+    } else {
+        *reason = "Cross-slot writes require an attached cluster with the Keyway module on every node: run `keyway-cli "
+                  "doctor`, or give the keys a common hash tag.";
+    }
+    return KW_TXN_LOCKING_UNAVAILABLE;
+}
+
+bool kw_txn_engine_can_lock(struct kw_worker *worker) {
+    return worker->server->may_lock;
+}
+
+void kw_txn_engine_new_name(struct kw_worker *worker, char name[KW_TXN_NAME_SIZE]) {
+    snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx", worker->server->facts.run_id, worker->index,
+             (unsigned long long)++kw_txn_engine_of(worker)->names);
+}
+
+static struct kw_txn_options default_options(struct kw_worker *worker) {
+    const struct kw_limits *limits = kw_server_limits(worker->server);
+    struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
+                                     .timeout_us = limits->request_timeout_us,
+                                     .max_bytes = limits->cross_slot_max_bytes};
+    kw_txn_engine_new_name(worker, options.name);
+    return options;
+}
+
+static uint16_t any_available_slot(struct kw_worker *worker) {
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        const struct kw_node *node = kw_worker_owner(worker, slot);
+        if (node && !node->failed) return (uint16_t)slot;
+    }
+    return 0;
+}
+
+/* ---- The admission queue. Keys are hashed into buckets, and each run waits for the previous run in each bucket. */
+
+static void join_bucket(struct kw_txn_run *run, unsigned bucket) {
+    struct kw_txn_run *last = run->engine->last_in_bucket[bucket];
+    if (last == run) return;
+    run->engine->last_in_bucket[bucket] = run;
+    kw_str_append(&run->buckets, &bucket, sizeof(bucket));
+    if (!last) return;
+    kw_str_append(&last->successors, &run, sizeof(struct kw_txn_run *));
+    run->predecessors++;
+}
+
+static void join_queue(struct kw_txn_run *run, bool takes_token) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    for (size_t i = 0; i < program->key_count; i++)
+        join_bucket(run, program->keys[i]->node.hash % KW_TXN_QUEUE_BUCKETS);
+    if (takes_token) join_bucket(run, TOKEN_BUCKET);
+}
+
+static void leave_queue(struct kw_txn_run *run) {
+    for (size_t i = 0; i < run->buckets.len / sizeof(unsigned); i++) {
+        struct kw_txn_run **last = &run->engine->last_in_bucket[((const unsigned *)run->buckets.data)[i]];
+        if (*last == run) *last = NULL;
+    }
+    for (size_t i = 0; i < run->successors.len / sizeof(struct kw_txn_run *); i++) {
+        struct kw_txn_run *successor = ((struct kw_txn_run **)run->successors.data)[i];
+        if (--successor->predecessors == 0) kw_txn_run_wake(successor);
+    }
+    kw_str_deinit(&run->buckets);
+    kw_str_deinit(&run->successors);
+}
+
+/* ---- Runs */
+
+void kw_txn_run_wake(struct kw_txn_run *run) {
+    if (run->due) return;
+    run->due = true;
+    run->next_due = run->engine->due;
+    run->engine->due = run;
+}
+
+static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *txn, unsigned replicas) {
+    unsigned durable = kw_server_limits(engine->worker->server)->durable;
+    struct kw_txn_run *run = kw_malloc(sizeof(*run));
+    *run = (struct kw_txn_run){
+        .next = engine->runs, .engine = engine, .txn = txn, .replicas = replicas > durable ? replicas : durable};
+    if (engine->runs) engine->runs->prev = run;
+    engine->runs = run;
+    engine->worker->async_requests++;
+    return run;
+}
+
+static void log_outcome(const struct kw_txn *txn) {
+    static struct kw_log_limit limits[2];
+    const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
+    if (summary->fault) {
+        kw_log_limited(&limits[0], KW_LOG_WARNING,
+                       "Cannot finish cross-slot transaction %s: %.200s. Some of its writes may be missing.",
+                       kw_txn_id(txn), summary->fault);
+    } else if (summary->recovered) {
+        kw_log_limited(&limits[1], KW_LOG_NOTICE, "Recovered cross-slot transaction %s, whose coordinator had stopped.",
+                       kw_txn_id(txn));
+    }
+}
+
+static void remove_run(struct kw_txn_run *run) {
+    struct kw_txn_engine *engine = run->engine;
+    *(run->prev ? &run->prev->next : &engine->runs) = run->next;
+    if (run->next) run->next->prev = run->prev;
+    engine->worker->async_requests--;
+    leave_queue(run);
+    log_outcome(run->txn);
+    kw_watch_set_free(run->client_watches);
+    kw_watch_set_free(run->read_watches);
+    kw_txn_free(run->txn);
+    kw_free(run);
+}
+
+static void learn_about_scripts(struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
+    for (size_t i = 0; i < program->source_count; i++) {
+        struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, program->sources[i].sha1);
+        if (profile)
+            kw_script_profile_note_run(profile, summary->ran, summary->used_remote,
+                                       kw_worker_now_us(run->engine->worker));
+    }
+}
+
+static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
+    struct kw_worker *worker = run->engine->worker;
+    struct kw_request *client = run->client;
+    run->client = NULL;
+    learn_about_scripts(run);
+    kw_txn_affinity_record(run->engine, run->txn, kw_worker_now_us(worker) - run->start_us);
+    if (run->on_reply) {
+        run->on_reply(run->ctx, reply);
+        return;
+    }
+    if (client->state == KW_REQ_PARKED) kw_dispatch_forget(client); /* a forwarded script kept its place there */
+    kw_request_finish_async(worker, client, reply);
+}
+
+static void drive(struct kw_txn_run *run) {
+    struct kw_txn_time time = kw_txn_now(run->engine->worker);
+    if (!run->start_us) run->start_us = time.now_us;
+    for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
+    struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
+    if (reply) deliver_reply(run, reply);
+    run->due = false;
+    if (kw_txn_is_finished(run->txn)) {
+        remove_run(run);
+    } else {
+        arm_timer(run->engine, kw_txn_wake_us(run->txn));
+    }
+}
+
+void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
+    struct kw_txn_engine *engine = kw_txn_engine_of(worker);
+    struct kw_txn_options options = default_options(worker);
+    struct kw_txn_time time = kw_txn_now(worker);
+    const struct kw_pipeline *pipeline = job->client->pipeline;
+    options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
+    options.takes_token = job->takes_token;
+    options.expects_reads = job->expects_reads;
+    options.client_watches = job->watches != NULL;
+    options.tracking = pipeline && pipeline->tracking;
+    options.durable = job->client->replicas || kw_server_limits(worker->server)->durable;
+    struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
+                                              : kw_txn_new(&job->program, &options, &time);
+    KW_ASSERT(txn);
+    struct kw_txn_run *run = add_run(engine, txn, job->client->replicas);
+    run->client = job->client;
+    run->on_reply = job->on_reply;
+    run->ctx = job->ctx;
+    run->client_watches = job->watches;
+    job->watches = NULL;
+    if (!job->on_reply) worker->async_requests++; /* for the client's request */
+    if (!job->resumed_id.data && kw_txn_will_lock(txn)) join_queue(run, job->takes_token);
+    if (run->predecessors == 0) kw_txn_run_wake(run);
+}
+
+void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot) {
+    for (const struct kw_txn_run *run = engine->runs; run; run = run->next) {
+        if (kw_arg_is(id, kw_txn_id(run->txn))) return;
+    }
+    struct kw_txn_options options = default_options(engine->worker);
+    struct kw_txn_time time = kw_txn_now(engine->worker);
+    struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
+    if (txn) kw_txn_run_wake(add_run(engine, txn, 0));
+}
+
+/* ---- The loop */
+
+static void wake_due_runs(struct kw_txn_engine *engine) {
+    uint64_t now_us = kw_worker_now_us(engine->worker), next_us = UINT64_MAX;
+    engine->timer_fired = false;
+    engine->timer_us = UINT64_MAX;
+    engine->waits_due = true;
+    for (struct kw_txn_run *run = engine->runs; run; run = run->next) {
+        uint64_t wake_us = run->predecessors ? UINT64_MAX : kw_txn_wake_us(run->txn);
+        if (wake_us <= now_us) {
+            kw_txn_run_wake(run);
+        } else if (wake_us < next_us) {
+            next_us = wake_us;
+        }
+    }
+    arm_timer(engine, next_us);
+}
+
+bool kw_txn_engine_has_work(const struct kw_worker *worker) {
+    const struct kw_txn_engine *engine = worker->txn;
+    return engine &&
+           (engine->answered || engine->due || engine->replications || engine->timer_fired || engine->waits_due);
+}
+
+void kw_txn_engine_turn(struct kw_worker *worker) {
+    struct kw_txn_engine *engine = worker->txn;
+    if (!kw_txn_engine_has_work(worker)) return;
+    kw_txn_transfers_collect(engine);
+    if (engine->timer_fired) wake_due_runs(engine);
+    if (engine->waits_due) arm_timer(engine, kw_txn_waits_drive(engine));
+    while (engine->due) {
+        struct kw_txn_run *run = engine->due;
+        engine->due = run->next_due;
+        drive(run);
+    }
+    kw_txn_transfers_flush(engine);
+}
+
+void kw_txn_engine_tick(struct kw_worker *worker) {
+    bool sweeps = worker->index == 0 && worker->server->follow && !worker->draining && !worker->stopping;
+    if (sweeps) kw_txn_sweep(kw_txn_engine_of(worker));
+    if (!worker->txn) return;
+    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
+        if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);
+    }
+    kw_txn_waits_tick(worker->txn);
+    if (kw_txn_engine_has_work(worker)) uv_async_send(&worker->wakeup);
+}
+
+void kw_txn_engine_stop(struct kw_worker *worker) {
+    if (worker->txn) uv_close((uv_handle_t *)&worker->txn->timer, NULL);
+}
+
+void kw_txn_engine_deinit(struct kw_worker *worker) {
+    struct kw_txn_engine *engine = worker->txn;
+    if (!engine) return;
+    KW_ASSERT(!engine->runs); /* they count as asynchronous requests, which the worker waits for */
+    kw_txn_waits_deinit(engine);
+    kw_script_profiles_deinit(&engine->profiles);
+    kw_free(engine);
+    worker->txn = NULL;
+}

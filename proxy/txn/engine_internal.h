@@ -1,0 +1,101 @@
+/* The engine's state, shared by the files of this directory. */
+#ifndef KW_PROXY_TXN_ENGINE_INTERNAL_H
+#define KW_PROXY_TXN_ENGINE_INTERNAL_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "cluster/slot.h"
+#include "lua/script_profile.h"
+#include "proxy/thread/request.h"
+#include "proxy/txn/engine.h"
+
+enum { KW_TXN_QUEUE_BUCKETS = 16384 };
+
+/* A transaction in progress. */
+struct kw_txn_run {
+    struct kw_txn_run *prev, *next;
+    struct kw_txn_run *next_due;
+    struct kw_txn_engine *engine;
+    struct kw_txn *txn;        /* own */
+    struct kw_request *client; /* NULL: it has its reply, or there is none */
+    void (*on_reply)(void *ctx, struct kw_str *reply);
+    void *ctx;
+    struct kw_watch_set *client_watches, *read_watches; /* own; either may be NULL */
+    unsigned read_attempt;                              /* that `read_watches` belongs to */
+    unsigned replicas;                                  /* that must have its writes; 0: one, if the shard has any */
+    uint64_t start_us;
+    bool due; /* it is in the engine's list of runs to drive */
+
+    /* The admission queue. */
+    struct kw_str buckets;    /* own; an array of unsigned: the buckets of its keys */
+    struct kw_str successors; /* own; an array of pointers to the runs that wait for it */
+    unsigned predecessors;
+};
+
+/* A step on its way to a node. */
+struct kw_txn_transfer {
+    struct kw_own_call own;
+    struct kw_txn_transfer *next;
+    struct kw_txn_run *run;
+    struct kw_txn_call *call; /* borrowed from the coordinator */
+    char *reply;              /* own; NULL: none yet, or lost */
+    size_t reply_len;
+    enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
+    bool unchanged;    /* the outcome of a validation */
+    bool loads_script; /* it is being repeated after NOSCRIPT */
+};
+
+struct kw_txn_engine {
+    struct kw_worker *worker;
+    struct kw_txn_run *runs, *due;
+    struct kw_txn_transfer *answered, **answered_end;
+    struct kw_txn_replication *replications; /* whose WAIT is to be sent */
+    uv_timer_t timer;
+    uint64_t timer_us; /* when it fires; UINT64_MAX: it is not running */
+    bool timer_fired, waits_due;
+    uint64_t names;
+    struct kw_script_profiles profiles;
+    struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
+    struct kw_txn_waits *waits; /* own; NULL: no client has blocked yet */
+
+    /* sweep.c */
+    uint64_t sweep_us;
+
+    /* affinity.c */
+    struct kw_txn_partner {
+        uint16_t anchor;
+        uint32_t cost_us;
+    } partners[KW_SLOT_COUNT];
+    uint64_t round_us, distributed_us;
+};
+
+/* Returns the worker's engine, and creates it on first use. */
+struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker);
+
+/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
+void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot);
+
+/* transfer.c: sends a call. Its outcome is reported from kw_txn_transfers_collect(), or at once if it cannot be sent.
+ */
+void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
+/* Reports all outcomes to their coordinators. */
+void kw_txn_transfers_collect(struct kw_txn_engine *engine);
+/* Sends one WAIT behind all steps on a link that need it. */
+void kw_txn_transfers_flush(struct kw_txn_engine *engine);
+/* Queues a script call on the link, behind SCRIPT LOAD if `loads_script`. Returns false if memory is exhausted. */
+bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
+                        struct kw_own_call *own);
+
+/* Has the run driven at the end of this loop iteration. */
+void kw_txn_run_wake(struct kw_txn_run *run);
+struct kw_txn_time kw_txn_now(struct kw_worker *worker);
+
+/* affinity.c: records which keys and slots a finished transaction has used together. */
+void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us);
+
+/* sweep.c: looks for overdue locks on all primaries, if that is due. */
+void kw_txn_sweep(struct kw_txn_engine *engine);
+
+#endif

@@ -1,0 +1,85 @@
+/*
+ * Finds the transactions that a failed coordinator has left behind. One worker of each proxy asks every primary's
+ * module for the slots that have been locked for a while, samples their locks, and starts a recovery for each overdue
+ * holder.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp_reader.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/upstream.h"
+
+enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
+
+struct sweep {
+    struct kw_own_call own;
+    struct kw_txn_engine *engine;
+    struct kw_message message;
+    uint16_t slots[MAX_SAMPLED_SLOTS];
+    size_t slot_count;
+};
+
+static void on_holders(struct kw_own_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, own);
+    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
+    size_t count = kw_resp_take_array(&reader);
+    (void)kw_resp_take_string(&reader);
+    for (size_t i = 1; i + 1 < count && !sweep->engine->worker->draining; i += 2) {
+        struct kw_arg id = kw_resp_take_string(&reader);
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
+        if (!reader.failed) kw_txn_engine_recover(sweep->engine, &id, slot);
+    }
+    kw_free(text);
+    kw_free(sweep);
+}
+
+static void sample_locks(struct kw_worker *worker, struct kw_message *message) {
+    struct sweep *sweep = KW_CONTAINER_OF(message, struct sweep, message);
+    struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
+    struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_txn_call call = {0};
+    sweep->own.answered = on_holders;
+    kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
+    if (!link || !kw_txn_send_script(link, &call, true, &sweep->own)) kw_free(sweep);
+    kw_str_deinit(&call.args);
+}
+
+/* If there are many slots, the sample starts at a different one each time. */
+static void on_slots(struct kw_own_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, own);
+    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
+    size_t count = kw_resp_take_array(&reader);
+    size_t first = count > MAX_SAMPLED_SLOTS ? sweep->engine->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
+    for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
+        uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
+        if (i >= first) sweep->slots[sweep->slot_count++] = slot;
+    }
+    kw_free(text);
+    sweep->message.run = sample_locks;
+    if (sweep->slot_count == 0 || !kw_worker_post(sweep->engine->worker, &sweep->message)) kw_free(sweep);
+}
+
+static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
+    static const char frame[] = "*2\r\n$8\r\nKW.SLOTS\r\n$3\r\n300\r\n";
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    bool is_stalled = link && link->head && kw_link_silent_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
+    if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
+    struct sweep *sweep = kw_malloc(sizeof(*sweep));
+    *sweep = (struct sweep){.own = {on_slots}, .engine = engine};
+    if (kw_link_send_call(link, frame, sizeof(frame) - 1, &sweep->own)) kw_free(sweep);
+}
+
+/* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */
+void kw_txn_sweep(struct kw_txn_engine *engine) {
+    struct kw_worker *worker = engine->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
+    engine->sweep_us = now_us;
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        if (node->serves_slots && !node->failed) sweep_node(engine, node);
+    }
+}

@@ -1,0 +1,296 @@
+/*
+ * Carries the coordinators' calls to the nodes and back. Replies are queued when they arrive and reported at the end of
+ * the loop iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
+ *
+ * A step that must be replicated goes on a link of its own kind, because the WAIT behind it holds up that link.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/watch_set.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/upstream.h"
+
+enum { WAIT_MS = 200 };
+
+/* The steps that share one WAIT. */
+struct kw_txn_replication {
+    struct kw_own_call own;
+    struct kw_txn_replication *next;
+    struct kw_txn_engine *engine;
+    struct kw_link *link; /* borrowed; its loss is reported before it is freed */
+    struct kw_txn_transfer *transfers;
+    unsigned replicas;
+    bool durable, needs_barrier;
+    uint64_t start_us;
+};
+
+static void mark_answered(struct kw_txn_transfer *transfer) {
+    struct kw_txn_engine *engine = transfer->run->engine;
+    transfer->next = NULL;
+    *engine->answered_end = transfer;
+    engine->answered_end = &transfer->next;
+}
+
+static void on_reply(struct kw_own_call *own, char *text, size_t len) {
+    struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, own);
+    transfer->reply = text;
+    transfer->reply_len = len;
+    if (transfer->state != KW_TRANSFER_REPLICATING) mark_answered(transfer);
+}
+
+static void on_watch_set(void *ctx, bool unchanged) {
+    struct kw_txn_transfer *transfer = ctx;
+    transfer->unchanged = unchanged;
+    mark_answered(transfer);
+}
+
+/* ---- Replication */
+
+static bool has_live_replica(const struct kw_node *node) {
+    for (unsigned i = 0; i < node->replica_count; i++) {
+        if (!node->replicas[i]->failed) return true;
+    }
+    return false;
+}
+
+static void end_replication(struct kw_txn_replication *replication, bool confirmed) {
+    while (replication->transfers) {
+        struct kw_txn_transfer *transfer = replication->transfers;
+        replication->transfers = transfer->next;
+        if (!confirmed && transfer->reply && transfer->reply[0] != '-') {
+            kw_free(transfer->reply);
+            transfer->reply = NULL;
+        }
+        mark_answered(transfer);
+    }
+    kw_free(replication);
+}
+
+/* A slow replica is awaited until it catches up or is declared failed. Only "durable" insists on it after that. */
+static void on_wait_reply(struct kw_own_call *own, char *text, size_t len) {
+    struct kw_txn_replication *replication = KW_CONTAINER_OF(own, struct kw_txn_replication, own);
+    struct kw_txn_engine *engine = replication->engine;
+    size_t count = text && text[0] == ':' ? kw_digits(text + 1, text + len) : SIZE_MAX;
+    uint64_t waited_us = kw_worker_now_us(engine->worker) - replication->start_us;
+    kw_free(text);
+    if (count == SIZE_MAX) {
+        end_replication(replication, false);
+    } else if (count >= replication->replicas ||
+               (!replication->durable && !has_live_replica(replication->link->node))) {
+        end_replication(replication, true);
+    } else if (waited_us >= kw_server_limits(engine->worker->server)->request_timeout_us) {
+        end_replication(replication, false);
+    } else {
+        replication->next = engine->replications;
+        engine->replications = replication;
+    }
+}
+
+static void await_replicas(struct kw_txn_transfer *transfer, struct kw_link *link) {
+    struct kw_txn_engine *engine = transfer->run->engine;
+    struct kw_txn_replication *replication = engine->replications;
+    while (replication && replication->link != link) replication = replication->next;
+    if (!replication) {
+        replication = kw_malloc(sizeof(*replication));
+        *replication = (struct kw_txn_replication){
+            .own = {on_wait_reply}, .next = engine->replications, .engine = engine, .link = link, .replicas = 1};
+        replication->start_us = kw_worker_now_us(engine->worker);
+        engine->replications = replication;
+    }
+    transfer->state = KW_TRANSFER_REPLICATING;
+    transfer->next = replication->transfers;
+    replication->transfers = transfer;
+    replication->durable |= transfer->run->replicas > 0;
+    replication->needs_barrier |= transfer->call->needs_barrier;
+    if (replication->replicas < transfer->run->replicas) replication->replicas = transfer->run->replicas;
+}
+
+void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
+    char frame[64];
+    while (engine->replications) {
+        struct kw_txn_replication *replication = engine->replications;
+        struct kw_link *link = replication->link;
+        engine->replications = replication->next;
+        int len = snprintf(frame, sizeof(frame), "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$3\r\n%d\r\n", replication->replicas,
+                           WAIT_MS);
+        if (link->closing || (replication->needs_barrier && kw_confirm_barrier(link)) ||
+            kw_link_send_call(link, frame, (size_t)len, &replication->own)) {
+            kw_link_close(link, "out of memory");
+            end_replication(replication, false);
+        }
+    }
+}
+
+/* ---- Sending */
+
+static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
+    struct kw_str frame = {0};
+    kw_str_append_text(&frame, "*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n");
+    kw_str_resp_bulk(&frame, script->text.data, script->text.len);
+    bool sent = kw_link_send_internal(link, frame.data, frame.len, 0, NULL) == 0;
+    kw_str_deinit(&frame);
+    return sent;
+}
+
+bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
+                        struct kw_own_call *own) {
+    bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
+    struct kw_str frame = {0};
+    if ((loads_script || guarded) && !load_script(link, call->script)) return false;
+    if (guarded) kw_str_append_text(&frame, "*1\r\n$5\r\nMULTI\r\n");
+    kw_str_resp_array(&frame, 3 + call->argc);
+    kw_str_resp_text(&frame, call->read_only ? "EVALSHA_RO" : "EVALSHA");
+    kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
+    kw_str_append_text(&frame, "$1\r\n0\r\n");
+    kw_str_append(&frame, call->args.data, call->args.len);
+    if (guarded) kw_str_append_text(&frame, "*1\r\n$4\r\nEXEC\r\n");
+    bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
+    if (sent && guarded) link->tail->skip = 2;
+    if (sent && call->runs_commands) link->tail->flags |= KW_REQF_SCRIPT; /* so that a long one holds up nobody else */
+    kw_str_deinit(&frame);
+    return sent;
+}
+
+static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
+    struct kw_str lock_hash = {0};
+    if (run->read_attempt != kw_txn_summary_of(run->txn)->attempts) {
+        kw_watch_set_free(run->read_watches);
+        run->read_watches = kw_watch_set_new(run->engine->worker, kw_txn_program_of(run->txn)->resp);
+        run->read_attempt = kw_txn_summary_of(run->txn)->attempts;
+    }
+    for (size_t i = 0; i < call->watch_count; i++) {
+        const struct kw_txn_key *key = call->watch[i];
+        kw_str_clear(&lock_hash);
+        kw_txn_append_lock_hash(&lock_hash, key->slot);
+        kw_watch_set_add(run->read_watches, &(struct kw_arg){key->name, key->len},
+                         &(struct kw_arg){lock_hash.data, lock_hash.len});
+    }
+    kw_str_deinit(&lock_hash);
+}
+
+/* The client's commands run on its own tracking connection, so that the node tracks what they read. */
+static bool is_tracked(const struct kw_txn_transfer *transfer) {
+    const struct kw_request *client = transfer->run->client;
+    return transfer->call->runs_commands && client && client->pipeline && client->pipeline->tracking;
+}
+
+static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
+    static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
+    const struct kw_txn_run *run = transfer->run;
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->client_watches, node);
+    if (is_tracked(transfer)) return kw_pipeline_client.own_link(run->client->pipeline, node);
+    struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
+    if (watching) return watching;
+    return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
+}
+
+static bool send_caching(struct kw_link *link, const struct kw_request *client) {
+    bool wanted = client->flags & (KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);
+    return !wanted || !link->owner || !link->owner->before || link->owner->before(link, client) == 0;
+}
+
+/* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
+static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_worker *worker = run->engine->worker;
+    struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
+    const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
+    if (!node || node->failed) {
+        kw_str_resp_error(error, "CLUSTERDOWN Hash slot %u is not served by any available node. Nothing was changed.",
+                          transfer->call->slot);
+        return false;
+    }
+    bool durable = transfer->call->replicate && run->replicas;
+    if (durable && !kw_durable_may_go(&write, node)) {
+        if (kw_durable_refuses(worker, &write))
+            kw_str_resp_error(error,
+                              "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
+                              "Nothing was changed.",
+                              node->addr, run->replicas);
+        return false;
+    }
+    bool replicates = durable || (transfer->call->replicate && has_live_replica(node));
+    struct kw_link *link = choose_link(transfer, node, replicates);
+    if (!link || (transfer->loads_script && !load_script(link, transfer->call->script)) ||
+        (is_tracked(transfer) && !send_caching(link, run->client)) ||
+        !kw_txn_send_script(link, transfer->call, false, &transfer->own)) {
+        return false;
+    }
+    transfer->state = KW_TRANSFER_SENT;
+    if (replicates) await_replicas(transfer, link);
+    return true;
+}
+
+static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_txn_time time = kw_txn_now(run->engine->worker);
+    if (transfer->state == KW_TRANSFER_VALIDATING) {
+        kw_txn_take_validation(run->txn, transfer->call, transfer->unchanged, &time);
+    } else {
+        kw_txn_take(run->txn, transfer->call, outcome, reply, &time);
+    }
+    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_topology_doubt(run->engine->worker->server);
+    kw_txn_run_wake(run);
+    kw_free(transfer->reply);
+    kw_free(transfer);
+}
+
+static void send_or_finish(struct kw_txn_transfer *transfer) {
+    struct kw_str error = {0};
+    if (!send_script_call(transfer, &error))
+        finish(transfer, KW_TXN_NOT_SENT, error.len ? &(struct kw_arg){error.data, error.len} : NULL);
+    kw_str_deinit(&error);
+}
+
+void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
+    struct kw_txn_transfer *transfer = kw_malloc(sizeof(*transfer));
+    *transfer = (struct kw_txn_transfer){.own = {on_reply}, .run = run, .call = call};
+    if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
+        transfer->state = KW_TRANSFER_VALIDATING;
+        kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->client_watches,
+                              on_watch_set, transfer);
+        return;
+    }
+    if (call->kind == KW_TXN_CALL_GUARDED_SCRIPT && kw_watch_set_has_changed(run->client_watches)) {
+        finish(transfer, KW_TXN_REPLIED, &(struct kw_arg){"_\r\n", 3});
+        return;
+    }
+    if (call->watch) watch_keys(run, call);
+    struct kw_node *node = kw_worker_owner(run->engine->worker, call->slot);
+    struct kw_link *watching =
+        call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
+    /* The step goes on another link, so it must wait until the node is watching. */
+    if (watching && kw_link_send_call(watching, "*1\r\n$4\r\nPING\r\n", 14, &transfer->own) == 0) return;
+    send_or_finish(transfer);
+}
+
+static void collect(struct kw_txn_transfer *transfer) {
+    struct kw_arg reply = {transfer->reply, transfer->reply_len};
+    bool lacks_script = reply.data && !transfer->loads_script && strncmp(reply.data, "-NOSCRIPT", 9) == 0;
+    if (transfer->state == KW_TRANSFER_WATCHING || lacks_script) {
+        kw_free(transfer->reply);
+        transfer->reply = NULL;
+        transfer->loads_script = lacks_script;
+        send_or_finish(transfer);
+        return;
+    }
+    if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
+        reply = (struct kw_arg){reply.data + 4, reply.len - 4};
+    finish(transfer, reply.data ? KW_TXN_REPLIED : KW_TXN_LOST, &reply);
+}
+
+void kw_txn_transfers_collect(struct kw_txn_engine *engine) {
+    while (engine->answered) {
+        struct kw_txn_transfer *transfer = engine->answered;
+        engine->answered = transfer->next;
+        if (!engine->answered) engine->answered_end = &engine->answered;
+        collect(transfer);
+    }
+}
