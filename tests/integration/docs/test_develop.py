@@ -155,7 +155,7 @@ class Frameworks(ProxyTest):
         self.assertEqual(output, "Sent mail to ann\nSent mail to bob\nsingle keys work\nbulk writes work\n")
 
 
-class DistributedCacheWithoutCrossSlot(ProxyTest):
+class DistributedCacheWithoutMetadataService(ProxyTest):
     DIRECTIVES = {"databases-spread": 1}
 
     def test_only_bulk_writes_fail(self):
@@ -182,8 +182,6 @@ class WithMetadataService(AttachedTest):
         self.addCleanup(self.c.close)
 
     def test_distributed_cache(self):
-        if harness.server_release().startswith("valkey"):
-            self.skipTest("cross-slot writes need Redis")
         for heading, argv in CACHES.items():
             self.assertIn("bulk writes work", Section(FRAMEWORKS, heading, self.proxy.port).run(argv))
             self.assertTrue(all(node("KEYS", "<db1h>*") for node in self.cluster.nodes), heading)
