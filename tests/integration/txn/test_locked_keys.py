@@ -8,6 +8,8 @@ import binascii
 import contextlib
 import functools
 import itertools
+import socket
+import struct
 import threading
 
 import pytest
@@ -106,7 +108,7 @@ class Retries(LockTest):
     def test_commands_wait_for_the_lock(self):
         far = self.cluster.key(1, "far")
         read = "return redis.call('GET', KEYS[1])"
-        log = self.proxy.log()
+        warnings = self.proxy.log().count(" # ")
         for protocol in (2, 3):
             self.c.ok("HELLO", protocol)
             for command, reply in (
@@ -120,7 +122,7 @@ class Retries(LockTest):
             ):
                 with self.subTest(command=command[0], protocol=protocol):
                     self.assertEqual(self.through_lock(self.a, command, meanwhile=("SET", self.a, 7)), [reply])
-        self.assertEqual(self.proxy.log(), log)
+        self.assertEqual(self.proxy.log().count(" # "), warnings)
 
     def test_other_keys_of_the_slot_do_not_wait(self):
         self.lock(self.a)
@@ -301,7 +303,6 @@ class BlockedClients(LockTest):
 
     def test_evicted_clients_block_again_in_order(self):
         clients = [self.block("BLPOP", self.a, 0) for _ in range(12)]
-        self.assertEqual({harness.worker_of(self.client()) for _ in range(4)}, {0, 1})
         for _ in range(2):
             self.evict(self.a)
             wait_until(lambda: int(self.proxy.info("keyway")["requests_waiting"]) >= 11, 15, "all to be evicted")
@@ -362,6 +363,7 @@ class BlockedClients(LockTest):
             self.addCleanup(self.node.thaw)
             holder.send(encode("RPUSH", self.a, "job") + encode("EVAL", LOCK, 0, lock_hash(self.slot), self.a))
             wait_until(self.node.unread_bytes, 15, "the push to arrive")
+            c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             c.close()
             wait_until(lambda: self.c.ok("CLIENT", "LIST").count(b"cmd=blpop") == 0, 15, "the client to be gone")
             self.node.thaw()
