@@ -23,7 +23,7 @@
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/link.h"
 
-enum { LINK_QUEUE_MAX = 512 * 1024, KEPT_MAX = 8 * 1024 * 1024 };
+enum { LINK_QUEUE_MAX = 512 * 1024 };
 
 /* The upload of a streamed request; NULL when no bytes of it are to come. */
 static struct kw_upload *upload_of(const struct kw_request *req) {
@@ -106,7 +106,7 @@ void kw_upload_probed(struct kw_link *link, const char *text, size_t len) {
     struct kw_upload *upload = upload_of(req);
     KW_ASSERT(upload);
     upload->open = true;
-    upload->kept = kw_key_locks_enforced(&link->locks) && kw_locked_is_possible(link, req);
+    upload->discard |= !kw_key_locks_enforced(&link->locks) || !kw_locked_is_possible(link, req);
     kw_link_await(link, req);
     kw_pipeline_client.resume(req->pipeline);
 }
@@ -181,8 +181,8 @@ bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_
     }
     struct kw_outq *kept = &upload->request->frame.rest;
     struct kw_pool *pool = link->worker->pool;
-    if (upload->kept && (kept->bytes + len > KEPT_MAX || kw_outq_add_try(kept, pool, chunk, off, len))) {
-        upload->kept = false;
+    if (upload->discard || kept->bytes + len > KW_STREAM_KEPT_MAX || kw_outq_add_try(kept, pool, chunk, off, len)) {
+        upload->discard = true;
         kw_outq_clear(kept, pool);
     }
     return true;

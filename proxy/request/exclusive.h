@@ -17,6 +17,8 @@ struct kw_pipeline;
 
 /* A value announced with this many bytes or more is streamed, if its slot is known by then. */
 enum { KW_STREAM_MIN = 1024 * 1024 };
+/* A streamed command of up to this many bytes is also kept, so that it can be retried if a lock rejects it. */
+enum { KW_STREAM_KEPT_MAX = 8 * 1024 * 1024 };
 
 /* Called by a dispatch pass: takes a private link and sends the request. False: not now. */
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req);

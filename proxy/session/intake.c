@@ -172,6 +172,7 @@ static bool big_begin(struct kw_session *session) {
     if (!intake->streaming && intake->parse.bulk_len >= KW_STREAM_MIN) {
         intake->streaming = kw_session_reader.stream(session, intake);
     }
+    if (intake->parse.bulk_len >= KW_STREAM_KEPT_MAX) intake->upload.discard = true;
     return true;
 }
 

@@ -31,7 +31,7 @@ enum kw_caching { KW_CACHING_UNSAID, KW_CACHING_YES, KW_CACHING_NO };
 struct kw_upload {
     struct kw_request *request; /* borrowed; NULL: further bytes are dropped */
     bool open;                  /* the link accepts bytes now */
-    bool kept;                  /* the request keeps the bytes, in case a lock rejects it */
+    bool discard;               /* the request does not keep the bytes, so it fails if a lock rejects it */
     size_t sent;                /* bytes of the command itself that have been passed on */
 };
 
