@@ -359,6 +359,12 @@ static void reply_unserved(struct kw_worker *worker, struct kw_request *req) {
     }
 }
 
+static bool was_redirected(const struct kw_request *req) {
+    char head[8] = "";
+    kw_outq_peek(&req->reply, head, sizeof(head) - 1);
+    return strncmp(head, "-ASK ", 5) == 0 || strcmp(head, "-MOVED ") == 0;
+}
+
 static void expire_request(struct kw_worker *worker, struct kw_request *req) {
     if (req->flags & KW_REQF_DOUBT && !(req->flags & KW_REQF_READONLY)) {
         kw_request_reply_error(worker, req,
@@ -368,6 +374,10 @@ static void expire_request(struct kw_worker *worker, struct kw_request *req) {
         /* The reply says which replicas are missing, rather than what a node refused before. */
     } else if (req->reply.bytes == 0) {
         reply_unserved(worker, req);
+    } else if (was_redirected(req)) {
+        kw_request_reply_error(worker, req,
+                               "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run.",
+                               req->slot);
     }
     req->pipeline->gave_up_ms = kw_worker_mark_ms(worker);
     if (req->flags & KW_REQF_STREAMED) kw_upload_forget(req);

@@ -518,6 +518,12 @@ void kw_link_check_pause(struct kw_link *link) {
     }
 }
 
+const struct kw_request *kw_link_first_work(const struct kw_link *link) {
+    const struct kw_request *req = link->head;
+    while (req && (req->flags & (KW_REQF_INTERNAL | KW_REQF_SCRIPT)) == KW_REQF_INTERNAL) req = req->link_next;
+    return req;
+}
+
 bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req) {
     const struct kw_request *at = link->head;
     while (at && at != req) at = at->link_next;

@@ -30,6 +30,12 @@ void kw_upstream_forget(struct kw_link *link);
 /* Takes the first request in flight off the link: its reply is complete, or will never be. */
 struct kw_request *kw_link_pop(struct kw_link *link);
 
+/*
+ * Returns the first request in flight, not counting the proxy's own commands in front of it, or NULL. A node holds back
+ * the replies to those while a script that came with them runs.
+ */
+const struct kw_request *kw_link_first_work(const struct kw_link *link);
+
 /* True when the request is among those whose replies are to come on this link. */
 bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req);
 

@@ -12,7 +12,7 @@
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 /* For how long the node has done nothing else, as far as this worker knows. */
 static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
@@ -27,8 +27,8 @@ void kw_script_kill_late(struct kw_link *link, uint64_t now_us) {
     static const char script[] = "*2\r\n$6\r\nSCRIPT\r\n$4\r\nKILL\r\n";
     static const char function[] = "*2\r\n$8\r\nFUNCTION\r\n$4\r\nKILL\r\n";
     uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
-    const struct kw_request *req = link->head;
-    if (KW_LIKELY(!limit_us) || !req || !req->cmd || !(req->flags & KW_REQF_SCRIPT)) return;
+    const struct kw_request *req = limit_us ? kw_link_first_work(link) : NULL;
+    if (!req || !req->cmd || !(req->flags & KW_REQF_SCRIPT)) return;
     if (link->killed_us == req->sent_us || now_us - req->sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
     struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);

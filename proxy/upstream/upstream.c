@@ -264,7 +264,8 @@ void kw_upstream_forget(struct kw_link *link) {
 
 /* While a script runs for long, new requests take another link, where the node itself answers that it is busy. */
 static void check_held(struct kw_link *link, uint64_t now_us) {
-    bool held = link->head && link->head->flags & KW_REQF_SCRIPT && now_us - link->head->sent_us > HELD_US;
+    const struct kw_request *req = kw_link_first_work(link);
+    bool held = req && req->flags & KW_REQF_SCRIPT && now_us - req->sent_us > HELD_US;
     if (held == link->held) return;
     link->held = held;
     link->worker->route_seq++;
