@@ -33,7 +33,7 @@ proxy/names proxy/users
 proxy/commands proxy/status
 proxy
 '
-cli='base base/tls base/net cluster cluster/catalog cluster/topology cluster/names cluster/moves lua'
+cli='base base/tls base/net cluster cluster/catalog cluster/topology cluster/names cluster/failover cluster/moves lua'
 
 for room in $rooms; do
     [ -d "$room" ] || [ -f "$room.h" ] || {
