@@ -103,6 +103,18 @@ static int blocking_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
+/* KW.QUEUE JOIN|LEAVE ticket key */
+static int queue_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 4) return rm.WrongArity(context);
+    uint64_t ticket, client_id = rm.GetClientId(context);
+    if (!kw_string_to_number(argv[2], INT64_MAX, &ticket)) return rm.ReplyWithError(context, BAD_NUMBER);
+    if (kw_text_is(kw_text_of(argv[1]), "join"))
+        return rm.ReplyWithLongLong(context, kw_queue_join(client_id, ticket, kw_text_of(argv[3])));
+    if (!kw_text_is(kw_text_of(argv[1]), "leave")) return rm.ReplyWithError(context, "ERR syntax error");
+    kw_queue_leave(client_id, ticket, kw_text_of(argv[3]));
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
 /* KW.REJECT slot */
 static int reject_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
@@ -247,6 +259,7 @@ bool kw_commands_register(rm_context *context) {
         /* "write" keeps it from running during a pause, when CLIENT UNBLOCK would hit postponed commands. */
         {"kw.unblock", unblock_command, "write", 0},
         {"kw.blocking", blocking_command, "fast deny-script", 0},
+        {"kw.queue", queue_command, "fast deny-script", 0},
         {"kw.reject", reject_command, "fast", 0},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth", 0},

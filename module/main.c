@@ -27,7 +27,9 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_locks_verify();
         break;
     case RM_EVENT_CLIENT:
-        if (phase == RM_CLIENT_DISCONNECTED) kw_client_forget(((const rm_client_info *)data)->id);
+        if (phase != RM_CLIENT_DISCONNECTED) break;
+        kw_client_forget(((const rm_client_info *)data)->id);
+        kw_queues_forget_client(((const rm_client_info *)data)->id);
         break;
     case RM_EVENT_ROLE: kw_locks_set_importing(0, KW_SLOTS - 1, false); break;
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;

@@ -104,6 +104,14 @@ void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
 long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
 
+/* queues.c: the order of clients that wait in a proxy. A ticket identifies one of them within a connection. */
+
+/* Appends the ticket to the key's queue unless it is already there. Returns the number of tickets ahead of it. */
+long long kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key);
+void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key);
+/* Removes all of the client's tickets. */
+void kw_queues_forget_client(uint64_t client_id);
+
 /* filter.c */
 
 extern uint64_t kw_rejections; /* the sequence number of the last rejection */

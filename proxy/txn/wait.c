@@ -1,12 +1,13 @@
 /*
- * See wait.h. What nodes say only changes the state of a wait; kw_txn_waits_drive() acts on it at the end of the
- * loop turn.
+ * Replies from the nodes only change a waiter's state. kw_txn_waits_drive() acts on it at the end of the event loop
+ * iteration.
  *
- *   ASLEEP -> LOOKING -> LOOKED -> ASLEEP            no key is there
- *                              \-> TAKING -> over    or ASLEEP, when somebody else was faster
+ *   ASLEEP -> CHECKING -> CHECKED -> ASLEEP             no key exists, or another client is first
+ *                                \-> POPPING -> done    or ASLEEP, if another client was faster
  */
 #include "proxy/txn/wait.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -26,52 +27,65 @@
 #include "raft/client/meta_frame.h"
 
 enum {
-    SOON_US = 1000,             /* a node does not say whether a key is there: its slot is shut, or moves */
-    PASS_US = 100 * 1000,       /* ... for so long that others need not wait for this one */
-    LOOK_US = 5 * 1000 * 1000,  /* a link may be dead without anybody's notice */
-    IDLE_US = 10 * 1000 * 1000, /* links for changes that nobody needs are closed */
+    POLL_US = 1000,               /* between checks while a node cannot answer, or another client is first */
+    STALL_US = 100 * 1000,        /* a waiter that makes no progress for this long can be overtaken */
+    RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
+    IDLE_US = 10 * 1000 * 1000,   /* until unused tracking connections are closed */
+};
+
+/* A waiter's place in the module's queue for one key. */
+struct place {
+    uint64_t tracker_id; /* the connection that holds the ticket; 0 if it has not joined */
+    size_t ahead;        /* the number of clients ahead of it */
+    uint64_t since_us;   /* since when the key has had elements and `ahead` has not changed; 0 if it is empty */
 };
 
 struct wait {
-    struct wait *next; /* has come later */
+    struct wait *next; /* in arrival order */
     struct kw_txn_engine *engine;
     struct kw_request *client;
-    struct kw_txn_want want; /* its words are in `text` */
-    char *text;              /* own */
-    struct kw_arg *words;    /* own; the keys and the tail */
-    enum { ASLEEP, LOOKING, LOOKED, TAKING } state;
-    uint64_t look_us;  /* of ASLEEP: when it looks again */
-    uint64_t doubt_us; /* since when nodes do not say what is there; 0: they do */
-    unsigned open;     /* questions that are not answered */
-    bool again;        /* a key has changed since it was asked for */
-    bool unknown;      /* some node has not said whether a key is there */
-    bool tried;        /* it has found nothing once, so its time may end */
-    bool unblocked;    /* it is to end with the error of CLIENT UNBLOCK */
-    size_t first;      /* the first key that is there; waited: none */
+    struct kw_txn_want want; /* points into `words` */
+    char *text;              /* owned; the bytes of `words` */
+    struct kw_arg *words;    /* owned; the keys, then the remaining arguments */
+    enum { ASLEEP, CHECKING, CHECKED, POPPING } state;
+    uint64_t ticket;
+    struct place *places;      /* owned; one per key. NULL until the client has found nothing to pop */
+    uint64_t check_us;         /* when a sleeping waiter checks its keys again */
+    uint64_t unknown_since_us; /* 0 if the last check got all its answers */
+    unsigned pending;          /* unanswered queries */
+    bool changed;              /* a key has changed since the check began */
+    bool unknown;              /* a node did not say whether a key exists */
+    bool tried;                /* it has found nothing at least once, so it may time out */
+    bool unblocked;            /* ends with the error of CLIENT UNBLOCK */
+    size_t first;              /* the index of the first key that exists, or want.waited if there is none */
 };
 
-struct question {
+enum query_kind { QUERY_EXISTS, QUERY_STREAM, QUERY_PLACE };
+
+struct query {
     struct kw_own_call own;
     struct wait *wait;
     size_t key;
-    bool reads; /* from its stream; else it asks whether the key is there */
+    enum query_kind kind;
 };
 
-/* A link by which a node tells of changed keys. */
+/* A connection with CLIENT TRACKING, on which a node reports changed keys. */
 struct tracker {
     struct tracker *next;
+    uint64_t id;
     struct kw_txn_engine *engine;
     struct kw_node *node;
-    struct kw_link *link; /* borrowed until it is lost */
+    struct kw_link *link; /* borrowed until on_lost() */
 };
 
 struct kw_txn_waits {
     struct wait *first, **last;
-    struct tracker *trackers; /* own */
+    struct tracker *trackers; /* owned */
     uint64_t used_us;
+    uint64_t last_id; /* for tickets and trackers */
 };
 
-/* ---- changes */
+/* ---- change notifications */
 
 static bool wants(const struct wait *wait, const struct kw_arg *key) {
     for (size_t i = 0; i < wait->want.waited; i++) {
@@ -81,27 +95,26 @@ static bool wants(const struct wait *wait, const struct kw_arg *key) {
     return false;
 }
 
-/* Looks soon, or once more. */
-static void rouse(struct wait *wait) {
-    wait->again = true;
-    wait->look_us = 0;
+static void schedule_check(struct wait *wait) {
+    wait->changed = true;
+    wait->check_us = 0;
     wait->engine->waits_due = true;
 }
 
-/* The key has changed: the first that waits for it looks, and wakes the next one when it ends. A stream is for all. */
+/* Wakes the oldest waiter for a key, which wakes the next one when it ends. Stream readers all wake up. */
 static void wake(struct wait *wait, const struct kw_arg *key) {
     for (; wait; wait = wait->next) {
         if (!wants(wait, key)) continue;
-        rouse(wait);
+        schedule_check(wait);
         if (!wait->want.streams) return;
     }
 }
 
 static void wake_all(struct kw_txn_engine *engine) {
-    for (struct wait *wait = engine->waits->first; wait; wait = wait->next) rouse(wait);
+    for (struct wait *wait = engine->waits->first; wait; wait = wait->next) schedule_check(wait);
 }
 
-/* ">2 invalidate", and the keys, or null after FLUSHALL. */
+/* Handles an invalidation message, which has an array of keys, or null after FLUSHALL. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
     struct tracker *tracker = link->owner_ref;
@@ -133,31 +146,79 @@ static void on_lost(struct kw_link *link) {
 
 static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost};
 
-/* The link to the node; NULL: it cannot be reached. */
-static struct kw_link *tracker_of(struct kw_txn_engine *engine, struct kw_node *node) {
+/* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
+static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_arg *key) {
     static const char on[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nTRACKING\r\n$2\r\non\r\n";
+    struct kw_node *node = kw_worker_owner(engine->worker, kw_slot_of_key(key->data, key->len));
+    if (!node || node->failed) return NULL;
     struct tracker *tracker = engine->waits->trackers;
     while (tracker && tracker->node != node) tracker = tracker->next;
-    if (tracker) return tracker->link;
+    if (tracker) return tracker;
     struct kw_link *link = kw_link_get_private(node, 3);
     if (!link) return NULL;
     tracker = kw_malloc(sizeof(*tracker));
-    *tracker = (struct tracker){engine->waits->trackers, engine, node, link};
+    *tracker = (struct tracker){engine->waits->trackers, ++engine->waits->last_id, engine, node, link};
     engine->waits->trackers = tracker;
     link->owner = &owner;
     link->owner_ref = tracker;
-    if (kw_link_send_internal(link, on, sizeof(on) - 1, KW_REQF_SETUP, NULL) == 0) return link;
+    if (kw_link_send_internal(link, on, sizeof(on) - 1, KW_REQF_SETUP, NULL) == 0) return tracker;
     kw_link_close(link, "out of memory");
     return NULL;
 }
 
-/* ---- the end */
+/* ---- the module's wait queues, which order the clients of different workers and proxies */
+
+static void append_queue_command(const struct wait *wait, const char *action, size_t key, struct kw_str *frame) {
+    char ticket[24];
+    snprintf(ticket, sizeof(ticket), "%" PRIu64, wait->ticket);
+    kw_str_resp_array(frame, 4);
+    kw_str_resp_text(frame, "KW.QUEUE");
+    kw_str_resp_text(frame, action);
+    kw_str_resp_text(frame, ticket);
+    kw_str_resp_bulk(frame, wait->want.keys[key].data, wait->want.keys[key].len);
+}
+
+static void leave_queue(struct wait *wait, size_t key) {
+    struct tracker *tracker = wait->engine->waits->trackers;
+    while (tracker && tracker->id != wait->places[key].tracker_id) tracker = tracker->next;
+    wait->places[key] = (struct place){0};
+    if (!tracker) return; /* the ticket went away with its connection */
+    struct kw_str frame = {0};
+    append_queue_command(wait, "LEAVE", key, &frame);
+    if (kw_link_send_internal(tracker->link, frame.data, frame.len, 0, NULL) != 0)
+        kw_link_close(tracker->link, "out of memory");
+    kw_str_deinit(&frame);
+}
+
+/*
+ * Called when a client has found nothing to pop. Its next check joins the queues. A client that finds an element on
+ * arrival never joins, so that the consumers of a backlog do not have to take turns.
+ */
+static void start_waiting(struct wait *wait) {
+    wait->tried = true;
+    if (wait->places || wait->want.streams) return;
+    wait->places = kw_calloc(wait->want.waited, sizeof(*wait->places));
+    wait->changed = true;
+}
+
+/* Returns true if a client of another worker is ahead in the queue of the key that has elements. */
+static bool must_take_turns(struct wait *wait, uint64_t now_us) {
+    if (!wait->places) return false;
+    for (size_t i = 0; i < wait->want.waited; i++) {
+        if (i != wait->first || !wait->places[i].since_us) wait->places[i].since_us = i == wait->first ? now_us : 0;
+    }
+    if (wait->first == wait->want.waited) return false;
+    const struct place *place = &wait->places[wait->first];
+    return place->ahead > 0 && now_us - place->since_us < STALL_US;
+}
+
+/* ---- completion */
 
 static bool is_gone(const struct wait *wait) {
     return !wait->client->pipeline || wait->client->pipeline->ended;
 }
 
-/* The same for sure, at the price of a system call. */
+/* Like is_gone(), but also polls the socket. */
 static bool has_left(const struct wait *wait) {
     return !wait->client->pipeline || kw_pipeline_client.has_left(wait->client->pipeline);
 }
@@ -170,10 +231,12 @@ static void end(struct wait *wait, struct kw_str *reply) {
     if (!wait->next) engine->waits->last = at;
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     kw_request_finish_async(engine->worker, wait->client, reply);
-    /* What it was to take is for the next one. */
+    for (size_t i = 0; wait->places && i < wait->want.waited; i++) leave_queue(wait, i);
+    /* The next waiter gets any elements that are left. */
     for (size_t i = 0; i < wait->want.waited && !wait->want.streams; i++)
         wake(engine->waits->first, &wait->want.keys[i]);
     kw_streams_free(wait->want.streams);
+    kw_free(wait->places);
     kw_free(wait->text);
     kw_free(wait->words);
     kw_free(wait);
@@ -198,13 +261,13 @@ static void end_unreachable(struct wait *wait) {
     kw_str_deinit(&reply);
 }
 
-/* ---- taking */
+/* ---- popping */
 
 static bool is_nil(const struct kw_str *reply) {
     return reply->data[0] == '_' || strncmp(reply->data + 1, "-1\r\n", 4) == 0;
 }
 
-/* The key in "*2 key ...". False: the reply has another form. */
+/* Finds the key in a reply of the form [key, ...]. Returns false for other replies. */
 static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
     const char *end = reply->data + reply->len, *lf = memchr(reply->data, '\n', reply->len);
     const char *name = lf && reply->data[0] == '*' ? memchr(lf + 1, '\n', (size_t)(end - lf - 1)) : NULL;
@@ -214,7 +277,7 @@ static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
     return true;
 }
 
-/* "*2 key *1 element" and "*2 key *1 *2 member score" lose the inner headers. */
+/* Flattens the reply of LMPOP or ZMPOP to that of BLPOP or BZPOPMIN. */
 static void reshape(const struct wait *wait, struct kw_str *reply) {
     static const size_t inner[] = {
         [KW_SHAPE_ELEMENT] = sizeof("*1\r\n") - 1, [KW_SHAPE_MEMBER] = sizeof("*1\r\n*2\r\n") - 1};
@@ -230,8 +293,8 @@ static void reshape(const struct wait *wait, struct kw_str *reply) {
     *reply = out;
 }
 
-/* The client left while its elements were taken. */
-static void give_back(const struct wait *wait, const struct kw_str *reply) {
+/* Returns elements that were popped for a client that has disconnected. */
+static void push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_request *client = wait->client;
     struct kw_worker *worker = wait->engine->worker;
     struct kw_arg key;
@@ -242,31 +305,30 @@ static void give_back(const struct wait *wait, const struct kw_str *reply) {
     kw_outq_clear(&client->reply, worker->pool);
 }
 
-static void on_taken(void *ctx, struct kw_str *reply) {
+static void on_popped(void *ctx, struct kw_str *reply) {
     struct wait *wait = ctx;
-    bool nothing = is_nil(reply);
-    wait->tried = true;
-    if (!nothing) {
+    if (!is_nil(reply)) {
         reshape(wait, reply);
-        if (has_left(wait)) give_back(wait, reply);
+        if (has_left(wait)) push_back(wait, reply);
         end(wait, reply);
         return;
     }
-    /* Where no key was there, all are watched already. */
-    bool look = wait->again || wait->first < wait->want.waited;
+    start_waiting(wait);
+    /* If the last check found no key, all of them are still tracked. */
+    bool check = wait->changed || wait->first < wait->want.waited;
     wait->state = ASLEEP;
-    wait->look_us = look ? 0 : kw_worker_now_us(wait->engine->worker) + LOOK_US;
+    wait->check_us = check ? 0 : kw_worker_now_us(wait->engine->worker) + RECHECK_US;
     wait->engine->waits_due = true;
 }
 
-static void take(struct wait *wait) {
+static void pop(struct wait *wait) {
     const struct kw_txn_want *want = &wait->want;
     struct kw_worker *worker = wait->engine->worker;
     bool some = want->counted && wait->first < want->waited;
     size_t keys = some ? wait->first + 1 : want->key_count, argc = 0;
     struct kw_arg *argv = kw_calloc(2 + keys + want->tail_count, sizeof(*argv));
     struct kw_txn_job job = {
-        .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_taken, .ctx = wait};
+        .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
     char count[24];
     argv[argc++] = (struct kw_arg){want->name, strlen(want->name)};
     if (want->counted) argv[argc++] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", keys)};
@@ -274,89 +336,102 @@ static void take(struct wait *wait) {
     for (size_t i = 0; i < want->tail_count; i++) argv[argc++] = want->tail[i];
     kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
     kw_free(argv);
-    wait->state = TAKING;
+    wait->state = POPPING;
     kw_txn_engine_start(worker, &job);
 }
 
-/* ---- looking */
+/* ---- checking keys */
 
-static void looked(struct wait *wait) {
-    if (--wait->open > 0) return;
-    wait->state = LOOKED;
+static void finish_query(struct wait *wait) {
+    if (--wait->pending > 0) return;
+    wait->state = CHECKED;
     wait->engine->waits_due = true;
 }
 
 static void on_answer(struct kw_own_call *own, char *text, size_t len) {
-    struct question *question = KW_CONTAINER_OF(own, struct question, own);
-    struct wait *wait = question->wait;
+    struct query *query = KW_CONTAINER_OF(own, struct query, own);
+    struct wait *wait = query->wait;
     bool locked = text && kw_reply_is_lock_rejection(text, len);
-    if (question->reads) {
-        wait->unknown |= locked || !kw_streams_take(wait->want.streams, question->key, text, len);
+    if (query->kind == QUERY_PLACE) {
+        struct place *place = &wait->places[query->key];
+        size_t ahead = text && text[0] == ':' ? kw_digits(text + 1, text + len - 2) : 0;
+        if (ahead != place->ahead) place->since_us = 0;
+        place->ahead = ahead;
+    } else if (query->kind == QUERY_STREAM) {
+        wait->unknown |= locked || !kw_streams_take(wait->want.streams, query->key, text, len);
     } else if (locked ? wait->want.streams != NULL : !text || text[0] != ':') {
         wait->unknown = true;
-    } else if ((locked || text[1] != '0') && question->key < wait->first) { /* a locked key may have elements */
-        wait->first = question->key;
+    } else if ((locked || text[1] != '0') && query->key < wait->first) { /* a locked key may have elements */
+        wait->first = query->key;
     }
     kw_free(text);
-    kw_free(question);
-    looked(wait);
+    kw_free(query);
+    finish_query(wait);
 }
 
-static bool ask(struct wait *wait, size_t key, bool reads) {
+/* Returns false if the query could not be sent. */
+static bool send_query(struct wait *wait, size_t key, enum query_kind kind) {
     const struct kw_arg *name = &wait->want.keys[key];
-    struct kw_node *node = kw_worker_owner(wait->engine->worker, kw_slot_of_key(name->data, name->len));
-    struct kw_link *link = node && !node->failed ? tracker_of(wait->engine, node) : NULL;
+    struct tracker *tracker = tracker_of(wait->engine, name);
     struct kw_str frame = {0};
-    if (!link) return false;
-    struct question *question = kw_malloc(sizeof(*question));
-    *question = (struct question){{on_answer}, wait, key, reads};
-    if (reads) {
+    if (!tracker) return false;
+    if (kind == QUERY_PLACE) {
+        if (kw_key_locks_expected(tracker->link) == KW_MODULE_ABSENT) return true;
+        if (wait->places[key].tracker_id != tracker->id) leave_queue(wait, key); /* the slot has a new owner */
+        wait->places[key].tracker_id = tracker->id;
+        append_queue_command(wait, "JOIN", key, &frame);
+    } else if (kind == QUERY_STREAM) {
         kw_streams_ask(wait->want.streams, key, &frame);
     } else {
         kw_str_resp_array(&frame, 2);
         kw_str_resp_text(&frame, "EXISTS");
         kw_str_resp_bulk(&frame, name->data, name->len);
     }
-    int err = kw_link_send_call(link, frame.data, frame.len, &question->own);
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){{on_answer}, wait, key, kind};
+    int err = kw_link_send_call(tracker->link, frame.data, frame.len, &query->own);
     kw_str_deinit(&frame);
-    if (err) kw_free(question);
-    wait->open += !err;
+    if (err) kw_free(query);
+    wait->pending += !err;
     return !err;
 }
 
-static void look(struct wait *wait) {
-    wait->state = LOOKING;
-    wait->open = 1; /* until all are asked */
-    wait->again = wait->unknown = false;
+static void check_keys(struct wait *wait) {
+    wait->state = CHECKING;
+    wait->pending = 1; /* keeps the check open until all queries are sent */
+    wait->changed = wait->unknown = false;
     wait->first = wait->want.waited;
     for (size_t i = 0; i < wait->want.waited; i++) {
-        if (!ask(wait, i, false) || (wait->want.streams && !ask(wait, i, true))) wait->unknown = true;
+        /* The place comes first: a client that was ahead and has left has already popped its element. */
+        bool sent = (!wait->places || send_query(wait, i, QUERY_PLACE)) && send_query(wait, i, QUERY_EXISTS) &&
+                    (!wait->want.streams || send_query(wait, i, QUERY_STREAM));
+        if (!sent) wait->unknown = true;
     }
-    looked(wait);
+    finish_query(wait);
 }
 
-/* One that has waited longer for the key that is there, and can take it; NULL: none. */
-static struct wait *senior_of(const struct wait *wait, uint64_t now_us) {
+/* Returns an older waiter of this worker that can pop from the key that has elements, or NULL. */
+static struct wait *older_waiter(const struct wait *wait, uint64_t now_us) {
     if (wait->first == wait->want.waited) return NULL;
     for (struct wait *other = wait->engine->waits->first; other != wait; other = other->next) {
-        bool stuck = other->doubt_us && now_us - other->doubt_us > PASS_US;
+        bool stuck = other->unknown_since_us && now_us - other->unknown_since_us > STALL_US;
         if (!stuck && !other->want.streams && wants(other, &wait->want.keys[wait->first])) return other;
     }
     return NULL;
 }
 
-/* Whether it has words that only a node can judge. */
-static bool may_be_wrong(const struct wait *wait) {
+/* Returns true if the command must run once even without elements, so that a node validates its arguments. */
+static bool needs_validation(const struct wait *wait) {
     return !wait->tried && wait->want.shape == KW_SHAPE_SAME && wait->want.tail_count > 0;
 }
 
-/* True: the wait has ended. */
+/* Returns true if the wait has ended. */
 static bool ends_with_entries(struct wait *wait) {
     struct kw_str reply = {0}, plain = {0};
     int resp = kw_request_resp(wait->client);
     enum kw_streams_end round = kw_streams_end(wait->want.streams, resp, &reply);
     wait->first = wait->want.waited;
-    wait->again |= round == KW_STREAMS_AGAIN;
+    wait->changed |= round == KW_STREAMS_AGAIN;
     wait->tried |= round == KW_STREAMS_EMPTY && !wait->unknown;
     if (round != KW_STREAMS_REPLY) return false;
     end(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
@@ -368,27 +443,30 @@ static bool ends_with_entries(struct wait *wait) {
 static void decide(struct wait *wait) {
     struct kw_worker *worker = wait->engine->worker;
     uint64_t now_us = kw_worker_now_us(worker);
-    if (!wait->unknown) wait->doubt_us = 0;
+    if (!wait->unknown) wait->unknown_since_us = 0;
     wait->state = ASLEEP;
     if (wait->want.streams && ends_with_entries(wait)) return;
-    struct wait *senior = senior_of(wait, now_us);
+    struct wait *older = older_waiter(wait, now_us);
     if (has_left(wait)) {
         end_empty(wait);
     } else if (wait->unknown) {
-        if (!wait->doubt_us) wait->doubt_us = now_us;
-        wait->look_us = now_us + SOON_US;
-        if (now_us - wait->doubt_us > PASS_US && wait->first < wait->want.waited)
+        if (!wait->unknown_since_us) wait->unknown_since_us = now_us;
+        wait->check_us = now_us + POLL_US;
+        if (now_us - wait->unknown_since_us > STALL_US && wait->first < wait->want.waited)
             wake(wait->next, &wait->want.keys[wait->first]);
-        if (now_us - wait->doubt_us > kw_server_limits(worker->server)->request_timeout_us) end_unreachable(wait);
-    } else if (senior) {
-        rouse(senior);
-        wait->look_us = now_us + PASS_US;
-    } else if (wait->first < wait->want.waited || may_be_wrong(wait)) {
-        take(wait);
+        if (now_us - wait->unknown_since_us > kw_server_limits(worker->server)->request_timeout_us)
+            end_unreachable(wait);
+    } else if (older) {
+        schedule_check(older);
+        wait->check_us = now_us + STALL_US;
+    } else if (must_take_turns(wait, now_us)) {
+        wait->check_us = now_us + POLL_US;
+    } else if (wait->first < wait->want.waited || needs_validation(wait)) {
+        pop(wait);
     } else {
-        wait->tried |= !wait->want.streams;
-        wait->look_us = wait->again ? 0 : now_us + LOOK_US;
-        wait->engine->waits_due |= wait->again;
+        if (!wait->want.streams) start_waiting(wait);
+        wait->check_us = wait->changed ? 0 : now_us + RECHECK_US;
+        wait->engine->waits_due |= wait->changed;
     }
 }
 
@@ -399,18 +477,18 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
     if (!engine->waits) return due_us;
     for (struct wait *wait = engine->waits->first; wait; wait = next) {
         next = wait->next;
-        if (wait->state == LOOKED) {
+        if (wait->state == CHECKED) {
             decide(wait);
         } else if (wait->state == ASLEEP && (is_gone(wait) || (wait->tried && now_us >= wait->want.until_us))) {
             end_empty(wait);
-        } else if (wait->state == ASLEEP && now_us >= wait->look_us) {
-            look(wait);
+        } else if (wait->state == ASLEEP && now_us >= wait->check_us) {
+            check_keys(wait);
         }
     }
     for (const struct wait *wait = engine->waits->first; wait; wait = wait->next) {
         if (wait->state != ASLEEP) continue;
-        if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
-        if (wait->look_us < due_us) due_us = wait->look_us;
+        if (wait->tried && !wait->changed && wait->client->pipeline) wait->client->pipeline->blocked = true;
+        if (wait->check_us < due_us) due_us = wait->check_us;
         if (wait->tried && wait->want.until_us < due_us) due_us = wait->want.until_us;
     }
     return due_us;
@@ -419,7 +497,7 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     struct wait *wait = worker->txn && worker->txn->waits ? worker->txn->waits->first : NULL;
     while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = wait->next;
-    if (!wait || wait->state == TAKING) return false;
+    if (!wait || wait->state == POPPING) return false;
     wait->want.until_us = 0;
     wait->unblocked = error;
     wait->engine->waits_due = true;
@@ -436,13 +514,13 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     }
     if (waits->first) {
         waits->used_us = now_us;
-        engine->waits_due = true; /* clients that have left */
+        engine->waits_due = true; /* to notice disconnected clients */
     } else if (now_us - waits->used_us > IDLE_US) {
         while (waits->trackers) kw_link_close(waits->trackers->link, "no longer needed");
     }
 }
 
-/* ---- life */
+/* ---- setup */
 
 static void copy(struct wait *wait, const struct kw_txn_want *want) {
     size_t count = want->key_count + want->tail_count, bytes = 1;
@@ -471,6 +549,7 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     }
     wait->engine = engine;
     wait->client = client;
+    wait->ticket = ++engine->waits->last_id;
     copy(wait, want);
     *engine->waits->last = wait;
     engine->waits->last = &wait->next;

@@ -1,10 +1,9 @@
 /*
- * Commands that block on keys of several shards (BLPOP a b). No node can wait for all of them, so the proxy does: it
- * asks which keys are there, on links by which the nodes tell of changes (CLIENT TRACKING). The first key that is
- * there, in the order of the command, is taken from by work over several slots, together with those in front of it:
- * they are locked, and still missing. So nothing is taken that nobody gets, and no list travels.
+ * Blocking commands with keys in several slots, such as BLPOP a b. No node can wait for all the keys, so the proxy
+ * does. It checks which keys exist, on connections that report changes with CLIENT TRACKING. When one exists, it runs
+ * the nonblocking form of the command as a transaction.
  *
- * Of the clients of a worker that wait for a key the one goes first that has waited longest. Worker's thread.
+ * The client that has waited longest is served first. Call these functions on the worker's thread.
  */
 #ifndef KW_PROXY_TXN_WAIT_H
 #define KW_PROXY_TXN_WAIT_H
@@ -19,38 +18,35 @@ struct kw_txn_engine;
 struct kw_request;
 struct kw_worker;
 
-/* How the reply of the command that does not block becomes that of the one that does. */
+/* How to convert the reply of the nonblocking command to that of the blocking one. */
 enum kw_txn_shape {
     KW_SHAPE_SAME,
-    KW_SHAPE_ELEMENT, /* key, one element */
-    KW_SHAPE_MEMBER,  /* key, member, score */
+    KW_SHAPE_ELEMENT, /* [key, element] */
+    KW_SHAPE_MEMBER,  /* [key, member, score] */
 };
 
 struct kw_txn_want {
-    const char *name; /* static; the command that does the same and does not block */
-    bool counted;     /* it is told how many keys follow, and may get the first ones only */
-    const struct kw_arg *keys, *tail;
+    const char *name;                 /* static; the equivalent nonblocking command */
+    bool counted;                     /* the command takes a key count, so it can run on a prefix of the keys */
+    const struct kw_arg *keys, *tail; /* `tail` holds the arguments after the keys */
     size_t key_count, tail_count;
-    size_t waited;     /* it waits for so many of the keys */
-    uint64_t until_us; /* UINT64_MAX: for ever */
+    size_t waited;     /* the client waits for this many leading keys; the rest are destinations */
+    uint64_t until_us; /* monotonic; UINT64_MAX for no timeout */
     enum kw_txn_shape shape;
-    struct kw_streams *streams; /* moves to the wait; the keys are read, and nothing is taken. NULL: not so */
+    struct kw_streams *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
 };
 
-/*
- * Completes `client` (KW_REQF_ASYNC, with its frame) when there is something to take, or the time is over. All in
- * `want` is copied.
- */
+/* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `want`. */
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_want *want);
 
-/* CLIENT UNBLOCK. False: the client does not wait here, or something is being taken for it. */
+/* Implements CLIENT UNBLOCK. Returns false if the client is not waiting here, or if its pop is in progress. */
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error);
 
-/* For the engine: does what is due; returns when there is more to do, or UINT64_MAX. */
+/* Advances all waiters. Returns the monotonic time of the next deadline in microseconds, or UINT64_MAX. */
 uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine);
-/* About ten times a second. */
+/* Call about 10 times per second. */
 void kw_txn_waits_tick(struct kw_txn_engine *engine);
-/* The loop has ended. */
+/* Call after the event loop has stopped. */
 void kw_txn_waits_deinit(struct kw_txn_engine *engine);
 
 #endif

@@ -538,9 +538,9 @@ class Commands(ModuleTest):
         self.c.ok("SET", self.a, 1)
         valid = [("KW.ENTER", 1, 0, 5), ("KW.REJECT", 5), ("KW.SLOTS", 0), ("KW.UNBLOCK", "SOURCE", self.a),
                  ("KW.EXPIREAT", self.a, -1), ("KW.CALL", 2, encode("PING")), ("KW.CALL_RO", 3, encode("PING")),
-                 ("KW.RESERVE", 5, 1, 0)]  # fmt: skip
+                 ("KW.RESERVE", 5, 1, 0), ("KW.QUEUE", "LEAVE", 1, self.a)]  # fmt: skip
         for command in valid:
-            prefix = () if command[0] == "KW.RESERVE" else ("EVAL", CALL, 0)
+            prefix = () if command[0] in ("KW.RESERVE", "KW.QUEUE") else ("EVAL", CALL, 0)
             self.c.ok(*prefix, *command)
             if prefix and command[0] != "KW.SLOTS":
                 self.assertError(self.c(*command), "only be called from a script")
