@@ -105,16 +105,32 @@ static void reply_error(struct kw_txn *txn, const struct kw_txn_time *time, cons
     if (reply) kw_str_resp_error(reply, "%s%s", prefix, text);
 }
 
-static void reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
-    reply_error(txn, time, "INDOUBT ",
-                "The transaction was committed, but its reply was lost in a failover or recovery. Do not repeat it.");
-}
-
 /* For a transaction that may have run. */
 static void reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (!kw_txn_program_may_write(&txn->program)) return;
     reply_error(txn, time, "INDOUBT ",
                 "A node failed, or its replicas did not confirm in time. The transaction may or may not have run.");
+}
+
+/*
+ * Whether a committed transaction is sure to take effect. A failover can lose a first hop that was not expected to
+ * commit, and a transaction that has not written can be dropped to break a deadlock.
+ */
+static bool is_irrevocable(const struct kw_txn *txn) {
+    return !txn->program.needs_hops || (txn->hop > 0 && txn->has_written);
+}
+
+/* The caller must release the locks next. */
+static void reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
+    if (!kw_txn_program_may_write(&txn->program)) {
+        txn->retry_after_release = true;
+    } else if (is_irrevocable(txn)) {
+        reply_error(
+            txn, time, "INDOUBT ",
+            "The transaction was committed, but its reply was lost in a failover or recovery. Do not repeat it.");
+    } else {
+        reply_unless_repeatable(txn, time);
+    }
 }
 
 /* Replies with the node's error in txn->detail. Redis rejects a transaction above maxmemory before it starts. */
@@ -135,9 +151,10 @@ static void reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
         const struct kw_txn_reply *result = &txn->replies[i];
         if (result->len == 0) {
             reply_lost(txn, time);
-        } else if (starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling")) {
-            txn->summary.ran = false;
+            return;
         }
+        if (starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling"))
+            txn->summary.ran = false;
     }
     struct kw_str *reply = open_reply(txn, time);
     if (!reply) return;
@@ -149,11 +166,12 @@ static void reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
 
 static void reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
     bool began = (txn->phase == KW_PHASE_BEGINNING && txn->planned) || txn->phase == KW_PHASE_RESOLVING;
-    if (txn->committed && !txn->retry_after_release) {
+    bool committed = txn->committed && !txn->retry_after_release, may_write = kw_txn_program_may_write(&txn->program);
+    if (may_write && committed && is_irrevocable(txn)) {
         reply_error(txn, time, "INDOUBT ",
                     "The transaction was committed, but did not finish within 'request-timeout'. It will finish when "
                     "its shards are available. Do not repeat it.");
-    } else if (began && kw_txn_program_may_write(&txn->program)) {
+    } else if (may_write && (began || committed)) {
         reply_error(txn, time, "INDOUBT ",
                     "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
     } else if (txn->last_error.len) {
@@ -172,6 +190,16 @@ static bool spans_shards(const struct kw_txn *txn) {
     unsigned home = kw_txn_shard(txn, txn->home_slot);
     for (size_t i = 0; i < txn->program.key_count; i++) {
         if (kw_txn_shard(txn, txn->program.keys[i]->slot) != home) return true;
+    }
+    return false;
+}
+
+/* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
+static bool has_unlocked_remote_key(const struct kw_txn *txn) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(&txn->locked, slot)) return true;
     }
     return false;
 }
@@ -655,6 +683,16 @@ static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
 }
 
+/* A tentative lock is not replicated, so a failover can lose it. Its confirmation tells that from a finished
+ * transaction. */
+static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
+    if (txn->status == KW_STATUS_GONE && txn->locked_on_demand && !txn->at_home) {
+        advance(txn, KW_PHASE_ACQUIRING);
+    } else if (succeeded(txn, time)) {
+        continue_hops(txn, time);
+    }
+}
+
 static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->acquired = txn->status == KW_STATUS_OK;
     if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->blocked_us > DEADLOCK_CHECK_US) {
@@ -740,9 +778,7 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
         reply_results(txn, time);
         release(txn, false);
         break;
-    case KW_PHASE_HOPPING:
-        if (succeeded(txn, time)) continue_hops(txn, time);
-        break;
+    case KW_PHASE_HOPPING: end_hopping(txn, time); break;
     case KW_PHASE_ACQUIRING: end_acquiring(txn, time); break;
     case KW_PHASE_CONFIRMING: end_confirming(txn, time); break;
     case KW_PHASE_INSPECTING: end_inspecting(txn, had_step); break;
@@ -851,7 +887,8 @@ static uint64_t timeout_us(const struct kw_txn *txn) {
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (time->now_us >= timeout_us(txn)) reply_timeout(txn, time);
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
-        if (txn->phase == KW_PHASE_BEGINNING && (txn->reply.len || txn->replied)) retry(txn); /* it has timed out */
+        bool timed_out = txn->reply.len || txn->replied;
+        if (txn->phase == KW_PHASE_BEGINNING && (timed_out || has_unlocked_remote_key(txn))) retry(txn);
         txn->planned = true;
         txn->status = KW_STATUS_OK;
         kw_txn_plan_steps(txn, time);

@@ -82,8 +82,11 @@ static void on_wait_reply(struct kw_own_call *own, char *text, size_t len) {
     kw_free(text);
     if (count == SIZE_MAX) {
         end_replication(replication, false);
-    } else if (count >= replication->replicas ||
-               (!replication->durable && !has_live_replica(replication->link->node))) {
+    } else if (count >= replication->replicas) {
+        end_replication(replication, true);
+    } else if (!replication->link->node->serves_slots || replication->link->node->failed) {
+        end_replication(replication, false); /* its replica may have replaced it, without these writes */
+    } else if (!replication->durable && !has_live_replica(replication->link->node)) {
         end_replication(replication, true);
     } else if (waited_us >= kw_server_limits(engine->worker->server)->request_timeout_us) {
         end_replication(replication, false);
