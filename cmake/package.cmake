@@ -21,6 +21,14 @@ endfunction()
 kw_package_service(keyway-proxy proxy.conf "")
 kw_package_service(keyway-meta meta.conf /var/lib/keyway)
 
+# Without scripts of its own, the module's package would get ones from CPack that call ldconfig needlessly.
+foreach(script postinst postrm)
+  set(copy ${PROJECT_BINARY_DIR}/control/keyway-module/${script})
+  configure_file(${KEYWAY_PACKAGE_FILES}/module-${script} ${copy} COPYONLY
+    FILE_PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)
+  list(APPEND CPACK_DEBIAN_KEYWAY-MODULE_PACKAGE_CONTROL_EXTRA ${copy})
+endforeach()
+
 # Debian requires a changelog in its own format. string(TIMESTAMP) honors SOURCE_DATE_EPOCH.
 string(TIMESTAMP DATE "%a, %d %b %Y %H:%M:%S +0000" UTC)
 set(CPACK_COMPONENTS_ALL keyway-proxy keyway-meta keyway-cli keyway-module)
