@@ -66,7 +66,7 @@ static int conf_write(const struct kw_cli_local_state *state) {
         char secret[KW_CLI_SECRET_MAX];
         rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
         addresses_print(&text, "meta-nodes", state, true);
-        kw_str_printf(&text, "meta-secret %s\ncross-slot yes\n", rc == 0 ? secret : "");
+        kw_str_printf(&text, "meta-secret %s\n", rc == 0 ? secret : "");
         explicit_bzero(secret, sizeof(secret));
     }
     if (rc == 0) rc = kw_cli_local_private_write(kw_cli_local_path(state, CONF_NAME), text.data, text.len);

@@ -1,4 +1,3 @@
-/* See advice.h. */
 #include "cluster/txn/advice.h"
 
 #include <ctype.h>
@@ -12,9 +11,9 @@
 enum { ROWS = 32, WORD_MAX = 48, EXAMPLE_MAX = 100 };
 
 struct row {
-    char word[WORD_MAX + 1]; /* "": the names have nothing in common */
-    bool wide;               /* some have met whose second words differ */
-    uint64_t commands;       /* 0: the row is free */
+    char word[WORD_MAX + 1]; /* the common first segment, or empty */
+    bool wide;               /* keys with different second segments were used together */
+    uint64_t commands;       /* 0 if the row is unused */
     uint64_t refused, runs, us;
     struct example {
         char name[EXAMPLE_MAX];
@@ -46,23 +45,23 @@ void kw_advice_reset(struct kw_advice *advice) {
 
 /* ---- counting */
 
-void kw_meeting_add(struct kw_meeting *meeting, const struct kw_arg *key) {
-    if (!key->data || key->len == 0) return; /* libraries give the empty name for a key that they do not need */
-    if (!meeting->first.data) {
-        meeting->first = *key;
-        meeting->common = key->len;
+void kw_advice_sample_add(struct kw_advice_sample *sample, const struct kw_arg *key) {
+    if (!key->data || key->len == 0) return; /* libraries pass "" for unused keys */
+    if (!sample->first.data) {
+        sample->first = *key;
+        sample->common = key->len;
         return;
     }
     size_t same = 0;
-    while (same < meeting->common && same < key->len && key->data[same] == meeting->first.data[same]) same++;
-    if (same < meeting->common || !meeting->other.data) meeting->other = *key;
-    meeting->common = same;
+    while (same < sample->common && same < key->len && key->data[same] == sample->first.data[same]) same++;
+    if (same < sample->common || !sample->other.data) sample->other = *key;
+    sample->common = same;
 }
 
-/* Of the word that all names begin with, if it can stand in a command as it is; else 0. */
-static size_t word_length(const struct kw_meeting *meeting) {
-    for (size_t len = 0; len < meeting->common && len <= WORD_MAX; len++) {
-        char c = meeting->first.data[len];
+/* Returns the length of the keys' common first segment, or 0 if there is none or it would need quoting. */
+static size_t word_length(const struct kw_advice_sample *sample) {
+    for (size_t len = 0; len < sample->common && len <= WORD_MAX; len++) {
+        char c = sample->first.data[len];
         if (c == ':') return len;
         if (!isalnum((unsigned char)c) && c != '-' && c != '_') break;
     }
@@ -85,25 +84,25 @@ static void keep_example(struct example *example, const struct kw_arg *name) {
     memcpy(example->name, name->data, example->len);
 }
 
-void kw_advice_note(struct kw_advice *advice, const struct kw_meeting *meeting) {
-    if (!meeting->other.data) return;
-    size_t len = word_length(meeting);
-    bool wide = !len || !memchr(meeting->first.data + len + 1, ':', meeting->common - len - 1);
+void kw_advice_note(struct kw_advice *advice, const struct kw_advice_sample *sample) {
+    if (!sample->other.data) return;
+    size_t len = word_length(sample);
+    bool wide = !len || !memchr(sample->first.data + len + 1, ':', sample->common - len - 1);
     pthread_mutex_lock(&advice->lock);
-    struct row *row = row_for(advice, meeting->first.data, len);
+    struct row *row = row_for(advice, sample->first.data, len);
     row->commands++;
-    row->refused += meeting->runs == 0;
-    row->runs += meeting->runs;
-    row->us += meeting->us;
+    row->refused += sample->runs == 0;
+    row->runs += sample->runs;
+    row->us += sample->us;
     if (wide || !row->wide) {
-        keep_example(&row->examples[0], &meeting->first);
-        keep_example(&row->examples[1], &meeting->other);
+        keep_example(&row->examples[0], &sample->first);
+        keep_example(&row->examples[1], &sample->other);
     }
     row->wide |= wide;
     pthread_mutex_unlock(&advice->lock);
 }
 
-/* ---- telling */
+/* ---- output */
 
 static void print_row(const struct row *row, int resp, struct kw_str *out) {
     struct kw_str keys = {0}, command = {0};

@@ -1,7 +1,7 @@
 /*
- * Which keys keep meeting in commands over several slots, what that costs, and what would make it free. Names are taken
- * as words between colons. Keys that meet and have the same first word make a row; all others share one. The rows are
- * few: the least used one gives way to a new one. Any thread.
+ * The statistics behind KEYWAY ADVICE: which keys are used together across slots, what that costs, and how to co-locate
+ * them. Keys are grouped by their first colon-separated segment. The table has a fixed size and evicts its least used
+ * row. Thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_ADVICE_H
 #define KW_CLUSTER_TXN_ADVICE_H
@@ -15,25 +15,25 @@
 
 struct kw_advice;
 
-/* One command. */
-struct kw_meeting {
-    struct kw_arg first, other; /* borrowed: a key, and the one that has least in common with it */
-    size_t common;              /* bytes that all names begin with */
-    unsigned runs;              /* attempts; 0: it was refused */
-    uint64_t us;                /* until its reply */
+/* The keys and the cost of one command. */
+struct kw_advice_sample {
+    struct kw_arg first, other; /* borrowed; a key, and the key that shares the shortest prefix with it */
+    size_t common;              /* the length of all keys' common prefix */
+    unsigned runs;              /* attempts; 0 if it was rejected */
+    uint64_t us;                /* latency in microseconds */
 };
 
-/* Adds a key to a meeting, which begins all zero. */
-void kw_meeting_add(struct kw_meeting *meeting, const struct kw_arg *key);
+/* Adds a key to a sample, which must start zeroed. */
+void kw_advice_sample_add(struct kw_advice_sample *sample, const struct kw_arg *key);
 
 struct kw_advice *kw_advice_new(void);
 void kw_advice_free(struct kw_advice *advice);
 void kw_advice_reset(struct kw_advice *advice);
 
-/* Counts a meeting. One of a single key is none. */
-void kw_advice_note(struct kw_advice *advice, const struct kw_meeting *meeting);
+/* Records a sample. Ignores one with fewer than two keys. */
+void kw_advice_note(struct kw_advice *advice, const struct kw_advice_sample *sample);
 
-/* Appends the reply to KEYWAY ADVICE: a map for each row, the most used first. */
+/* Appends the reply to KEYWAY ADVICE: one map per row, most used first. */
 void kw_advice_print(struct kw_advice *advice, int resp, struct kw_str *out);
 
 #endif

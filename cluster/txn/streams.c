@@ -1,4 +1,3 @@
-/* See streams.h. */
 #include "cluster/txn/streams.h"
 
 #include <string.h>
@@ -8,32 +7,32 @@
 #include "cluster/catalog/command.h"
 #include "cluster/txn/coordinator.h"
 
-/* What a consumer has been given behind this id is nothing; but the node looks for the group. */
+/* Reading after this ID returns nothing, but still checks that the group exists. */
 static const char far_id[] = "18446744073709551615-0";
 static const char one_pair[] = "%1\r\n";
 
 struct stream {
-    struct kw_str key, id; /* own */
-    struct kw_str answer;  /* own; an error, or entries */
+    struct kw_str key, id;
+    struct kw_str answer; /* an error, or entries */
     bool checked;
 };
 
 struct kw_streams {
-    struct kw_str head; /* own; the words up to STREAMS in RESP, without BLOCK */
+    struct kw_str head; /* the arguments up to STREAMS in RESP, without BLOCK */
     size_t head_count, count;
     bool group, checked;
     struct stream each[];
 };
 
-/* Where the next option begins. */
-static size_t behind(const struct kw_arg *argv, size_t at) {
+/* Returns the index of the option after the one at `at`. */
+static size_t next_option(const struct kw_arg *argv, size_t at) {
     return at + (kw_arg_is(&argv[at], "group") ? 3 : kw_arg_is(&argv[at], "noack") ? 1 : 2);
 }
 
 bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (cmd->serving->how != KW_SERVE_BLOCKING || cmd->serving->timeout != KW_TIMEOUT_BEHIND_BLOCK)
         return cmd->serving->how == KW_SERVE_BLOCKING && cmd->key_spec_count > 0;
-    for (size_t at = 1; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = behind(argv, at)) {
+    for (size_t at = 1; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = next_option(argv, at)) {
         if (kw_arg_is(&argv[at], "block")) return true;
     }
     return false;
@@ -45,7 +44,7 @@ struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t
     struct kw_streams *streams = kw_calloc(1, sizeof(*streams) + count * sizeof(streams->each[0]));
     streams->count = count;
     streams->group = kw_arg_is(&argv[0], "xreadgroup");
-    for (size_t at = 0, next = 1; at < keys && !error->len; at = next, next = behind(argv, at)) {
+    for (size_t at = 0, next = 1; at < keys && !error->len; at = next, next = next_option(argv, at)) {
         if (!kw_arg_is(&argv[at], "block")) {
             for (; at < next && at < keys; at++, streams->head_count++) {
                 kw_str_resp_bulk(&streams->head, argv[at].data, argv[at].len);
@@ -80,7 +79,7 @@ static bool wants_last(const struct kw_streams *streams, const struct stream *st
     return !streams->group && strcmp(stream->id.data, "$1\r\n$\r\n") == 0;
 }
 
-void kw_streams_ask(const struct kw_streams *streams, size_t nth, struct kw_str *out) {
+void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out) {
     const struct stream *stream = &streams->each[nth];
     if (wants_last(streams, stream)) {
         kw_str_append_text(out, "*6\r\n$9\r\nXREVRANGE\r\n");
@@ -98,8 +97,8 @@ void kw_streams_ask(const struct kw_streams *streams, size_t nth, struct kw_str 
     }
 }
 
-/* "*1 *2 id fields", or "*0". */
-static void take_last(struct stream *stream, const char *answer, size_t len) {
+/* Replaces `$` with the ID in the reply of XREVRANGE, or with 0 if the stream is empty. */
+static void resolve_last_id(struct stream *stream, const char *answer, size_t len) {
     const char *end = answer + len, *header = memchr(answer, '$', len);
     const char *id = header ? memchr(header, '\n', (size_t)(end - header)) : NULL;
     const char *id_end = id ? memchr(id, '\r', (size_t)(end - id)) : NULL;
@@ -107,13 +106,13 @@ static void take_last(struct stream *stream, const char *answer, size_t len) {
     kw_str_resp_bulk(&stream->id, id_end ? id + 1 : "0", id_end ? (size_t)(id_end - id - 1) : 1);
 }
 
-bool kw_streams_take(struct kw_streams *streams, size_t nth, const char *answer, size_t len) {
+bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *answer, size_t len) {
     struct stream *stream = &streams->each[nth];
     if (!answer || kw_txn_is_transient_error(answer, len)) return false;
     if (answer[0] == '-' || (streams->checked && strncmp(answer, one_pair, strlen(one_pair)) == 0)) {
         kw_str_append(&stream->answer, answer, len);
     } else if (wants_last(streams, stream)) {
-        take_last(stream, answer, len);
+        resolve_last_id(stream, answer, len);
     }
     stream->checked = true;
     return true;
@@ -128,7 +127,7 @@ enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct 
         full += answer->len && answer->data[0] == '%';
         if (answer->len && answer->data[0] == '-') error = answer;
     }
-    /* What a group has handed out must reach its consumer: the error comes again next time. */
+    /* Entries that a group has delivered must reach the consumer. The next call reports the error. */
     if (error && !(full && streams->group)) {
         kw_str_append(reply, error->data, error->len);
         return KW_STREAMS_REPLY;

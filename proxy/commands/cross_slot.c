@@ -63,9 +63,9 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
 
 void kw_cross_slot_note_rejected(const struct kw_session *session, const struct kw_arg *argv,
                                  const struct kw_plan *plan) {
-    struct kw_meeting meeting = {0};
-    for (unsigned i = 0; i < plan->key_count; i++) kw_meeting_add(&meeting, &argv[plan->keys[i]]);
-    kw_advice_note(session->worker->server->advice, &meeting);
+    struct kw_advice_sample sample = {0};
+    for (unsigned i = 0; i < plan->key_count; i++) kw_advice_sample_add(&sample, &argv[plan->keys[i]]);
+    kw_advice_note(session->worker->server->advice, &sample);
 }
 
 /* ---- Scripts */

@@ -1,7 +1,4 @@
-/*
- * Commands that block on keys in several slots: what the proxy is to wait for, and which command takes it then. See
- * txn/wait.h.
- */
+/* Parses blocking commands with keys in several slots, and hands them to txn/wait.h. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +15,7 @@
 
 static const struct form {
     const char *name, *plain;
-    const char *where; /* that end is in the name. NULL: the words behind the keys say it */
+    const char *where; /* the end to pop from; NULL if an argument specifies it */
     enum kw_txn_shape shape;
 } forms[] = {
     {"blpop", "LMPOP", "LEFT", KW_SHAPE_ELEMENT},  {"brpop", "LMPOP", "RIGHT", KW_SHAPE_ELEMENT},
@@ -34,7 +31,7 @@ static const struct form *find(const struct kw_command *cmd) {
     return NULL;
 }
 
-/* The errors are those of Redis. False: there is one. */
+/* Returns false and appends the same error as Redis if the timeout is invalid. */
 static bool read_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *until_us, struct kw_str *error) {
     char text[64], *end = text;
     size_t len = arg->len < sizeof(text) ? arg->len : 0;
@@ -53,7 +50,7 @@ static bool read_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *un
     return error->len == 0;
 }
 
-/* The planner has found keys, so that their number is right. */
+/* The planner has already validated the key count. */
 static void read_words(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
                        struct kw_txn_want *want) {
     bool counted = strcmp(form->plain, "LMPOP") == 0 || strcmp(form->plain, "ZMPOP") == 0;
@@ -75,13 +72,13 @@ static void read_words(const struct form *form, const struct kw_arg *argv, size_
     want->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
 }
 
-/* False: there is an error. */
+/* Returns false and appends an error if the timeout is invalid. */
 static bool read_streams(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
                          struct kw_txn_want *want, struct kw_str *error) {
     struct kw_key_positions keys;
     long long ms = 0;
     kw_key_positions_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* the planner has found them */
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* already validated */
     want->key_count = want->waited = keys.count;
     kw_key_positions_deinit(&keys);
     want->keys = argv + argc - 2 * want->key_count;
@@ -115,7 +112,7 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
         if (pipeline->space) kw_names_mark(req, pipeline->space);
         kw_str_resp_array(&frame, argc);
         for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
-        (void)kw_request_keep_copy(session->worker, req, frame.data, frame.len); /* says which end it takes from */
+        (void)kw_request_keep_copy(session->worker, req, frame.data, frame.len); /* needed to push elements back */
         pipeline->wait_idle = true;
         kw_txn_wait(session->worker, req, &want);
     } else {

@@ -49,7 +49,7 @@ static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us) {
     const struct kw_txn_program *program = kw_txn_program_of(txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
-    struct kw_meeting meeting = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
+    struct kw_advice_sample sample = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
     uint64_t now_us = kw_worker_now_us(engine->worker);
     uint16_t anchor = KW_SLOT_COUNT, highest = 0;
     if (now_us - engine->round_us > ROUND_US) {
@@ -59,12 +59,12 @@ void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *t
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         if (!key->declared) continue;
-        kw_meeting_add(&meeting, &(struct kw_arg){key->name, key->len});
+        kw_advice_sample_add(&sample, &(struct kw_arg){key->name, key->len});
         if (key->slot < anchor) anchor = key->slot;
         if (key->slot > highest) highest = key->slot;
     }
     if (highest <= anchor) return;
-    kw_advice_note(engine->worker->server->advice, &meeting);
+    kw_advice_note(engine->worker->server->advice, &sample);
     uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
     for (size_t i = 0; i < program->key_count && summary->ran; i++) {
         const struct kw_txn_key *key = program->keys[i];

@@ -358,7 +358,7 @@ static void on_answer(struct kw_own_call *own, char *text, size_t len) {
         if (ahead != place->ahead) place->since_us = 0;
         place->ahead = ahead;
     } else if (query->kind == QUERY_STREAM) {
-        wait->unknown |= locked || !kw_streams_take(wait->want.streams, query->key, text, len);
+        wait->unknown |= locked || !kw_streams_on_reply(wait->want.streams, query->key, text, len);
     } else if (locked ? wait->want.streams != NULL : !text || text[0] != ':') {
         wait->unknown = true;
     } else if ((locked || text[1] != '0') && query->key < wait->first) { /* a locked key may have elements */
@@ -381,7 +381,7 @@ static bool send_query(struct wait *wait, size_t key, enum query_kind kind) {
         wait->places[key].tracker_id = tracker->id;
         append_queue_command(wait, "JOIN", key, &frame);
     } else if (kind == QUERY_STREAM) {
-        kw_streams_ask(wait->want.streams, key, &frame);
+        kw_streams_query(wait->want.streams, key, &frame);
     } else {
         kw_str_resp_array(&frame, 2);
         kw_str_resp_text(&frame, "EXISTS");
