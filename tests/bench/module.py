@@ -18,7 +18,7 @@ CASES = ("No module", "No lock held", "Unrelated lock held")
 
 
 def nanoseconds_per_command(node, command, requests):
-    argv = ["redis-benchmark", "-p", node.port, "-n", requests, "-c", 4, "-P", 50, "-t", command, "-q"]
+    argv = ["redis-benchmark", "-p", node.port, "-n", requests, "-c", 50, "-P", 50, "-t", command, "-q"]
     before = measure.cpu_seconds([node.proc.pid])
     subprocess.run(list(map(str, argv)), check=True, capture_output=True)
     return (measure.cpu_seconds([node.proc.pid]) - before) / requests * 1e9
@@ -47,7 +47,7 @@ def main(words):
     parser = argparse.ArgumentParser(prog="./dev bench module", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", action="append", metavar="PATH", help="Measure this server (default: redis-server)")
     parser.add_argument("--rounds", type=int, default=21, metavar="N", help="Measure each case N times (default: 21)")
-    parser.add_argument("--requests", type=int, default=200000, metavar="N", help="Send N commands each time (default: 200000)")
+    parser.add_argument("--requests", type=int, default=100000, metavar="N", help="Send N commands each time (default: 100000)")
     options = parser.parse_args(words)
     print("Server CPU time in nanoseconds per command\n")
     print("| Server | Command | %s |\n|---|---|--:|--:|--:|" % " | ".join(CASES))
