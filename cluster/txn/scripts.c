@@ -8,14 +8,14 @@
 #include "cluster/names/space.h"
 #include "cluster/slot.h"
 
-enum { TAG_TABLE_SLOTS = 128, MAX_FILES = 9 };
+enum { TAG_TABLE_SLOTS = 128, MAX_FILES = 10 };
 
 static const char no_embedded_script[] = "local EMBEDDED = { specs = {} }\n";
 
 static const char *const files[KW_TXN_SCRIPT_COUNT][MAX_FILES] = {
     [KW_TXN_SCRIPT_CONTROL] = {kw_lua_locks, kw_lua_control},
     [KW_TXN_SCRIPT_BATCH] = {kw_lua_locks, kw_lua_resp3, kw_lua_frames, kw_lua_batch},
-    [KW_TXN_SCRIPT_HOPS] = {kw_lua_locks, kw_lua_resp3, kw_lua_frames, kw_lua_journal, kw_lua_keyspecs,
+    [KW_TXN_SCRIPT_HOPS] = {kw_lua_locks, kw_lua_direct, kw_lua_resp3, kw_lua_frames, kw_lua_journal, kw_lua_keyspecs,
                             kw_lua_emulation, kw_lua_sandbox, kw_lua_hops},
 };
 

@@ -28,6 +28,6 @@ struct kw_arg kw_txn_runtime(void);
 
 /* The embedded files. */
 extern const char kw_lua_resp3[], kw_lua_locks[], kw_lua_control[], kw_lua_frames[], kw_lua_batch[], kw_lua_journal[],
-    kw_lua_keyspecs[], kw_lua_emulation[], kw_lua_sandbox[], kw_lua_hops[];
+    kw_lua_direct[], kw_lua_keyspecs[], kw_lua_emulation[], kw_lua_sandbox[], kw_lua_hops[];
 
 #endif

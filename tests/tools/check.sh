@@ -25,7 +25,7 @@ case $1 in
         cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -
         # The same goes for each script in cluster/txn/scripts.c. They use different parts of the shared files.
         for files in 'locks control' 'locks ../resp3 frames batch' \
-            'locks ../resp3 frames journal keyspecs emulation sandbox hops'; do
+            'locks direct ../resp3 frames journal keyspecs emulation sandbox hops'; do
             for file in $files; do cat "lua/scripts/txn/$file.lua"; done |
                 luacheck - --std lua51 --max-line-length 150 --ignore 211 231 --globals EMBEDDED --read-globals redis KEYS ARGV bit \
                     cmsgpack struct __redis__err__handler SLOT_TAGS DATABASE_PREFIXES

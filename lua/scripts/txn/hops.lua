@@ -284,12 +284,11 @@ end
 local function run_forwarded()
   local slot, unique = tonumber(ARGV[1]), ARGV[3]
   request = { forwarded = true, home_slot = slot, entry_slot = slot, resp = tonumber(ARGV[2]), max_bytes = tonumber(ARGV[4]) }
-  local status = unique ~= '' and enter()
-  if status == 'PAUSED' or not probe(slot) then
+  if direct.status == 'PAUSED' or not probe(slot) then
     try('KW.REJECT', slot)
     return { err = 'TRYAGAIN Multiple keys request during rehashing of slot' }
   end
-  hop.can_lock = status == 'OK'
+  hop.can_lock, hop.wrote = direct.status == 'OK', direct.wrote
   local keys, args, read_only = split_script_call(ARGV, 5)
   for _, key in ipairs(keys) do
     slot_by_tag[key] = slot
@@ -299,8 +298,8 @@ local function run_forwarded()
   if not hop.suspended then
     redis.setresp(hop.resp)
     return result
-  elseif hop.refusal and hop.refusal.err then
-    return hop.refusal
+  elseif hop.failure or hop.refusal and hop.refusal.err then
+    return hop.failure or hop.refusal
   end
   if module_loaded then
     try('KW.REJECT', slot) -- keeps the client's pipelined commands in order

@@ -148,22 +148,26 @@ local function packed_log()
   return cmsgpack.pack(log)
 end
 
-local function replay(name, key, other_keys)
-  if past.names[position] ~= name or past.keys[position] ~= (key or false) then
+-- Returns a recorded reply, if the script is making the same call as before.
+local function recall(is_same_call, reply)
+  if not is_same_call then
     hop.failure = {
       err = 'ERR The script made different calls when it was resumed on another shard. A cross-slot script must be deterministic.',
     }
     suspend()
   end
-  past.last_use[key or false] = position
-  for i = 1, other_keys and #other_keys or 0 do
-    past.last_use[other_keys[i]] = position
-  end
-  local reply = past.replies[position]
   if type(reply) == 'table' then
     return cmsgpack.unpack(reply[1])
   end
   return reply
+end
+
+local function replay(name, key, other_keys)
+  past.last_use[key or false] = position
+  for i = 1, other_keys and #other_keys or 0 do
+    past.last_use[other_keys[i]] = position
+  end
+  return recall(past.names[position] == name and past.keys[position] == (key or false), past.replies[position])
 end
 
 -- Tables are packed at once, because the script can modify them.
@@ -281,6 +285,9 @@ local function attempt(name, key, other_keys, writes, action, ...)
   end
   if writes then
     prepare_write(key, other_keys)
+  end
+  if direct.names[position] then
+    return true, record(name, key, (recall(direct.names[position] == name, direct.replies[position])))
   end
   return true, record(name, key, (action(...)))
 end

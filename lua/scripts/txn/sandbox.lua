@@ -1,6 +1,6 @@
 -- Runs a user's script with a `redis` table whose calls go through the journal. Follows emulation.lua.
 
--- The names that a script gets as parameters instead of as globals. lua/txn_script.c has the same list.
+-- The names that a script gets as parameters instead of as globals. lua/script_profile.c and direct.lua have the same list.
 local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load'
 
 -- Calls -----------------------------------------------------------------------------------------------------------
