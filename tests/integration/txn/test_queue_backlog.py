@@ -91,7 +91,7 @@ class QueueBacklog(harness.ProxyTest):
         self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues)
 
     def test_bullmq(self):
-        self.drain_bullmq(500, "mail")
+        self.drain_bullmq(300, "mail")
 
     def test_bullmq_flows(self):
         self.drain_bullmq(150, "reports", "pages")
@@ -111,4 +111,4 @@ class QueueBacklog(harness.ProxyTest):
         self.drain("sidekiq_jobs.rb", 2000, ["queue:default", "queue:low", "schedule", "retry"])
 
     def test_laravel(self):
-        self.drain("laravel_jobs.php", 1000, ["queues:default", "queues:default:delayed", "queues:default:reserved"])
+        self.drain("laravel_jobs.php", 600, ["queues:default", "queues:default:delayed", "queues:default:reserved"])

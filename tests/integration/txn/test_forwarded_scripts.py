@@ -1,0 +1,51 @@
+"""A forwarded script that leaves the fast path of lua/scripts/txn/direct.lua must still make each call exactly once."""
+
+import harness
+import meta_harness
+
+# Mode "plain" stays on the fast path. Every other mode leaves it after the script has written.
+SCRIPT = """local rcall = redis.call
+local list = KEYS[1] .. ':list'
+rcall('RPUSH', list, rcall('INCR', KEYS[1]))
+local items = rcall('LRANGE', list, 0, -1)
+table.insert(items, rcall('EXISTS', list, KEYS[1]))
+local mode = ARGV[1]
+if mode == 'failed call' then
+  rcall('INCR', list)
+elseif mode == 'caught call' then
+  table.insert(items, redis.pcall('INCR', list).err)
+elseif mode == 'pcall' then
+  table.insert(items, select(2, pcall(rcall, 'INCR', KEYS[1])))
+elseif mode == 'random' then
+  table.insert(items, math.random(1))
+elseif mode == 'many calls' then
+  for _ = 1, 11000 do rcall('INCR', KEYS[1]) end
+elseif mode == 'other shard' then
+  KEYS[1] = ARGV[2]
+  table.insert(items, rcall('INCR', KEYS[1]))
+end
+table.insert(items, rcall('LLEN', list))
+return items"""
+
+
+class ForwardedScripts(harness.JudgedTest):
+    NODE_TIMEOUT = 60000
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.addClassCleanup(cls.meta.close)
+        cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
+        super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+
+    def test_leaving_the_fast_path(self):
+        key, remote = self.cluster.key(0), self.cluster.key(1)
+        c = self.client()
+        harness.wait_until(lambda: c("SMOVE", key, remote, "x") == 0, what="cross-slot writes to be enabled")
+        # The proxy forwards a script after eight calls on one shard, and stops when it uses another one.
+        modes = ["plain"] * 10 + ["failed call", "caught call", "pcall", "random", "many calls", "plain", "other shard", "plain"]
+        with self.judge.client() as judge:
+            for mode in modes:
+                self.assertEqual(c("EVAL", SCRIPT, 1, key, mode, remote), judge("EVAL", SCRIPT, 1, key, mode, remote), mode)
+            self.assertEqual(c("MGET", key, remote), judge("MGET", key, remote))
