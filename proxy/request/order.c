@@ -146,6 +146,7 @@ static bool share_key(const struct kw_request *a, const struct kw_request *b) {
 void kw_order_note_ran(struct kw_request *done) {
     for (struct kw_request *req = done->active_prev; req; req = req->active_prev) {
         if (req->state != KW_REQ_PARKED || req->slot != done->slot || req->reply.bytes == 0) continue;
+        if (req->parent && req->parent == done->parent) continue; /* the same command on another shard */
         if ((req->flags & KW_REQF_READONLY) && (done->flags & KW_REQF_READONLY)) continue;
         if (share_key(req, done)) req->overtaken = true;
     }
