@@ -129,7 +129,7 @@ DEVIATION("sort_ro", "GET and BY with a pattern require `cross-slot yes` or one 
 DEVIATION("wait", "Returns the lowest replica count of any shard.")
 
 /* ---- Strings. */
-DEVIATION("mget", "Not a point-in-time snapshot across slots.")
+DEVIATION("mget", "Not a point-in-time snapshot across slots unless `cross-slot` and `mset-atomic` are enabled.")
 DEVIATION("mset", "Not atomic across slots unless `cross-slot` and `mset-atomic` are enabled. After an error, only some keys may have been set.")
 
 /* ---- Blocking. */
