@@ -13,6 +13,7 @@
 #include "proxy/upstream/link.h"
 
 static const char locked[] = "-LOCKED ";
+static const char locked_reason[] = " a cross-slot transaction";
 static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
 static const char locked_exec[] = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec'";
 
@@ -22,10 +23,12 @@ static bool starts_with(const char *text, size_t len, const char *prefix) {
 
 /* Returns the first digit of a rejection's sequence number, or NULL. */
 static const char *find_sequence(const char *text, size_t len) {
-    const char *at = NULL;
-    if (starts_with(text, len, locked)) at = text + strlen(locked);
-    if (starts_with(text, len, locked_command)) at = text + strlen(locked_command);
-    return at && isdigit((unsigned char)*at) ? at : NULL;
+    bool renamed = starts_with(text, len, locked_command);
+    if (!renamed && !starts_with(text, len, locked)) return NULL;
+    size_t first = strlen(renamed ? locked_command : locked), end = first;
+    while (end < len && isdigit((unsigned char)text[end])) end++;
+    /* An application's script may return an error of its own, such as "LOCKED 30". */
+    return end > first && (renamed || starts_with(text + end, len - end, locked_reason)) ? text + first : NULL;
 }
 
 bool kw_reply_mentions_lock(const char *text, size_t len) {
@@ -41,8 +44,7 @@ bool kw_reply_is_lock_rejection(const char *text, size_t len) {
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len) {
     const char *at = find_sequence(text, len);
     if (!at) return;
-    /* The node's numbers only grow. Not keeping the maximum lets the next rejection correct one that a script forged.
-     */
+    /* Overwrite instead of keeping the maximum, so that the next rejection corrects a number that a script forged. */
     link->locks.sequence = 0;
     for (; at < text + len && isdigit((unsigned char)*at); at++) {
         link->locks.sequence = link->locks.sequence * 10 + (uint64_t)(*at - '0');

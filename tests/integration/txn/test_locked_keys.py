@@ -270,6 +270,10 @@ class Retries(LockTest):
         self.assertError(self.c("EVAL", script, 1, self.a, other), "LOCKED")
         self.assertEqual(self.c("GET", self.a), b"1")
 
+    def test_a_script_with_its_own_locked_error_is_not_repeated(self):
+        script = "return redis.error_reply('LOCKED ' .. redis.call('INCR', KEYS[1]) .. ' more seconds')"
+        self.assertEqual(self.c("EVAL", script, 1, self.a).text, "LOCKED 1 more seconds")
+
     def test_request_timeout(self):
         proxy = self.start_proxy({**self.DIRECTIVES, "request-timeout": 300})
         with proxy.client() as c:
