@@ -155,8 +155,8 @@ static bool uses_rest(const char *text, size_t len) {
 static const char slow[] =
     "return function(F,c,...) local a,n,r={...},select('#',...) "
     "if Y(c)~='string' then if c==nil and n==0 then return F() end return F(c,...) end "
-    "local t=T[c] if not t then local _,b=s.find(B,','..s.upper(c)..'=',1,true) t=b and s.sub(B,b+1,b+3) or 0 T[c]=t "
-    "end "
+    "local t=T[c] if not t then local _,b=s.find(B,','..s.upper(c)..'=',1,true) "
+    "t=b and s.sub(B,b+1,b+3) or s.find(c,'^[Kk][Ww]%.') and '!--' or 0 T[c]=t end "
     "local x,y,z=0 if t~=0 then x,y,z=s.byte(t,1,3) end "
     "if x==45 then return F(c,...) elseif x==33 then return F(c..' (which is not served in databases 1 to 15)') end "
     "if n==0 and (x==100 or x==114) then r=F('KEYS',m('*')) if r.err then return r end "
