@@ -818,6 +818,15 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     return txn;
 }
 
+bool kw_txn_is_id(const struct kw_arg *id) {
+    char text[KW_TXN_ID_SIZE];
+    long long deadline_ms;
+    uint16_t home_slot;
+    bool has_token;
+    take_id(text, id);
+    return id->len < sizeof(text) && kw_txn_parse_id(text, &deadline_ms, &home_slot, &has_token);
+}
+
 static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
                                     const struct kw_txn_options *options, const struct kw_txn_time *time,
                                     long long *deadline_ms) {

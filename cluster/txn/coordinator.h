@@ -101,6 +101,9 @@ struct kw_txn;
 struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                           const struct kw_txn_time *time);
 
+/* Returns true if `id` is a well-formed transaction ID. */
+bool kw_txn_is_id(const struct kw_arg *id);
+
 /* Continues the committed transaction `id`, which a forwarded script has started. Returns NULL if `id` is malformed. */
 struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
                              const struct kw_txn_options *options, const struct kw_txn_time *time);

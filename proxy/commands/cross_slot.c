@@ -187,13 +187,13 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     return true;
 }
 
-/* A script can return any error, but it does not know the name that its transaction would have. */
+/* A script can return any error. If it guesses its own transaction's name, the coordinator finds no record. */
 static bool parse_suspension(const struct kw_arg *line, const struct kw_arg *name, struct kw_arg *id) {
     static const char prefix[] = "-KWSUSPENDED ";
     const size_t skip = sizeof(prefix) - 1;
     if (line->len <= skip + name->len || name->len == 0 || memcmp(line->data, prefix, skip) != 0) return false;
     *id = (struct kw_arg){line->data + skip, line->len - skip};
-    return memcmp(line->data + line->len - name->len, name->data, name->len) == 0;
+    return memcmp(line->data + line->len - name->len, name->data, name->len) == 0 && kw_txn_is_id(id);
 }
 
 /* The request stays in its pipeline as if it were parked, so that later requests for its slot wait for it. */
