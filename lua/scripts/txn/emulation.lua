@@ -9,6 +9,7 @@ local function create_emulator(top_level)
   local resp3 = (top_level and request.resp or hop.resp) == 3
   local WRONGTYPE = { err = 'WRONGTYPE Operation against a key holding the wrong kind of value' }
   local SYNTAX_ERROR = { err = 'ERR syntax error' }
+  local MAX_EXPIRY_MS = 2 ^ 63 - 1024 -- the largest Lua number that is a 64-bit integer
 
   -- Helpers -------------------------------------------------------------------------------------------------------
 
@@ -341,7 +342,7 @@ local function create_emulator(top_level)
       function(name_for)
         local copy = name_for(value[1])
         if value[2] > 0 then
-          call('PEXPIREAT', copy, format('%.0f', math.max(value[2], now_ms() + 1)))
+          call('PEXPIREAT', copy, format('%.0f', math.min(math.max(value[2], now_ms() + 1), MAX_EXPIRY_MS)))
         end
         return finish(copy)
       end))
@@ -705,6 +706,7 @@ local function create_emulator(top_level)
       end
       return true
     end))
+    forget_list_lengths()
     return { ok = 'OK' }
   end
   handlers.flushall = handlers.flushdb

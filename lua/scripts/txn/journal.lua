@@ -133,7 +133,7 @@ local deferred_key
 local function open_journal(segments)
   position, log, log_length, deferred_key, past = 0, {}, 0, nil, nil
   if segments and segments[1] then
-    past = { names = {}, keys = {}, replies = {}, last_use = {} }
+    past = { names = {}, keys = {}, replies = {}, last_use = {}, last_flush = 0 }
     for _, segment in ipairs(segments) do
       local entries = cmsgpack.unpack(segment)
       for i = 1, #entries, 4 do
@@ -199,7 +199,8 @@ end
 -- later hop saves two hops for each iteration of a loop that moves elements to a list on another shard.
 local function defer_push(name, key, ...)
   local previous = past and past.last_use[key]
-  local length = previous and is_push(name) and is_push(past.names[previous]) and past.replies[previous]
+  local is_current = previous and previous > past.last_flush
+  local length = is_current and is_push(name) and is_push(past.names[previous]) and past.replies[previous]
   if type(length) ~= 'number' or select('#', ...) < 3 then
     return nil
   end
@@ -212,6 +213,13 @@ local function defer_push(name, key, ...)
   past.names[position], past.replies[position], past.last_use[key] = name, length + #args - 2, position
   deferred_key = deferred_key or key
   return past.replies[position]
+end
+
+-- Tells defer_push() that the last call has changed keys without naming them.
+local function forget_list_lengths()
+  if past then
+    past.last_flush = position
+  end
 end
 
 local function want(key)

@@ -91,7 +91,8 @@ local function reject_assignment()
 end
 
 local function read_only_view(overrides, original)
-  return setmetatable({}, { __index = setmetatable(overrides, { __index = original }), __newindex = reject_assignment })
+  local fields = setmetatable(overrides, { __index = original })
+  return setmetatable({}, { __index = fields, __newindex = reject_assignment, __metatable = false })
 end
 
 local function create_redis_table()
@@ -123,8 +124,9 @@ local function rethrow_suspension(...)
 end
 
 local function guarded_pcall(callee, ...)
-  if callee == error and type(select(2, ...)) == 'number' and select(2, ...) > 1 then
-    return pcall(error, ..., select(2, ...) + 1) -- skips this function
+  local message, level = ...
+  if callee == error and type(level) == 'number' and level > 1 then
+    return pcall(error, message, level + 1) -- skips this function
   end
   return rethrow_suspension(pcall(callee, ...))
 end
@@ -166,6 +168,15 @@ local function compile(source, chunk_name, get_globals)
   end, message
 end
 
+-- Like compile(), for a chunk that takes arguments. The first pass ensures that `source` cannot end the function.
+local function compile_with_arguments(source, chunk_name, get_globals)
+  local chunk, message = loadstring(source, chunk_name)
+  if chunk then
+    chunk, message = compile('return function(...) ' .. source .. '\nend', chunk_name, get_globals)
+  end
+  return chunk and chunk(), message
+end
+
 -- Returns a function that returns the values of SHADOWED_GLOBALS.
 local function create_globals(keys, args)
   local api, random = create_redis_table(), create_math_table()
@@ -176,7 +187,7 @@ local function create_globals(keys, args)
   end
 
   local function guarded_loadstring(source, chunk_name)
-    return compile(source, chunk_name or source, get_globals)
+    return compile_with_arguments(source, chunk_name or source, get_globals)
   end
 
   local function guarded_load(reader, chunk_name)
@@ -187,12 +198,24 @@ local function create_globals(keys, args)
       end
       pieces[#pieces + 1] = piece
     end
-    return compile(table.concat(pieces), chunk_name or '=(load)', get_globals)
+    return compile_with_arguments(table.concat(pieces), chunk_name or '=(load)', get_globals)
   end
 
   local coroutines = read_only_view({ resume = guarded_resume }, coroutine)
-  local overrides = { redis = api, KEYS = keys, ARGV = args, pcall = guarded_pcall, math = random, loadstring = guarded_loadstring }
+  local overrides = {
+    redis = api,
+    server = rawget(_G, 'server') and api,
+    KEYS = keys,
+    ARGV = args,
+    pcall = guarded_pcall,
+    xpcall = guarded_xpcall,
+    math = random,
+    coroutine = coroutines,
+    loadstring = guarded_loadstring,
+    load = guarded_load,
+  }
   local globals = read_only_view(overrides, _G)
+  overrides._G = globals
 
   function get_globals()
     return api, api, keys, args, guarded_pcall, guarded_xpcall, random, coroutines, globals, guarded_loadstring, guarded_load

@@ -1,0 +1,101 @@
+"""Cross-slot execution combined with other features: the Lua sandbox, ACLs, databases and expiration."""
+
+import harness
+import meta_harness
+
+# Makes a script write to both shards before it runs the code under test.
+WRITE_BOTH = "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1) "
+
+
+class CrossSlotFeatures(harness.JudgedTest):
+    NODE_TIMEOUT = 60000
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.addClassCleanup(cls.meta.close)
+        cls.DIRECTIVES = {
+            "workers": 1,
+            "request-timeout": 30000,
+            "meta-secret": meta_harness.SECRET,
+            "meta-nodes": cls.meta.addresses(),
+        }
+        super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+
+    def setUp(self):
+        super().setUp()
+        self.a, self.b = self.cluster.key(0), self.cluster.key(1)
+        self.c, self.plain = self.client(), self.judge.client()
+        self.addCleanup(self.plain.close)
+        self.check("FLUSHALL")
+        harness.wait_until(lambda: self.c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
+
+    def check(self, *command):
+        self.assertEqual(self.c(*command), self.plain(*command), command)
+
+    def test_the_sandbox_behaves_like_the_server(self):
+        for code in (
+            "return {pcall(error, 'x')}",
+            "return {pcall(error, 'x', 0)}",
+            "return {loadstring('return ...')(4, 5)}",
+            "return select(2, loadstring('return +', '=chunk'))",
+            "return loadstring('return redis.call(\"INCR\", KEYS[1])')()",
+            "return _G._G.KEYS",
+            "return not getmetatable(redis)",
+            "return _G.coroutine == coroutine and _G.xpcall == xpcall and _G.load == load",
+        ):
+            with self.subTest(code):
+                self.check("EVAL", WRITE_BOTH + code, 2, self.a, self.b)
+
+    def test_a_push_after_a_flush_returns_the_new_length(self):
+        script = """redis.call('RPUSH', KEYS[2], 1, 2)
+        redis.call('FLUSHDB')
+        redis.call('GET', KEYS[1])
+        redis.call('SET', KEYS[1], redis.call('RPUSH', KEYS[2], 3))
+        return redis.call('GET', KEYS[1])"""
+        self.check("EVAL", script, 2, self.a, self.b)
+
+    def test_a_key_with_the_latest_expiry_time_can_be_renamed(self):
+        self.check("SET", self.a, "value", "PXAT", 2**63 - 1)
+        self.check("RENAME", self.a, self.b)
+        self.check("MGET", self.a, self.b)
+        self.assertGreater(self.c("PEXPIRETIME", self.b), 2**63 - 2048)
+
+    def test_scripts_cannot_call_the_module(self):
+        for database in (0, 1):
+            self.c.ok("SELECT", database)
+            for name in ("KW.ENTER", "kw.enter"):
+                with self.subTest(database=database, name=name):
+                    self.assertError(self.c("EVAL", "return redis.call(ARGV[1])", 1, self.a, name), "ERR Unknown")
+
+    def test_a_script_cannot_pretend_to_be_suspended(self):
+        """One of the calls has the name in the error, because the proxy numbers them. The ID is invalid."""
+        proxy = self.start_proxy(self.DIRECTIVES)
+        script = "redis.call('GET', ARGV[2]) return {err = ARGV[1]}"
+        with proxy.client() as c:
+            harness.wait_until(lambda: c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
+            error = "KWSUSPENDED invalid-%s.0.80" % proxy.info()["run_id"][:12]
+            for _ in range(0x80):
+                self.assertError(c("EVAL", script, 1, self.a, error, self.a), error)
+
+    def test_a_restricted_user_cannot_reach_other_keys(self):
+        secret, items = self.cluster.key(2, "secret"), self.cluster.key(2, "items")
+        self.c.ok("SET", secret, "hidden")
+        self.c.ok("RPUSH", items, secret)
+        self.c.ok("ACL", "SETUSER", "limited", "on", ">password", "+@all", *("~" + key for key in (self.a, self.b, items)))
+        self.addCleanup(self.c, "ACL", "DELUSER", "limited")
+        user = self.client()
+        user.ok("AUTH", "limited", "password")
+        for command in (
+            ("MGET", self.a, secret),
+            ("COPY", secret, self.a, "REPLACE"),
+            ("RENAME", self.a, secret),
+            ("BITOP", "OR", self.a, self.b, secret),
+            ("SORT", items, "ALPHA", "GET", "*"),
+        ):
+            with self.subTest(command):
+                self.assertError(user(*command), ("NOPERM", "ERR GET option of SORT denied"))
+                reply = user("EVAL", WRITE_BOTH + "return redis.call(unpack(ARGV))", 2, self.a, self.b, *command)
+                self.assertError(reply, ("ERR The user executing the script can't", "ERR GET option of SORT denied"))
+        self.assertEqual(self.c("GET", secret), b"hidden")
