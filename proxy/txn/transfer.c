@@ -53,11 +53,19 @@ static void on_watch_set(void *ctx, bool unchanged) {
 
 /* ---- Replication */
 
-static bool has_live_replica(const struct kw_node *node) {
+/*
+ * The cluster declares a crashed replica failed only after its node timeout. Until then, it counts as down while it
+ * does not accept connections. With `probes`, this tries to connect to each replica, so that a later call knows.
+ */
+static bool has_live_replica(const struct kw_node *node, bool probes) {
+    bool found = false;
     for (unsigned i = 0; i < node->replica_count; i++) {
-        if (!node->replicas[i]->failed) return true;
+        struct kw_node *replica = node->replicas[i];
+        if (replica->failed) continue;
+        if (probes || replica->failures) (void)kw_link_pick(replica, KW_LINK_SHARED, 0);
+        found |= replica->failures == 0;
     }
-    return false;
+    return found;
 }
 
 static void end_replication(struct kw_txn_replication *replication, bool confirmed) {
@@ -73,7 +81,7 @@ static void end_replication(struct kw_txn_replication *replication, bool confirm
     kw_free(replication);
 }
 
-/* A slow replica is awaited until it catches up or is declared failed. Only "durable" insists on it after that. */
+/* A slow replica is awaited until it catches up or is down. Only "durable" insists on it after that. */
 static void on_wait_reply(struct kw_own_call *own, char *text, size_t len) {
     struct kw_txn_replication *replication = KW_CONTAINER_OF(own, struct kw_txn_replication, own);
     struct kw_txn_engine *engine = replication->engine;
@@ -86,7 +94,7 @@ static void on_wait_reply(struct kw_own_call *own, char *text, size_t len) {
         end_replication(replication, true);
     } else if (!replication->link->node->serves_slots || replication->link->node->failed) {
         end_replication(replication, false); /* its replica may have replaced it, without these writes */
-    } else if (!replication->durable && !has_live_replica(replication->link->node)) {
+    } else if (!replication->durable && !has_live_replica(replication->link->node, true)) {
         end_replication(replication, true);
     } else if (waited_us >= kw_server_limits(engine->worker->server)->request_timeout_us) {
         end_replication(replication, false);
@@ -219,7 +227,7 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
                               node->addr, run->replicas);
         return false;
     }
-    bool replicates = durable || (transfer->call->replicate && has_live_replica(node));
+    bool replicates = durable || (transfer->call->replicate && has_live_replica(node, false));
     struct kw_link *link = choose_link(transfer, node, replicates);
     if (!link || (transfer->loads_script && !load_script(link, transfer->call->script)) ||
         (is_tracked(transfer) && !send_caching(link, run->client)) ||
