@@ -23,6 +23,7 @@
 #include "lua/uses.h"
 #include "proxy/commands/script_texts.h"
 #include "proxy/commands/transaction.h"
+#include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
@@ -319,6 +320,58 @@ bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *a
     }
     remember_watched(session, argv, argc);
     return false;
+}
+
+static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str *frames) {
+    struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
+    for (size_t argc; (argc = kw_next_words(&rest, &argv));) {
+        const struct kw_command *cmd = kw_command_resolve(argv, argc);
+        struct kw_key_positions keys;
+        kw_key_positions_init(&keys);
+        if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
+        for (unsigned i = 0; i < keys.count; i++) (void)kw_txn_program_add_key(set, &argv[keys.pos[i]]);
+        kw_key_positions_deinit(&keys);
+    }
+    kw_free(argv);
+}
+
+/* Sends EXISTS for the client and drops its reply. `keys` are in RESP. */
+static void send_silent_exists(struct kw_session *session, const struct kw_str *keys, size_t count) {
+    static const struct kw_arg name = {"EXISTS", 6};
+    struct kw_str frame = {0};
+    kw_str_resp_array(&frame, 1 + count);
+    kw_str_resp_bulk(&frame, name.data, name.len);
+    kw_str_append(&frame, keys->data, keys->len);
+    struct kw_request *req = kw_request_new(session->worker);
+    req->cmd = kw_command_resolve(&name, 1);
+    req->slot = (int16_t)kw_watch_slot(&session->pipeline);
+    req->start_us = kw_worker_now_us(session->worker);
+    req->flags |= KW_REQF_SILENT;
+    kw_request_enqueue(&session->pipeline, req);
+    kw_dispatch_new(&session->pipeline, req, frame.data, frame.len);
+    kw_str_deinit(&frame);
+}
+
+/*
+ * The client may have seen a transaction on its home shard that has yet to write a watched key. A node rejects EXEC
+ * only for the keys that its commands use, so a read of the other watched keys goes first.
+ */
+void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
+    const struct kw_str *watched = &session->pipeline.rare->watched;
+    if (!kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
+    struct kw_txn_program used = {0};
+    struct kw_str unused = {0};
+    size_t count = 0;
+    add_keys_of_commands(&used, frames);
+    for (struct kw_resp_reader keys = kw_resp_reader_over(watched->data, watched->len); kw_resp_peek(&keys);) {
+        struct kw_arg key = kw_resp_take_string(&keys);
+        if (kw_space_is_own(key.data, key.len) || kw_txn_program_find_key(&used, &key)) continue;
+        kw_str_resp_bulk(&unused, key.data, key.len);
+        count++;
+    }
+    if (count > 0) send_silent_exists(session, &unused, count);
+    kw_str_deinit(&unused);
+    kw_txn_program_deinit(&used);
 }
 
 struct pending_watch {

@@ -64,6 +64,12 @@ bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *a
 void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc);
 
+/*
+ * Call this before forwarding a single-slot EXEC that follows WATCH. It makes EXEC wait while a watched key is locked.
+ * `frames` has MULTI and the queued commands in RESP.
+ */
+void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames);
+
 /* Starts EXEC, and takes the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, uint8_t replicas);

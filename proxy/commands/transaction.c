@@ -332,6 +332,8 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     }
     bool fenced = kw_transaction_is_fenced(session);
     if (fenced && !apply_fence(session)) return;
+    bool watches = kw_watch_holds(&session->pipeline) && !txn->implicit;
+    if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     kw_str_append_text(&txn->frames, "*1\r\n$4\r\nEXEC\r\n");
     struct kw_request *req = kw_request_new(worker);
     req->cmd = cmd;
@@ -348,7 +350,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
-    if (kw_watch_holds(&session->pipeline) && !txn->implicit) {
+    if (watches) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
