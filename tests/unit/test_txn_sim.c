@@ -1,0 +1,539 @@
+/*
+ * Runs real coordinators and step scripts against the model nodes in txn_sim/model.lua, under a fake clock. Steps are
+ * lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose unreplicated
+ * writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable order, and leave
+ * nothing behind. Each mutation removes one rule from the scripts, and must cause a violation.
+ *
+ *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <lauxlib.h>
+#include <lua.h>
+#include <lualib.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/catalog/command.h"
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator.h"
+
+enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
+enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
+enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
+
+static const char *const keys[KEYS] = {"{a}1", "{a}2", "{b}1", "{c}1", "{d}1"};
+
+/* model.lua describes what a transaction writes. The second key is either declared or an argument. */
+#define WRITE_SCRIPT                                                                                                   \
+    "redis.call('APPEND', KEYS[1], ARGV[1]) "                                                                          \
+    "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
+    "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
+#define READ_SCRIPT "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
+
+enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, WORKLOAD_COUNT };
+
+struct client {
+    enum workload workload;
+    const char *first, *second;
+    uint64_t start_us; /* UINT64_MAX once it has started */
+    struct kw_str reply;
+    bool is_replicated;
+};
+
+struct run {
+    struct kw_txn *txn;    /* NULL: this entry is free */
+    struct client *client; /* NULL for a recovery */
+    unsigned number, proxy, outstanding;
+    uint64_t stalled_until_us;
+    bool crashed;
+};
+
+enum stage { UNUSED, TO_NODE, REPLICATING, TO_PROXY };
+
+struct message {
+    enum stage stage;
+    uint64_t due_us;
+    struct run *run; /* NULL if the coordinator has already been told that the step was lost */
+    struct kw_txn_call *call;
+    const char *sha1;
+    struct kw_str args, reply; /* an empty reply is a lost one */
+    unsigned shard;
+};
+
+static struct world {
+    uint64_t random, now_us, sweep_us;
+    uint8_t owner[KW_SLOT_COUNT], known_owner[KW_SLOT_COUNT]; /* the proxies learn of a migration later */
+    struct client clients[TRANSACTIONS];
+    struct run runs[MAX_RUNS];
+    struct message messages[MAX_MESSAGES];
+    unsigned run_count;
+    bool durable;
+} world;
+
+static struct { unsigned steps, recoveries, deadlocks; } totals;
+static lua_State *lua;
+static bool tracing;
+
+static unsigned random_below(unsigned limit) {
+    world.random = world.random * 6364136223846793005ULL + 1442695040888963407ULL;
+    return (unsigned)(world.random >> 33) % limit;
+}
+
+static bool fault_occurs(unsigned percent) {
+    return world.now_us < FAULTS_END_US && random_below(100) < percent;
+}
+
+static uint64_t after(unsigned max_delay_us) {
+    return world.now_us + 1 + random_below(max_delay_us);
+}
+
+static struct kw_txn_time now(void) {
+    return (struct kw_txn_time){world.now_us, START_WALL_MS + (long long)(world.now_us / MS)};
+}
+
+static struct kw_arg arg_of(const char *text) {
+    return (struct kw_arg){text, strlen(text)};
+}
+
+static unsigned slot_of(const char *key) {
+    return kw_slot_of_key(key, strlen(key));
+}
+
+/* ---- The model */
+
+static int lua_slot_of(lua_State *state) {
+    lua_pushinteger(state, slot_of(lua_tostring(state, 1)));
+    return 1;
+}
+
+static int lua_shard_of(lua_State *state) {
+    lua_pushinteger(state, world.owner[lua_tointeger(state, 1)]);
+    return 1;
+}
+
+static int lua_now_ms(lua_State *state) {
+    lua_pushinteger(state, now().wall_ms);
+    return 1;
+}
+
+static int lua_xor4(lua_State *state) {
+    const char *a = lua_tostring(state, 1), *b = lua_tostring(state, 2), *c = lua_tostring(state, 3);
+    char result[4];
+    for (size_t i = 0; i < sizeof(result); i++) result[i] = (char)(a[i] ^ b[i] ^ c[i]);
+    lua_pushlstring(state, result, sizeof(result));
+    return 1;
+}
+
+/* The stack indexes of the model and of the results of its last call. */
+enum { MODEL = 1, RESULT, SECOND_RESULT };
+
+/* Calls a function of the model. `types` has an 's' for each string argument and a 'u' for each unsigned one. */
+static void call_model(const char *name, const char *types, ...) {
+    va_list args;
+    va_start(args, types);
+    lua_settop(lua, MODEL);
+    lua_getfield(lua, MODEL, name);
+    for (const char *type = types; *type; type++) {
+        if (*type == 's') lua_pushstring(lua, va_arg(args, const char *));
+        if (*type == 'u') lua_pushinteger(lua, va_arg(args, unsigned));
+    }
+    va_end(args);
+    if (lua_pcall(lua, (int)strlen(types), 2, 0)) fail_msg("%s", lua_tostring(lua, -1));
+}
+
+/* Loads the step scripts, with `old` replaced by `new`. */
+static void open_model(const char *old, const char *new) {
+    bool found = false;
+    lua = luaL_newstate();
+    luaL_openlibs(lua);
+    lua_register(lua, "slot_of", lua_slot_of);
+    lua_register(lua, "shard_of", lua_shard_of);
+    lua_register(lua, "now_ms", lua_now_ms);
+    lua_register(lua, "xor4", lua_xor4);
+    if (luaL_dofile(lua, "tests/unit/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
+    for (int kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
+        const struct kw_txn_script *script = kw_txn_script((enum kw_txn_script_kind)kind);
+        call_model("load", "ssss", script->sha1, script->text.data, old, new);
+        found |= lua_toboolean(lua, RESULT);
+    }
+    if (!found) fail_msg("No step script contains: %s", old);
+}
+
+/* Returns the ID of a random lock holder in the slot, or NULL. It is valid until the next call of the model. */
+static const char *lock_holder(unsigned slot) {
+    struct kw_str lock_hash = {0};
+    kw_txn_append_lock_hash(&lock_hash, slot);
+    call_model("holder", "su", lock_hash.data, random_below(100));
+    kw_str_deinit(&lock_hash);
+    return lua_tostring(lua, RESULT);
+}
+
+/* ---- Coordinators */
+
+static unsigned known_shard_of(void *ctx, unsigned slot) {
+    (void)ctx;
+    return world.known_owner[slot];
+}
+
+static enum kw_txn_locking locking(void *ctx, const char **reason) {
+    (void)ctx;
+    (void)reason;
+    return KW_TXN_LOCKING_AVAILABLE;
+}
+
+static struct kw_txn_options new_options(void) {
+    struct kw_txn_options options = {
+        .cluster = {known_shard_of, locking, NULL}, .timeout_us = 2000ULL * MS, .durable = world.durable};
+    snprintf(options.name, sizeof(options.name), "run%u", ++world.run_count);
+    return options;
+}
+
+static void add_run(struct kw_txn *txn, struct client *client, unsigned proxy) {
+    struct run *run = world.runs;
+    while (run->txn) assert_true(++run < world.runs + MAX_RUNS);
+    *run = (struct run){.txn = txn, .client = client, .number = world.run_count, .proxy = proxy};
+}
+
+static void add_append(struct kw_txn_program *program, const char *key, const char *entry) {
+    const struct kw_arg argv[] = {arg_of("APPEND"), arg_of(key), arg_of(entry)};
+    kw_txn_program_add_command(program, kw_command_resolve(argv, 3), argv, 3);
+}
+
+static void add_script(struct kw_txn_program *program, const struct client *client, const char *entry) {
+    bool declares = client->workload == DECLARED || client->workload == READ;
+    const struct kw_arg source = arg_of(client->workload == READ ? READ_SCRIPT : WRITE_SCRIPT);
+    const struct kw_arg args[] = {arg_of(declares ? "2" : "1"), arg_of(client->first),
+                                  arg_of(declares ? client->second : entry), arg_of(declares ? entry : client->second)};
+    char sha1[KW_SHA1_HEX + 1];
+    kw_sha1_hex(source.data, source.len, sha1);
+    kw_txn_program_add_script(program, sha1, &source, client->workload == READ, args, KW_ARRAY_LEN(args));
+}
+
+static void start_client(struct client *client) {
+    struct kw_txn_program program = {.resp = 2, .is_multi = client->workload == BATCH};
+    struct kw_txn_options options = new_options();
+    struct kw_txn_time time = now();
+    char entry[16];
+    snprintf(entry, sizeof(entry), "%d ", (int)(client - world.clients) + 1);
+    if (client->workload == BATCH) {
+        add_append(&program, client->first, entry);
+        add_append(&program, client->second, entry);
+        add_append(&program, client->first, entry);
+    } else {
+        add_script(&program, client, entry);
+    }
+    options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
+    client->start_us = UINT64_MAX;
+    add_run(kw_txn_new(&program, &options, &time), client, random_below(PROXIES));
+}
+
+static struct message *new_message(void) {
+    struct message *message = world.messages;
+    while (message->stage != UNUSED) assert_true(++message < world.messages + MAX_MESSAGES);
+    return message;
+}
+
+static void send_call(struct run *run, struct kw_txn_call *call) {
+    struct message *message = new_message();
+    *message =
+        (struct message){TO_NODE, after(2 * MS), run, call, call->script->sha1, .shard = world.known_owner[call->slot]};
+    kw_str_append(&message->args, call->args.data ? call->args.data : "", call->args.len);
+    run->outstanding++;
+    if (call->kind != KW_TXN_CALL_SCRIPT || !fault_occurs(6)) return;
+    /* The connection breaks. The node may still get the step, even after its retry. */
+    if (random_below(3)) {
+        struct message *late = new_message();
+        *late = (struct message){TO_NODE, after(random_below(2) ? 5 * MS : 1500 * MS), .sha1 = message->sha1,
+                                 .args = message->args, .shard = message->shard};
+        message->args = (struct kw_str){0};
+    }
+    message->stage = TO_PROXY;
+}
+
+static void drive(struct run *run) {
+    struct kw_txn_time time = now();
+    if (!run->crashed && world.now_us >= run->stalled_until_us) {
+        for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) send_call(run, call);
+        const struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
+        if (reply) {
+            kw_str_append(&run->client->reply, reply->data, reply->len);
+            run->client->is_replicated = world.durable || kw_txn_summary_of(run->txn)->distributed;
+        }
+    }
+    if (run->crashed ? run->outstanding == 0 : kw_txn_is_finished(run->txn)) {
+        totals.recoveries += kw_txn_summary_of(run->txn)->recovered;
+        kw_txn_free(run->txn);
+        run->txn = NULL;
+    }
+}
+
+static bool is_running(unsigned proxy, const char *id) {
+    for (const struct run *run = world.runs; run < world.runs + MAX_RUNS; run++) {
+        if (run->txn && !run->crashed && run->proxy == proxy && strcmp(kw_txn_id(run->txn), id) == 0) return true;
+    }
+    return false;
+}
+
+/* Returns whether there are any locks. */
+static bool sweep(void) {
+    struct kw_txn_time time = now();
+    bool found = false;
+    for (unsigned i = 0; i <= KEYS; i++) {
+        unsigned slot = slot_of(i < KEYS ? keys[i] : "{@@@@}token"), proxy = random_below(PROXIES);
+        const char *id = lock_holder(slot);
+        found |= id != NULL;
+        if (!id || is_running(proxy, id)) continue;
+        struct kw_txn_options options = new_options();
+        struct kw_txn *txn = kw_txn_recover(&(struct kw_arg){id, strlen(id)}, slot, &options, &time);
+        if (txn) add_run(txn, NULL, proxy);
+    }
+    return found;
+}
+
+/* ---- Nodes and the network */
+
+static void free_message(struct message *message) {
+    kw_str_deinit(&message->args);
+    kw_str_deinit(&message->reply);
+    message->stage = UNUSED;
+}
+
+static unsigned watcher_of(const struct run *run) {
+    return run->number << 16 | kw_txn_summary_of(run->txn)->attempts;
+}
+
+static void watch_keys(const struct run *run, const struct kw_txn_call *call) {
+    for (size_t i = 0; i < call->watch_count; i++) {
+        struct kw_str key = {0}, lock_hash = {0};
+        kw_str_append(&key, call->watch[i]->name, call->watch[i]->len);
+        kw_txn_append_lock_hash(&lock_hash, call->watch[i]->slot);
+        call_model("watch", "us", watcher_of(run), key.data);
+        call_model("watch", "us", watcher_of(run), lock_hash.data);
+        kw_str_deinit(&key);
+        kw_str_deinit(&lock_hash);
+    }
+}
+
+static void trace(const char *label, const char *resp) {
+    printf(" %s", label);
+    for (const char *line = resp; *line; line += strcspn(line, "\n") + 1) {
+        if (*line != '$' && *line != '*') printf(" %.*s", (int)(strcspn(line, "\r") % 40), line);
+    }
+}
+
+static void execute(struct message *message) {
+    const struct kw_txn_call *call = message->call;
+    bool waits = false;
+    if (call && call->kind == KW_TXN_CALL_VALIDATE_READS) {
+        call_model("is_unchanged", "u", watcher_of(message->run));
+        if (lua_toboolean(lua, RESULT)) kw_str_resp_simple(&message->reply, "OK");
+    } else {
+        if (call) watch_keys(message->run, call);
+        call_model("run", "uss", message->shard, message->sha1, message->args.data);
+        kw_str_append_text(&message->reply, lua_tostring(lua, RESULT));
+        /* Without a barrier, WAIT returns at once after a step that has written nothing. */
+        waits = call && call->replicate && (call->needs_barrier || lua_toboolean(lua, SECOND_RESULT));
+        totals.steps++;
+        totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
+        if (tracing) {
+            printf("%9.3f run%u shard %u", (double)world.now_us / MS, call ? message->run->number : 0, message->shard);
+            trace(":", message->args.data);
+            trace("=>", message->reply.data);
+            printf("\n");
+        }
+    }
+    message->stage = waits ? REPLICATING : TO_PROXY;
+    message->due_us = after(2 * MS);
+    if (!call) free_message(message);
+}
+
+static void deliver(struct message *message) {
+    struct run *run = message->run;
+    struct kw_txn_time time = now();
+    if (!run->crashed && world.now_us >= run->stalled_until_us) {
+        run->crashed = fault_occurs(2);
+        if (fault_occurs(4)) run->stalled_until_us = after(2000 * MS);
+    }
+    if (world.now_us < run->stalled_until_us) {
+        message->due_us = run->stalled_until_us;
+        return;
+    }
+    if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
+        kw_txn_take_validation(run->txn, message->call, message->reply.len > 0, &time);
+    } else {
+        kw_txn_take(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : KW_TXN_LOST,
+                    &(struct kw_arg){message->reply.data, message->reply.len}, &time);
+    }
+    if (kw_txn_summary_of(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
+    run->outstanding--;
+    free_message(message);
+}
+
+static void fail_over(unsigned shard) {
+    if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
+    call_model("fail_over", "uu", shard, random_below(6));
+    for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
+        if (message->stage != REPLICATING || message->shard != shard) continue;
+        kw_str_clear(&message->reply);
+        message->stage = TO_PROXY;
+    }
+}
+
+static void migrate(unsigned slot, unsigned target) {
+    if (lock_holder(slot)) return;
+    if (tracing) printf("%9.3f slot %u moves to shard %u\n", (double)world.now_us / MS, slot, target);
+    call_model("replicate", "u", (unsigned)world.owner[slot]);
+    world.owner[slot] = (uint8_t)target;
+    if (random_below(2)) world.known_owner[slot] = (uint8_t)target;
+}
+
+static void advance_message(struct message *message) {
+    if (message->stage == TO_NODE) {
+        execute(message);
+    } else if (message->stage == REPLICATING) {
+        call_model("replicate", "u", message->shard);
+        message->stage = TO_PROXY;
+    } else {
+        deliver(message);
+    }
+    if (fault_occurs(2)) fail_over(random_below(SHARDS));
+    if (fault_occurs(1)) migrate(slot_of(keys[random_below(KEYS)]), random_below(SHARDS));
+}
+
+/* ---- Simulation */
+
+static uint64_t earlier(uint64_t a, uint64_t b) {
+    return a < b ? a : b;
+}
+
+/* Handles everything that is due. Returns the time of the next event other than a sweep, or UINT64_MAX. */
+static uint64_t run_due_events(void) {
+    uint64_t next_us = UINT64_MAX;
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        if (client->start_us <= world.now_us) start_client(client);
+        next_us = earlier(next_us, client->start_us);
+    }
+    for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
+        if (message->stage != UNUSED && message->due_us <= world.now_us) advance_message(message);
+    }
+    for (struct run *run = world.runs; run < world.runs + MAX_RUNS; run++) {
+        if (run->txn) drive(run);
+        if (!run->txn || run->crashed) continue;
+        bool is_stalled = run->stalled_until_us > world.now_us;
+        next_us = earlier(next_us, is_stalled ? run->stalled_until_us : kw_txn_wake_us(run->txn));
+    }
+    for (const struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
+        if (message->stage != UNUSED) next_us = earlier(next_us, message->due_us);
+    }
+    return next_us;
+}
+
+static void create_world(unsigned seed) {
+    memset(&world, 0, sizeof(world));
+    world.random = seed * 0x9e3779b97f4a7c15ULL;
+    world.durable = random_below(4) == 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) world.owner[slot] = (uint8_t)(slot * SHARDS / KW_SLOT_COUNT);
+    memcpy(world.known_owner, world.owner, sizeof(world.owner));
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        unsigned first = random_below(KEYS), second = (first + 1 + random_below(KEYS - 1)) % KEYS;
+        *client = (struct client){(enum workload)random_below(WORKLOAD_COUNT), keys[first], keys[second],
+                                  .start_us = after(random_below(2) ? 5 * MS : 1500 * MS)};
+    }
+    call_model("reset", "");
+}
+
+static void destroy_world(void) {
+    for (size_t i = 0; i < TRANSACTIONS; i++) kw_str_deinit(&world.clients[i].reply);
+}
+
+static const char *check_world(void) {
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        call_model("add_result", "sssuu", client->first, client->second, client->reply.len ? client->reply.data : "",
+                   (unsigned)(client->workload != READ), (unsigned)client->is_replicated);
+    }
+    call_model("check", "");
+    return lua_tostring(lua, RESULT);
+}
+
+/* Returns the violation, which is valid until the next call of the model, or NULL. */
+static const char *simulate(unsigned seed) {
+    create_world(seed);
+    for (bool busy = true; busy;) {
+        bool is_over = world.now_us > END_US, may_have_locks = !is_over;
+        for (size_t i = 0; i < MAX_RUNS && is_over; i++) world.runs[i].crashed = true;
+        if (world.now_us >= world.sweep_us) {
+            world.sweep_us = world.now_us + SWEEP_US;
+            may_have_locks = !is_over && sweep();
+        }
+        unsigned steps = totals.steps;
+        uint64_t next_us = run_due_events();
+        busy = next_us != UINT64_MAX || may_have_locks || steps != totals.steps;
+        world.now_us = earlier(next_us, world.sweep_us);
+    }
+    const char *violation = world.now_us > END_US ? "the transactions did not finish" : check_world();
+    destroy_world();
+    return violation;
+}
+
+static unsigned first_seed = 1, seed_count = SEEDS;
+
+static void test_transactions_are_atomic_and_isolated(void **state) {
+    (void)state;
+    open_model("", "");
+    for (unsigned seed = first_seed; seed < first_seed + seed_count; seed++) {
+        const char *violation = simulate(seed);
+        if (violation) fail_msg("Seed %u: %s", seed, violation);
+    }
+    lua_close(lua);
+    print_message("%u steps, %u recoveries, %u deadlocks\n", totals.steps, totals.recoveries, totals.deadlocks);
+    assert_true(seed_count < SEEDS || (totals.recoveries > 0 && totals.deadlocks > 0));
+}
+
+static void test_every_rule_is_needed(void **state) {
+    static const struct {
+        const char *rule, *old, *new;
+    } mutations[] = {
+        {"locks are respected", "if owner and owner ~= request.id then", "if false then"},
+        {"locks on undeclared keys are respected", "available = not owner or owner == request.id", ""},
+        {"a hop returns its stored result", "if stored then", "if false then"},
+        {"a hop needs its lock", "if owner ~= request.id or sub(", "if detail and sub("},
+        {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true"},
+        {"an aborted transaction never commits", "return { 'LATE', now }", ""},
+        {"a tombstone stops a commit before the deadline", "request.deadline_ms or call(",
+         "request.deadline_ms or false and call("},
+        {"a takeover leaves a tombstone", "if request.take_over then", "if false then"},
+        {"a tentative lock is confirmed", "return { 'OK', nonce }", "set_lock(slot, key, '') return { 'OK', '' }"},
+        {"the home slot is released first", "if request.home_first and not probe(",
+         "if request.home_first then return { 'OK' } elseif false and not probe("},
+    };
+    (void)state;
+    for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {
+        const char *violation = NULL;
+        unsigned seed = 0;
+        open_model(mutations[i].old, mutations[i].new);
+        while (!violation && seed < MAX_MUTATION_SEEDS) violation = simulate(++seed);
+        if (!violation) fail_msg("Nothing fails without this rule: %s", mutations[i].rule);
+        print_message("%s: without it, seed %u: %.60s\n", mutations[i].rule, seed, violation);
+        lua_close(lua);
+    }
+}
+
+int main(int argc, char **argv) {
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_transactions_are_atomic_and_isolated),
+                                       cmocka_unit_test(test_every_rule_is_needed)};
+    if (argc > 1) {
+        first_seed = (unsigned)strtoul(argv[1], NULL, 10);
+        seed_count = argc > 2 ? (unsigned)strtoul(argv[2], NULL, 10) : 1;
+        tracing = seed_count == 1;
+        cmocka_set_test_filter("test_transactions_*");
+    }
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

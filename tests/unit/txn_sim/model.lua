@@ -1,0 +1,376 @@
+-- The nodes of test_txn_sim.c, and its checker. The nodes run the real step scripts on a small model of Redis.
+--
+-- Each shard has a log of the steps that its replica does not have yet. A failover undoes some of them.
+-- The test supplies the globals slot_of(), xor4(), shard_of() and now_ms().
+
+local model = {}
+
+local data, versions, backlogs, watches, txns
+local packed -- the values that cmsgpack.pack() has returned a handle for
+local scripts = {}
+local shard, undo -- of the running step
+
+local function copy(value)
+  if type(value) ~= 'table' then
+    return value
+  end
+  local result = {}
+  for key, element in pairs(value) do
+    result[key] = copy(element)
+  end
+  return result
+end
+
+-- Commands --------------------------------------------------------------------------------------------------------
+
+local function store(key, value)
+  data[key], versions[key] = value, (versions[key] or 0) + 1
+end
+
+local function write(key, value)
+  undo[#undo + 1] = { key = key, value = data[key] }
+  store(key, value)
+end
+
+local function write_field(key, field, value)
+  local hash = copy(data[key]) or {}
+  hash[tostring(field)] = value
+  write(key, next(hash) and hash or nil)
+  return value
+end
+
+local function read_field(key, field)
+  return data[key] and data[key][tostring(field)] or false
+end
+
+local function delete(key)
+  if data[key] then
+    write(key, nil)
+  end
+  return 0
+end
+
+local function parse_array(resp)
+  local args, position = {}, string.match(resp, '^%*%d+\r\n()') or 1
+  while position <= #resp do
+    local length, start = string.match(resp, '^%$(%d+)\r\n()', position)
+    args[#args + 1], position = string.sub(resp, start, start + length - 1), start + length + 2
+  end
+  return args
+end
+
+local function encode(value)
+  if type(value) == 'number' then
+    return string.format(':%.0f\r\n', value)
+  elseif type(value) == 'string' then
+    return '$' .. #value .. '\r\n' .. value .. '\r\n'
+  elseif not value then
+    return '$-1\r\n'
+  elseif value.err then
+    return '-' .. value.err .. '\r\n'
+  end
+  local parts = {}
+  for i, element in ipairs(value) do
+    parts[i] = encode(element)
+  end
+  return '*' .. #parts .. '\r\n' .. table.concat(parts)
+end
+
+-- Returns the slots of a shard that have a lock hash.
+local function locked_slots(owner)
+  local slots = {}
+  for key in pairs(data) do
+    if string.find(key, '}locks$') and shard_of(slot_of(key)) == owner then
+      slots[#slots + 1] = slot_of(key)
+    end
+  end
+  table.sort(slots)
+  return slots
+end
+
+local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HSET = write_field, HDEL = write_field }
+local keyless = {}
+
+local function try(name, ...)
+  if keyless[name] then
+    return keyless[name](...)
+  end
+  local key = select(name == 'MEMORY' and 2 or 1, ...)
+  if shard_of(slot_of(key)) ~= shard then
+    return { err = 'ERR Script attempted to access a non local key in a cluster node' }
+  end
+  return keyed[name](...)
+end
+
+local function call(...)
+  local reply = try(...)
+  assert(type(reply) ~= 'table' or not reply.err, 'a call failed')
+  return reply
+end
+
+function keyed.GET(key)
+  return data[key] or false
+end
+
+function keyed.SET(key, value, condition)
+  if not (condition == 'NX' and data[key] or condition == 'XX' and not data[key]) then
+    write(key, value)
+  end
+  return false
+end
+
+function keyed.APPEND(key, value)
+  write(key, (data[key] or '') .. value)
+  return #data[key]
+end
+
+function keyed.MEMORY(_, key)
+  return data[key] and 1 or false
+end
+
+function keyed.PTTL()
+  return -1
+end
+
+function keyed.HEXISTS(key, field)
+  return read_field(key, field) and 1 or 0
+end
+
+function keyed.HINCRBY(key, field, amount)
+  return write_field(key, field, tostring((read_field(key, field) or 0) + amount))
+end
+
+function keyed.HGETALL(key)
+  local list = {}
+  for field, value in pairs(data[key] or {}) do
+    list[#list + 1], list[#list + 2] = field, value
+  end
+  return list
+end
+
+function keyless.TIME()
+  return { math.floor(now_ms() / 1000), now_ms() % 1000 * 1000 }
+end
+
+function keyless.CLUSTER(_, key)
+  return slot_of(key)
+end
+
+function keyless.COMMAND(_, name)
+  return { { name, -2, { { ok = name == 'get' and 'readonly' or 'write' } }, 1, 1, 1 } }
+end
+
+keyless['KW.ENTER'] = function()
+  return { ok = 'OK' }
+end
+
+keyless['KW.UNBLOCK'] = function()
+  return 0
+end
+
+keyless['KW.SLOTS'] = function()
+  return locked_slots(shard)
+end
+
+keyless['KW.CALL'] = function(_, frame)
+  return encode(try(unpack(parse_array(frame))))
+end
+
+keyless['KW.CALL_RO'] = keyless['KW.CALL']
+
+-- The globals of a script -----------------------------------------------------------------------------------------
+
+local function identity(value)
+  return value
+end
+
+local globals = setmetatable({
+  KEYS = {},
+  redis = { call = call, pcall = try, setresp = identity, set_repl = identity },
+  __redis__err__handler = identity,
+  bit = { bxor = xor4 },
+  struct = { -- only for hash tags, which stay strings
+    pack = function(_, tag)
+      return tag
+    end,
+    unpack = function(_, text, at)
+      return string.sub(text, at, at + 3)
+    end,
+  },
+  cmsgpack = {
+    pack = function(value)
+      packed[#packed + 1] = { copy(value) }
+      return tostring(#packed)
+    end,
+    unpack = function(handle)
+      return copy(packed[tonumber(handle)][1])
+    end,
+  },
+}, { __index = _G })
+
+-- The cluster -----------------------------------------------------------------------------------------------------
+
+-- Compiles a step script, with `old` replaced by `new`. Returns whether the script contains `old`.
+function model.load(sha1, text, old, new)
+  local first, last = string.find(text, old, 1, true)
+  if first then
+    text = string.sub(text, 1, first - 1) .. new .. string.sub(text, last + 1)
+  end
+  scripts[sha1] = setfenv(assert(loadstring(text, '=step')), globals)
+  return first ~= nil
+end
+
+function model.reset()
+  data, versions, watches, packed, txns = {}, {}, {}, {}, {}
+  backlogs = { [0] = {}, {}, {} }
+end
+
+-- Runs a step on a shard. Returns its reply in RESP, and whether it has written.
+function model.run(target, sha1, args)
+  shard, undo, globals.ARGV = target, {}, parse_array(args)
+  local reply = encode(scripts[sha1]())
+  if undo[1] then
+    table.insert(backlogs[shard], undo)
+  end
+  return reply, undo[1] ~= nil
+end
+
+function model.replicate(target)
+  backlogs[target] = {}
+end
+
+-- Promotes a replica that lacks the last `lost_steps` steps, or as many of them as are not replicated.
+function model.fail_over(target, lost_steps)
+  local backlog = backlogs[target]
+  for step = #backlog, math.max(#backlog - lost_steps + 1, 1), -1 do
+    for i = #backlog[step], 1, -1 do
+      store(backlog[step][i].key, backlog[step][i].value)
+    end
+  end
+  backlogs[target] = {}
+end
+
+function model.watch(watcher, key)
+  watches[watcher] = watches[watcher] or {}
+  watches[watcher][key] = watches[watcher][key] or versions[key] or 0
+end
+
+function model.is_unchanged(watcher)
+  for key, version in pairs(watches[watcher] or {}) do
+    if version ~= (versions[key] or 0) then
+      return false
+    end
+  end
+  return true
+end
+
+-- Returns the ID of the transaction that holds a lock, which `choice` selects. Returns nil if there is none.
+function model.holder(lock_hash, choice)
+  local ids = {}
+  for _, lock in pairs(data[lock_hash] or {}) do
+    ids[#ids + 1] = string.match(lock, '^%S+')
+  end
+  table.sort(ids)
+  return ids[choice % math.max(#ids, 1) + 1]
+end
+
+-- The checker -----------------------------------------------------------------------------------------------------
+--
+-- Transaction N appends "N " to its first key, then to its second key, and then to the first one again. If its second
+-- call fails because of a deadlock, it appends "-N " instead. So each value is the history of its key.
+
+local function history_of(value)
+  local history = {}
+  for entry in string.gmatch(value or '', '%S+') do
+    history[#history + 1] = tonumber(entry)
+  end
+  return history
+end
+
+local function count(value, number)
+  return select(2, string.gsub(' ' .. string.gsub(value or '', ' ', '  '), ' ' .. (number < 0 and '%' or '') .. number .. ' ', ''))
+end
+
+-- Returns whether `values` has all of the transaction's writes, none of them, or, as nil, something else.
+local function has_run(values, number, txn)
+  local counts = count(values[txn.first], number) .. count(values[txn.second], number) .. count(values[txn.first], -number)
+  return ({ ['210'] = true, ['101'] = true, ['000'] = false })[counts]
+end
+
+local function has_cycle(successors, number, state)
+  if state[number] then
+    return state[number] == 'visiting'
+  end
+  state[number] = 'visiting'
+  for successor in pairs(successors[number] or {}) do
+    if has_cycle(successors, successor, state) then
+      return true
+    end
+  end
+  state[number] = 'done'
+  return false
+end
+
+local function is_serializable()
+  local successors = {}
+  for key, value in pairs(data) do
+    local history = string.find(key, '^keyway:') and {} or history_of(value)
+    for i = 2, #history do
+      local before, after = math.abs(history[i - 1]), math.abs(history[i])
+      successors[before] = successors[before] or {}
+      successors[before][after] = before ~= after or nil
+    end
+  end
+  local state = {}
+  for number in pairs(successors) do
+    if has_cycle(successors, number, state) then
+      return false
+    end
+  end
+  return true
+end
+
+local function check_read(read)
+  local first, second = string.match(read.reply, '^%*2\r\n%$%d+\r\n(.-)\r\n%$%d+\r\n(.-)\r\n$')
+  local values = { [read.first] = first, [read.second] = second }
+  for number, txn in ipairs(txns) do
+    if txn.writes and values[txn.first] and values[txn.second] and has_run(values, number, txn) == nil then
+      return 'a read saw part of transaction ' .. number
+    end
+  end
+end
+
+local function check_write(number, txn)
+  local ran, code = has_run(data, number, txn), string.match(txn.reply, '^%-(%u+)')
+  if ran == nil then
+    return 'transaction ' .. number .. ' ran in part or more than once'
+  elseif ran and code and code ~= 'INDOUBT' then
+    return 'transaction ' .. number .. ' ran despite the reply ' .. txn.reply
+  elseif not ran and (not code and txn.reply ~= '' and txn.is_replicated or string.find(txn.reply, 'was committed')) then
+    return 'transaction ' .. number .. ' did not run despite the reply ' .. txn.reply
+  end
+end
+
+-- Describes the next transaction. One whose coordinator has crashed has an empty reply.
+function model.add_result(first, second, reply, writes, is_replicated)
+  txns[#txns + 1] = { first = first, second = second, reply = reply, writes = writes == 1, is_replicated = is_replicated == 1 }
+end
+
+-- Returns the first violation, or nil.
+function model.check()
+  for key in pairs(data) do
+    if string.find(key, '^keyway:') and not string.find(key, '}ended:') then
+      return key .. ' was left behind'
+    end
+  end
+  for number, txn in ipairs(txns) do
+    local violation = string.find(txn.reply, '^%-ERR') and txn.reply
+      or (txn.writes and check_write(number, txn) or not txn.writes and check_read(txn))
+    if violation then
+      return violation
+    end
+  end
+  return not is_serializable() and 'the history is not serializable' or nil
+end
+
+return model
