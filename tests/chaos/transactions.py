@@ -1,17 +1,19 @@
 #!/usr/bin/python3
 """
-Transfer money between accounts on all shards, using scripts and MULTI through two proxies with `cross-slot yes`, under the
-faults of `./dev chaos failover`. Checks:
+Run cross-slot transactions through two proxies under the faults of `./dev chaos failover`, while proxies freeze and slots
+migrate. Clients transfer money between accounts with MULTI, scripts and scripts with undeclared keys, and move jobs
+between lists with LMOVE and BLMOVE. Single-slot commands, MULTIs and scripts use the same keys. Checks:
 
-* An atomic read of a group of accounts always sees the same total.
-* Ordinary reads never find an account missing, and concurrent single-slot scripts do not change the total.
+* An atomic read of a group of accounts always sees the same total, and one of the lists sees every job exactly once.
 * Each transfer also increments a counter, which is at least the acknowledged transfers and at most those plus the ones in
   doubt.
-* At the end, no key locks, migrating slots or commit records remain, and replicas match their primaries.
+* No transaction fails with an unexpected error, and no single-slot transaction stops halfway.
+* At the end, no locks, transaction records or migrating slots remain.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
+import collections
 import os
 import signal
 import sys
@@ -22,101 +24,163 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 import data  # noqa: E402
 import failover  # noqa: E402
 from data import DOUBT, NOT_RUN, RAN, outcome_of  # noqa: E402
-from harness import ReplyError, wait_until  # noqa: E402
+from harness import ReplyError, slot_of, wait_until  # noqa: E402
 
-GROUPS, PAIRS, START = 4, 5, 1000
-MOVERS, PLAIN = 6, 2
-# Two accounts of each pair share a slot, so that ordinary scripts meet them, too.
+GROUPS, PAIRS, BALANCE = 4, 5, 1000
+# The two accounts of a pair share a slot, and so do the two lists of a pair.
 ACCOUNTS = [["{g%d.%d}%s" % (g, i, x) for i in range(PAIRS) for x in "ab"] for g in range(GROUPS)]
+LISTS = ["{list%d}%s" % (i, x) for i in range(4) for x in "ab"]
+JOBS = [b"job%d" % i for i in range(6)]  # fewer than there are lists, so that BLMOVE often blocks
+WARM_UP_RUNS = 8
+UNAVAILABLE = ("INDOUBT", "TIMEOUT", "CLUSTERDOWN", "NOREPLICAS", "TRYAGAIN")
 
-TRANSFER = """local n = tonumber(ARGV[1])
-redis.call('INCRBY', KEYS[1], -n * (#KEYS - 2))
-for i = 2, #KEYS - 1 do redis.call('INCRBY', KEYS[i], n) end
+TRANSFER = """local amount = tonumber(ARGV[1])
+redis.call('INCRBY', KEYS[1], -amount * (#KEYS - 2))
+for i = 2, #KEYS - 1 do redis.call('INCRBY', KEYS[i], amount) end
 return redis.call('INCR', KEYS[#KEYS])"""
-# It has not declared the second account.
-BLIND = """redis.call('INCRBY', KEYS[2], -ARGV[1])
-redis.call('INCRBY', ARGV[2], ARGV[1])
-return redis.call('INCR', KEYS[1])"""
+# Two of these can deadlock when they first leave their shards. The victim's call fails, and it gives the money back.
+UNDECLARED_TRANSFER = """redis.call('DECRBY', KEYS[1], ARGV[1])
+local reply = redis.pcall('INCRBY', ARGV[2], ARGV[1])
+if type(reply) == 'table' then
+  redis.call('INCRBY', KEYS[1], ARGV[1])
+  return reply
+end
+return redis.call('INCR', ARGV[3])"""
 READ = "local all = {} for i = 1, #KEYS do all[i] = redis.call('GET', KEYS[i]) end return all"
-NEAR = "redis.call('INCRBY', KEYS[1], -1) return redis.call('INCRBY', KEYS[2], 1)"
+LOCAL_TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+
+
+def partner(key):
+    return key[:-1] + ("b" if key[-1] == "a" else "a")
+
+
+def multi(*commands):
+    return [("MULTI",), *commands, ("EXEC",)]
 
 
 class Judge(data.Judge):
-    reads = 0
+    def __init__(self):
+        super().__init__()
+        self.operations = collections.Counter()
+        self.errors = collections.Counter()
 
-    def saw(self, how, group, values):
-        self.reads += 1
-        if None in values or sum(int(v) for v in values) != START * len(group):
-            self.fail("%s of %s: %r" % (how, group[0], values))
+    def check_balances(self, group, values):
+        if None in values or sum(map(int, values)) != BALANCE * len(group):
+            self.fail("the accounts of %s have %r" % (group[0], values))
+
+    def check_jobs(self, lists):
+        if sorted(job for jobs in lists for job in jobs) != JOBS:
+            self.fail("the lists have %r" % lists)
 
     def summary(self):
-        told = {what: sum(row[what] for row in self.counts.values()) for what in (RAN, DOUBT, NOT_RUN)}
-        return "transfers: %s; %d reads of whole groups" % (", ".join("%d %s" % (n, what) for what, n in told.items()), self.reads)
+        transfers = {outcome: sum(row[outcome] for row in self.counts.values()) for outcome in (RAN, DOUBT, NOT_RUN)}
+        sections = {"transfers": transfers, "succeeded": self.operations, "errors": self.errors}
+        return "\n".join(
+            "%s: %s" % (title, ", ".join("%d %s" % (n, name) for name, n in sorted(counts.items())) or "none")
+            for title, counts in sections.items()
+        )
 
 
-class Mover(data.Client):
+class Client(data.Client):
+    def request(self, name, commands, expected_errors=()):
+        """Returns the last command's reply, or None if the connection was closed."""
+        replies = self.ask(*commands)
+        reply = replies and replies[-1]
+        if isinstance(reply, ReplyError):
+            with self.judge.lock:
+                self.judge.errors[reply.code] += 1
+            if reply.code not in UNAVAILABLE + expected_errors:
+                self.judge.fail("%s failed: %r" % (name, reply))
+        elif isinstance(reply, list) and any(isinstance(element, ReplyError) for element in reply):
+            self.judge.fail("%s ran in part: %r" % (name, reply))
+        elif replies:
+            with self.judge.lock:
+                self.judge.operations[name] += 1
+        return reply
+
+
+class Teller(Client):
+    def step(self):
+        accounts = self.rng.sample(self.rng.choice(ACCOUNTS), self.rng.choice((2, 2, 3, 4)))
+        source, target = accounts[:2]
+        amount, counter = self.rng.randint(1, 50), "count%d" % self.number
+        kind = self.rng.choices(("script", "MULTI", "undeclared", "new script"), (4, 4, 2, 1))[0]
+        if kind == "script":
+            commands = [("EVAL", TRANSFER, len(accounts) + 1, *accounts, counter, amount)]
+        elif kind == "MULTI":
+            commands = multi(("DECRBY", source, amount), ("INCRBY", target, amount), ("INCR", counter))
+        elif kind == "undeclared":
+            commands = [("EVAL", UNDECLARED_TRANSFER, 1, source, amount, target, counter)]
+        else:
+            # After some runs in one slot, a new script no longer takes the token. With few accounts, deadlocks are likely.
+            source, target = self.rng.sample(ACCOUNTS[0][:4:2], 2)
+            script = "%s -- %d" % (UNDECLARED_TRANSFER, self.rng.getrandbits(48))
+            if not self.ask(*[("EVAL", script, 1, target + "x", 0, target + "x", target + "x")] * WARM_UP_RUNS):
+                return
+            commands = [("EVAL", script, 1, source, amount, target, counter)]
+        self.judge.counted(0, self.number, outcome_of(self.request(kind, commands, ("DEADLOCK",))))
+
+
+class Auditor(Client):
     def step(self):
         group = self.rng.choice(ACCOUNTS)
-        way = self.rng.random()
-        if way < 0.25:
-            self.read(group)
+        kind = self.rng.choice(("EVAL", "EVAL_RO", "MULTI", "lists"))
+        if kind == "lists":
+            reply = self.request("whole read", multi(*[("LRANGE", key, 0, -1) for key in LISTS]))
+            if isinstance(reply, list):
+                self.judge.check_jobs(reply)
             return
-        some, amount = self.rng.sample(group, self.rng.choice((2, 2, 3, 4))), self.rng.randint(1, 50)
-        count = "count%d" % self.number
-        if way < 0.6:
-            replies = self.ask(("EVAL", TRANSFER, len(some) + 1, *some, count, amount))
-        elif way < 0.7:
-            replies = self.ask(("EVAL", BLIND, 2, count, some[0], amount, some[1]))
-        else:
-            replies = self.ask(
-                ("MULTI",), ("DECRBY", some[0], amount), ("INCRBY", some[1], amount), ("INCR", count), ("EXEC",)
-            )
-        reply = replies and replies[-1]
-        if isinstance(reply, ReplyError) and reply.code not in ("INDOUBT", "TIMEOUT", "CLUSTERDOWN"):
-            self.judge.fail("a transfer was refused: %r" % reply)
-        self.judge.counted(0, self.number, outcome_of(reply))
-
-    def read(self, group):
-        if self.rng.random() < 0.5:
-            replies = self.ask((self.rng.choice(("EVAL", "EVAL_RO")), READ, len(group), *group))
-        else:
-            replies = self.ask(("MULTI",), *[("GET", key) for key in group], ("EXEC",))
-        if replies and isinstance(replies[-1], list):
-            self.judge.saw("a read", group, replies[-1])
+        commands = multi(*[("GET", key) for key in group]) if kind == "MULTI" else [(kind, READ, len(group), *group)]
+        reply = self.request("whole read", commands)
+        if isinstance(reply, list):
+            self.judge.check_balances(group, reply)
 
 
-class Plain(data.Client):
+class JobMover(Client):
+    def step(self):
+        self.request("LMOVE", [("LMOVE", *self.rng.sample(LISTS, 2), "LEFT", "RIGHT")])
+
+
+class BlockedClient(Client):
+    def step(self):
+        source, target = self.rng.sample(LISTS, 2)
+        target = self.rng.choice((target, partner(source)))
+        self.request("BLMOVE", [("BLMOVE", source, target, "LEFT", "RIGHT", 0.2)])
+
+
+class SingleSlotClient(Client):
     def step(self):
         a = self.rng.choice(self.rng.choice(ACCOUNTS))
-        b = a[:-1] + ("b" if a[-1] == "a" else "a")
-        replies = self.ask(("GET", a), ("EVAL", NEAR, 2, a, b), ("MGET", a, b))
-        if replies and (replies[0] is None or isinstance(replies[2], list) and None in replies[2]):
-            self.judge.fail("account %s was missing: %r" % (a, replies))
+        b = partner(a)
+        self.request("single slot", self.rng.choice((
+            [("INCRBY", a, 0)], [("EVAL", LOCAL_TRANSFER, 2, a, b)], multi(("DECR", a), ("INCR", b)))))  # fmt: skip
+        values = self.conn and self.request("single slot", [("MGET", a, b)])
+        if isinstance(values, list) and None in values:
+            self.judge.fail("account %s or %s is missing: %r" % (a, b, values))
         time.sleep(0.002)
 
 
 class Run(failover.Run):
-    DIRECTIVES = {"cross-slot": "yes"}
+    def __init__(self, *args):
+        super().__init__(*args)
+        with self.proxies[0].client() as c:
+            c.ok("MSET", *[word for group in ACCOUNTS for key in group for word in (key, BALANCE)])
+            c.ok("RPUSH", LISTS[0], *JOBS)
 
     def make_judge(self, durable):
         return Judge()
 
     def make_clients(self):
-        return [Mover(self, i) for i in range(MOVERS)] + [Plain(self, MOVERS + i) for i in range(PLAIN)]
-
-    def __init__(self, *args):
-        super().__init__(*args)
-        with self.proxies[0].client() as c:
-            for group in ACCOUNTS:
-                for key in group:
-                    c.ok("SET", key, START)
+        kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient]
+        return [kind(self, number) for number, kind in enumerate(kinds)]
 
     def one_fault(self):
         self.judge.judge_reigns = lambda: None
         super().one_fault()
+        time.sleep(self.rng.uniform(0, 0.8))  # lets the clients get past the locks that the fault has left
 
     def kill_primary_ahead(self):
-        """No replica gets what is written in its last moments."""
+        """Kills a primary whose last writes have reached no replica."""
         node = self.node("primary")
         replica = next(n for n in self.cluster.nodes if n.info("replication").get("master_port") == str(node.port))
         replica("CONFIG", "SET", "masterauth", "wrong")
@@ -128,37 +192,40 @@ class Run(failover.Run):
         node.start()
 
     def freeze_proxy(self):
-        """Its transactions are given up meanwhile, and it must not go on with them."""
+        """The other proxy recovers its transactions, and it must not repeat their steps afterward."""
         proxy = self.rng.choice(self.proxies)
         proxy.proc.send_signal(signal.SIGSTOP)
         time.sleep(self.rng.uniform(0.5, 3))
         proxy.proc.send_signal(signal.SIGCONT)
 
     def move_slots(self):
-        """Among them some with accounts, mostly."""
-        source, target = self.rng.sample([n for n in self.nodes() if n["role"] == "primary"], 2)
-        self.meta.leader().keyway("RESHARD", 300, "FROM", source["id"], "TO", target["id"])
-        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "the slots to have moved")
+        """Migrates slots that are in use."""
+        for key in self.rng.sample(LISTS + sum(ACCOUNTS, []), 4):
+            slot = slot_of(key)
+            owner = self.cluster.owner(slot)
+            target = self.rng.choice([n for n in self.nodes() if n["role"] == "primary" and n["id"] != owner.id])
+            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", owner.id, "TO", target["id"])
+            wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "slot %d to migrate" % slot)
 
-    def left(self):
-        """What nobody has finished yet."""
+    def leftovers(self):
+        """Returns the internal keys other than tombstones, which expire, and the nodes that have migrating slots."""
         found = []
         for node in self.cluster.nodes:
             with node.client() as c:
                 if c.ok("ROLE")[0] != b"master":
                     continue
-                keys = c.ok("KEYS", "keyway:{*")
-                found += [key for key in keys if b"}a" not in key]  # marks of what never commits expire
-                mine = next(line for line in c.ok("CLUSTER", "NODES").decode().split("\n") if "myself" in line)
-                found += [mine] if "[" in mine else []
+                found += [key for key in c.ok("KEYS", "keyway:{*") if b"}ended:" not in key]
+                myself = next(line for line in c.ok("CLUSTER", "NODES").decode().split("\n") if "myself" in line)
+                found += [myself] if "[" in myself else []
         return found
 
     def verdict(self):
         data.finish(self)
-        wait_until(lambda: not self.left(), 40, "everything to be finished: %r" % self.left()[:5])
+        wait_until(lambda: not self.leftovers(), 40, "all transactions to finish: %r" % self.leftovers()[:5])
         with self.proxies[0].client() as c:
             for group in ACCOUNTS:
-                self.judge.saw("the last read", group, [c.ok("GET", key) for key in group])
+                self.judge.check_balances(group, [c.ok("GET", key) for key in group])
+            self.judge.check_jobs([c.ok("LRANGE", key, 0, -1) for key in LISTS])
             for _, number in self.judge.counts:
                 self.judge.judge_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
 

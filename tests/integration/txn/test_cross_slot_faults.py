@@ -1,0 +1,417 @@
+"""
+Cross-slot transactions finish exactly once and stay isolated when proxies and primaries fail.
+
+The tests stop a transaction at a known step. A frozen replica holds it after a step on that shard, because every step
+must be replicated before the next one. CLIENT PAUSE holds it before a step.
+"""
+
+import os
+import select
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import threading
+import unittest
+
+import pytest
+
+import harness
+from harness import ReplyError, encode, wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+NEVER_MS = 600000
+HOME, PARTICIPANT, OTHER = range(3)
+TRANSFER = "redis.call('DECRBY', KEYS[1], 30) return redis.call('INCRBY', KEYS[2], 30)"
+# The last call makes a third hop, back on the home shard.
+UNDECLARED_TRANSFER = "redis.call('DECRBY', KEYS[1], 10) redis.call('INCRBY', ARGV[1], 30) return redis.call('DECRBY', KEYS[1], 20)"
+PEEK = "redis.call('KW.ENTER') return redis.call('GET', ARGV[1])"
+
+
+def multi(*commands):
+    return [("MULTI",), *commands, ("EXEC",)]
+
+
+def send(client, commands):
+    """Sends a pipeline, and returns a function that reads the reply to its last command."""
+    client.send(b"".join(encode(*command) for command in commands))
+    return lambda: client.read_n(len(commands))[-1]
+
+
+def error_replies(node):
+    return int(node.info("stats")["total_error_replies"])
+
+
+def blocked_clients(node):
+    return int(node.info("clients")["blocked_clients"])
+
+
+def has_record(node):
+    return bool(node("KEYS", "keyway:{*}txn:*"))
+
+
+def has_locks(node):
+    return bool(node("KEYS", "keyway:{*}locks"))
+
+
+class FaultTest(harness.ProxyTest):
+    """
+    `proxy` survives every test. A test that kills a proxy starts a second one, `coordinator`. Only then can a proxy take
+    over a transaction that is merely slow, which loses its reply.
+    """
+
+    REPLICAS = 1
+    NODE_TIMEOUT = NEVER_MS
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.pooled_cluster()
+        cls.meta = MetaCluster(1, {"down-after": 60000, "move-together-for": 0})
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.DIRECTIVES = {"workers": 1, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses(), "request-timeout": NEVER_MS}
+        cls.proxy = cls.ready_proxy()
+
+    @classmethod
+    def ready_proxy(cls, **directives):
+        proxy = harness.Proxy(None, {**cls.DIRECTIVES, **directives})
+        touch = multi(*[("DEL", cls.cluster.key(shard, "unused")) for shard in range(3)])
+        with proxy.client() as client:
+            wait_until(lambda: client.pipeline(touch)[-1] == [0, 0, 0], 30, "cross-slot writes to be enabled")
+        return proxy
+
+    def setUp(self):
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3, 30, "the replicas to be online")
+        self.home, self.participant = self.cluster.primary_of(HOME), self.cluster.primary_of(PARTICIPANT)
+        self.replicas = {node: self.cluster.replicas_of(node)[0] for node in (self.home, self.participant)}
+        self.addCleanup(self.thaw, *self.replicas)
+        self.a, self.b = self.cluster.key(HOME, "a"), self.cluster.key(PARTICIPANT, "b")
+        self.transfers = {
+            "MULTI": multi(("DECRBY", self.a, 30), ("INCRBY", self.b, 30)),
+            "script": [("EVAL", TRANSFER, 2, self.a, self.b)],
+            "undeclared key": [("EVAL", UNDECLARED_TRANSFER, 1, self.a, self.b)],
+        }
+        self.c = self.client()
+        self.coordinator = None
+        self.addCleanup(self.kill_coordinator)
+        self.reset()
+
+    def reset(self):
+        self.c.ok("DEL", self.a, *self.c.ok("KEYS", "*"))  # FLUSHALL would hold up new transactions for a while
+        self.c.ok("MSET", self.a, 100, self.b, 100)
+
+    def coordinator_client(self, **directives):
+        self.coordinator = self.coordinator or self.ready_proxy(**directives)
+        client = self.coordinator.client()
+        self.addCleanup(client.close)
+        return client
+
+    def kill_coordinator(self):
+        if self.coordinator:
+            self.assertTrue(self.coordinator.alive(), self.coordinator.log()[-3000:])
+            harness.end_process(self.coordinator.proc)
+        self.coordinator = None
+
+    def freeze(self, *primaries):
+        """Freezes the replicas of these primaries."""
+        for primary in primaries:
+            self.replicas[primary].freeze()
+
+    def thaw(self, *primaries):
+        for primary in primaries:
+            if self.replicas[primary].frozen:
+                self.replicas[primary].thaw()
+
+    def hold_before_commit(self, commands):
+        client = self.coordinator_client()
+        self.home("CLIENT", "PAUSE", NEVER_MS, "WRITE")
+        self.addCleanup(self.home, "CLIENT", "UNPAUSE")
+        send(client, commands)
+        wait_until(lambda: has_locks(self.participant), what="the participant's lock")
+
+    def hold_after_commit(self, commands, client=None, prepare=lambda: None):
+        """Holds a transaction until thaw(self.home). Returns a function that reads its reply."""
+        client = client or self.client()
+        for _ in range(10):
+            prepare()
+            self.freeze(self.home)
+            reply = send(client, commands)
+            wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
+            if has_record(self.home):
+                return reply
+            # On a slow machine, the first attempt can miss its deadline, and then waits without having committed.
+            self.thaw(self.home)
+            reply()
+            self.reset()
+        self.fail("the transaction never committed at its first attempt")
+
+    def release_after_rejection(self, client, commands):
+        """Sends commands that the participant must reject, and then lets the held transaction finish."""
+        errors = error_replies(self.participant)
+        reply = send(client, commands)
+        wait_until(lambda: error_replies(self.participant) > errors, what="the participant to reject a command")
+        self.thaw(self.home)
+        return reply()
+
+    def wait_for_credit(self):
+        def credited():
+            return self.participant("EVAL", PEEK, 0, self.b) == b"130"
+
+        wait_until(credited, what="the participant to run its part")
+
+    def balances(self):
+        """Waits until no transaction is left, and returns the balances."""
+
+        def finished():
+            primaries = [self.cluster.primary_of(shard) for shard in range(3)]
+            return not any(has_locks(node) or has_record(node) for node in primaries)
+
+        wait_until(finished, 30, "all locks and records to be gone")
+        return [int(self.c.ok("GET", key)) for key in (self.a, self.b)]
+
+
+class HeldTransactions(FaultTest):
+    # ---- Recovery
+
+    def test_coordinator_dies_before_commit(self):
+        for kind in ("MULTI", "script"):
+            with self.subTest(kind):
+                self.reset()
+                self.hold_before_commit(self.transfers[kind])
+                self.kill_coordinator()
+                self.home("CLIENT", "UNPAUSE")
+                self.assertIn(self.balances(), ([100, 100], [70, 130]))  # the node may still run the paused step
+
+    @pytest.mark.core
+    def test_coordinator_dies_after_commit(self):
+        for kind, commands in self.transfers.items():
+            with self.subTest(kind):
+                self.reset()
+                self.hold_after_commit(commands, self.coordinator_client())
+                self.kill_coordinator()
+                self.thaw(self.home)
+                self.assertEqual(self.balances(), [70, 130])
+
+    def test_coordinator_dies_after_participant_has_run(self):
+        for kind, commands in self.transfers.items():
+            with self.subTest(kind):
+                self.reset()
+                self.hold_after_commit(commands, self.coordinator_client())
+                self.freeze(self.participant)
+                self.thaw(self.home)
+                self.wait_for_credit()
+                self.kill_coordinator()
+                self.thaw(self.participant)
+                self.assertEqual(self.balances(), [70, 130])
+
+    def test_coordinator_wakes_up_after_recovery(self):
+        for kind, commands in self.transfers.items():
+            with self.subTest(kind):
+                self.reset()
+                reply = self.hold_after_commit(commands, self.coordinator_client())
+                self.coordinator.proc.send_signal(signal.SIGSTOP)
+                self.thaw(self.home)
+                self.assertEqual(self.balances(), [70, 130])
+                self.coordinator.proc.send_signal(signal.SIGCONT)
+                self.assertError(reply(), "INDOUBT")
+                self.assertEqual(self.balances(), [70, 130])
+
+    def test_full_home_shard_does_not_keep_locks(self):
+        self.hold_before_commit(self.transfers["MULTI"])
+        self.kill_coordinator()
+        self.home("CONFIG", "SET", "maxmemory", 1)
+        self.addCleanup(self.home, "CONFIG", "SET", "maxmemory", 0)
+        self.home("CLIENT", "UNPAUSE")
+        self.assertEqual(self.balances(), [100, 100])
+
+    def test_committed_transaction_finishes_on_full_shards(self):
+        self.hold_after_commit(self.transfers["undeclared key"], self.coordinator_client())
+        self.kill_coordinator()
+        for node in (self.home, self.participant):
+            node("CONFIG", "SET", "maxmemory", 1)
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+        self.thaw(self.home)
+        self.assertEqual(self.balances(), [70, 130])
+
+    def test_snapshot_with_locks_is_recovered(self):
+        self.hold_after_commit(self.transfers["MULTI"], self.coordinator_client())
+        self.kill_coordinator()
+        for node in (self.home, self.participant):
+            node("DEBUG", "RELOAD")
+        plain = harness.Server()
+        shutil.copy(os.path.join(self.participant.dir, "dump.rdb"), plain.dir)
+        with plain:
+            self.assertEqual(plain("GET", self.b), b"100")
+        self.assertEqual(self.release_after_rejection(self.c, [("INCRBY", self.b, 1000)]), 1130)
+        self.assertEqual(self.balances(), [70, 1130])
+
+    # ---- Other clients
+
+    @pytest.mark.core
+    def test_pipeline_does_not_overtake_its_locked_command(self):
+        ready = self.cluster.key(PARTICIPANT, "ready")
+        reply = self.hold_after_commit(self.transfers["MULTI"])
+        errors = error_replies(self.participant)
+        last_reply = send(self.c, [("SET", self.b, 1), ("SET", ready, 1)])
+        wait_until(lambda: error_replies(self.participant) >= errors + 4, what="the proxy to retry")
+        self.assertIsNone(self.participant("GET", ready))
+        self.thaw(self.home)
+        self.assertEqual((reply(), last_reply()), ([70, 130], b"OK"))
+        self.assertEqual(self.balances(), [70, 1])
+
+    def test_script_in_a_locked_slot_does_not_stop_halfway(self):
+        calls = self.cluster.key(PARTICIPANT, "calls")
+        script = ("EVAL", "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}", 1, calls, self.b)
+        for commands, expected in (([script], [1, 131]), (multi(script), [[1, 131]])):
+            self.reset()
+            reply = self.hold_after_commit(self.transfers["MULTI"])
+            result = send(self.c, commands)
+            select.select([self.c.sock], [], [], 0.3)  # returns early only if the script does not wait
+            self.thaw(self.home)
+            self.assertEqual((reply(), result()), ([70, 130], expected))
+
+    def test_blocked_move_to_a_locked_list_keeps_its_element(self):
+        waiting, active = (self.cluster.key(PARTICIPANT, name) for name in ("waiting", "active"))
+        worker = self.client()
+        worker.cmd("BLMOVE", waiting, active, "LEFT", "RIGHT", 0)
+        wait_until(lambda: "cmd=blmove" in self.participant("CLIENT", "LIST").decode(), what="the worker to block")
+        commands = multi(("INCR", self.a), ("LPOP", active), ("LLEN", active))
+        reply = self.hold_after_commit(commands, prepare=lambda: self.c.ok("RPUSH", active, "job1", "job2"))
+        pushed = send(self.c, [("RPUSH", waiting, "job3")])
+        select.select([self.c.sock], [], [], 1)  # the push may also wait for the lock
+        self.thaw(self.home)
+        self.assertEqual((reply(), pushed(), worker.read()), ([101, b"job1", 1], 1, b"job3"))
+        self.assertEqual(self.c("LRANGE", active, 0, -1), [b"job2", b"job3"])
+
+    def test_flush_does_not_leave_half(self):
+        reply = self.hold_after_commit(self.transfers["MULTI"])
+        self.assertEqual(self.release_after_rejection(self.c, [("FLUSHALL",)]), b"OK")
+        self.assertEqual(reply(), [70, 130])
+        self.assertEqual(self.c("MGET", self.a, self.b), [None, None])
+
+    def test_watch_sees_a_write_that_is_committed_but_not_applied(self):
+        watcher, state = self.client(), self.cluster.key(PARTICIPANT, "state")
+        reply = self.hold_after_commit(self.transfers["MULTI"], prepare=lambda: watcher.pipeline([("UNWATCH",), ("WATCH", self.b)]))
+        self.assertEqual(self.c("GET", self.a), b"70")
+        self.assertIsNone(self.release_after_rejection(watcher, multi(("SET", state, "shipped"))))
+        self.assertEqual(reply(), [70, 130])
+        watcher.ok("WATCH", self.b)
+        self.assertEqual(watcher.pipeline(multi(("SET", state, "shipped"))), [b"OK", b"QUEUED", [b"OK"]])
+
+    def test_deadlock_between_scripts_that_first_leave_their_shards(self):
+        script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) -- %s"
+        clients = self.client(), self.client()
+        for client, key in zip(clients, (self.a, self.b)):
+            for _ in range(20):  # a script takes the token until it has stayed on its shard several times
+                client.ok("EVAL", script % key, 1, key, key)
+        self.reset()
+        self.freeze(self.home, self.participant)
+        replies = []
+        for client, node, keys in zip(clients, (self.home, self.participant), ((self.a, self.b), (self.b, self.a))):
+            replies.append(send(client, [("EVAL", script % keys[0], 1, *keys)]))
+            wait_until(lambda: has_record(node), what="the script to commit")
+        self.thaw(self.home, self.participant)
+        victim, winner = sorted((reply() for reply in replies), key=lambda reply: not isinstance(reply, ReplyError))
+        self.assertError(victim, "DEADLOCK")
+        self.assertEqual(winner, 102)
+        self.assertEqual(sorted(self.balances()), [101, 102])
+
+    def test_reads_do_not_starve_behind_writers_on_one_hash_tag(self):
+        keys, stop = [self.cluster.key(PARTICIPANT, "hot%d" % i) for i in range(8)], threading.Event()
+
+        def write(client, number):
+            commands = multi(("INCR", self.cluster.key(HOME, "count", number)), ("INCR", keys[number]))
+            while not stop.is_set():
+                reply = client.pipeline(commands)[-1]
+                if not isinstance(reply, list):
+                    self.assertError(reply, "INDOUBT")
+
+        def total():
+            return sum(int(value or 0) for value in self.c.ok("MGET", *keys))
+
+        clients = [self.coordinator_client() if number % 2 else self.client() for number in range(8)]
+        writers = [harness.Worker(write, client, number) for number, client in enumerate(clients)]
+        try:
+            wait_until(lambda: total() > 50, what="the writers to start")
+            totals = [total() for _ in range(30)]
+        finally:
+            stop.set()
+        for writer in writers:
+            writer.finish()
+        overtaken_by = [after - before for before, after in zip(totals, totals[1:])]
+        self.assertLess(statistics.median(overtaken_by), 200, overtaken_by)
+
+    def test_nodes_that_forbid_setslot(self):
+        for node in (self.home, self.participant):
+            node("ACL", "SETUSER", "default", "-cluster|setslot")
+            self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+        for commands in self.transfers.values():
+            self.assertNoErrors(self.c.pipeline(commands))
+        self.assertEqual(self.balances(), [10, 190])
+
+
+class Failovers(FaultTest):
+    def cut_replication(self, primary):
+        """The replica stays reachable, but gets no more writes."""
+        self.replicas[primary]("CONFIG", "SET", "masterauth", "wrong")
+        primary("CLIENT", "KILL", "TYPE", "replica")
+
+    def fail_over(self, primary):
+        replica = self.replicas[primary]
+        primary.kill()
+        replica("CONFIG", "SET", "masterauth", "")
+        self.addCleanup(self.rejoin, primary)
+        wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the replica to be promoted")
+
+    def rejoin(self, node):
+        def healthy():
+            nodes = [pairs(fields) for fields in self.meta.leader().keyway("NODES")]
+            return sum(n["role"] == "replica" and n["reachable"] and not n["failed"] for n in nodes) == 3
+
+        node.start()
+        wait_until(lambda: node.info("replication").get("master_link_status") == "up" and healthy(), 60, "the node to rejoin")
+
+    def test_lagging_replica_is_promoted(self):
+        reply = self.hold_after_commit(self.transfers["script"])
+        self.cut_replication(self.participant)
+        self.thaw(self.home)
+        self.wait_for_credit()
+        self.fail_over(self.participant)
+        self.assertEqual(reply(), 130)
+        self.assertEqual(self.balances(), [70, 130])
+
+    def test_recovery_keeps_the_record_until_the_participant_has_replicated(self):
+        self.hold_after_commit(self.transfers["MULTI"], self.coordinator_client(durable=1))
+        self.cut_replication(self.participant)
+        self.thaw(self.home)
+        self.wait_for_credit()
+        self.kill_coordinator()
+        waits = self.participant.calls("wait")
+        wait_until(lambda: self.participant.calls("wait") >= waits + 3, 30, "the recovery to wait for the replica")
+        self.assertTrue(has_record(self.home))
+        self.fail_over(self.participant)
+        self.assertEqual(self.balances(), [70, 130])
+
+    def test_crashed_replica_does_not_hold_up_transactions(self):
+        self.replicas[self.participant].kill()
+        self.addCleanup(self.rejoin, self.replicas[self.participant])
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
+
+    def test_home_shard_loses_the_commit(self):
+        self.cut_replication(self.home)
+        reply = send(self.client(), self.transfers["MULTI"])
+        wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
+        self.fail_over(self.home)
+        self.assertEqual(reply(), [70, 130])
+        self.assertEqual(self.balances(), [70, 130])
+
+
+@pytest.mark.release_only
+class Chaos(unittest.TestCase):
+    def test_short_run(self):
+        program = os.path.join(harness.REPO, "tests", "chaos", "transactions.py")
+        faults = "kill_primary_ahead,kill_proxy,freeze_proxy,move_slots"
+        command = [sys.executable, program, "--no-cuts", "--seconds", "10", "--seed", str(harness.SEED), "--only", faults]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+        self.assertEqual(done.returncode, 0, done.stdout[-4000:] + done.stderr[-2000:])
