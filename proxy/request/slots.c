@@ -30,6 +30,7 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
         if (node->serves_slots) node->successor = NULL;
         /* Failures of before say nothing now: who was just promoted, or is back, is connected to at once. */
         if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
+        if (from->reachable) node->failures = 0;
         /* A failed node that answers the proxy is just back, or cut off from its peers: its own answer counts. */
         bool failed = from->fenced || (from->failed && !from->reachable);
         /* Requests in flight do not wait for a node that the cluster has given up. */
