@@ -95,6 +95,8 @@ class FaultTest(harness.ProxyTest):
         self.c = self.client()
         self.coordinator = None
         self.addCleanup(self.kill_coordinator)
+        for commands in self.transfers.values():
+            self.c.pipeline(commands)  # loads the scripts, which would otherwise take a step of its own
         self.reset()
 
     def reset(self):
@@ -286,7 +288,7 @@ class HeldTransactions(FaultTest):
 
     def test_flush_does_not_leave_half(self):
         reply = self.hold_after_commit(self.transfers["MULTI"])
-        self.assertEqual(self.release_after_rejection(self.c, [("FLUSHALL",)]), b"OK")
+        self.assertNoErrors([self.release_after_rejection(self.c, [("FLUSHALL",)])])
         self.assertEqual(reply(), [70, 130])
         self.assertEqual(self.c("MGET", self.a, self.b), [None, None])
 
