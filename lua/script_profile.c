@@ -18,7 +18,7 @@ enum { MAX_BYTES = 32 * 1024 * 1024, PROBATION_RUNS = 8 };
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
 /* SHADOWED_GLOBALS in scripts/txn/sandbox.lua. */
-static const char parameters[] = "redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load";
+static const char parameters[] = "redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv";
 
 void kw_script_profiles_deinit(struct kw_script_profiles *profiles) {
     struct kw_table_node *next;

@@ -47,6 +47,10 @@ static bool client_is_behind(const struct kw_pipeline *pipeline) {
     return kw_flow_is_behind(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
+static void invalidate(struct kw_pipeline *pipeline, const char *frame, size_t len) {
+    kw_tracking_invalidate(kw_session_of(pipeline), frame, len);
+}
+
 static struct kw_link *own_link(struct kw_pipeline *pipeline, struct kw_node *node) {
     return kw_tracking_link(kw_session_of(pipeline), node);
 }
@@ -67,6 +71,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .resume = resume_client,
     .is_behind = client_is_behind,
     .own_link = own_link,
+    .invalidate = invalidate,
     .blocked_piece = kw_delivery_piece,
     .published = kw_publish_count,
     .script_reply = kw_restricted_script_reply,

@@ -52,7 +52,6 @@ struct kw_txn_options {
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool client_watches;   /* the client has watched keys, which are among the program's */
-    bool tracking;         /* the client has CLIENT TRACKING on */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
 };
 

@@ -90,7 +90,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     program->writes |= writes;
     program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
     program->has_undeclared |= has_patterns;
-    if (argc > program->max_argc && !emulated) program->max_argc = argc;
+    if (argc > program->max_argc && (!emulated || !cmd->keys_simple)) program->max_argc = argc;
     /* A move ends at its destination. Starting there too saves a hop. */
     if (program->command_count == 1 && program->key_count == 2 && is_move(cmd)) program->home_key = 1;
     kw_str_resp_array(&program->frames, argc);

@@ -247,7 +247,6 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->can_lock);
-    set_flag(&header, "tracking", txn->options.tracking);
     return header;
 }
 

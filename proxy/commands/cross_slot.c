@@ -166,6 +166,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     struct kw_script_profile *profile = is_script(cmd) ? profile_of_call(worker, cmd, argv[1]) : NULL;
     char name[KW_TXN_NAME_SIZE] = "";
     if (!profile || kw_script_profile_needs_token(profile, kw_worker_now_us(worker))) return false;
+    if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
     check_call(cmd, argv, argc, profile, frame);
     if (frame->len) return false;
     const struct kw_txn_script *runtime =

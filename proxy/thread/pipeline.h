@@ -99,6 +99,8 @@ struct kw_pipeline_client {
     bool (*is_behind)(const struct kw_pipeline *pipeline);
     /* The link to `node` for a client with CLIENT TRACKING; NULL while there is none. */
     struct kw_link *(*own_link)(struct kw_pipeline *pipeline, struct kw_node *node);
+    /* Sends an invalidation to a client with CLIENT TRACKING. `frame` is a RESP3 push as a node writes it. */
+    void (*invalidate)(struct kw_pipeline *pipeline, const char *frame, size_t len);
     /* A piece of the reply to a blocking command is about to go to the client. `first`: it begins the reply. */
     void (*blocked_piece)(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
     /*

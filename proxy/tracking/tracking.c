@@ -122,7 +122,7 @@ static void invalidate(struct kw_tracker *tracker, struct tracked_node *tracked,
         note_forgotten(tracker);
     } else {
         tracker->forgotten = false;
-        tracked->news = true;
+        if (tracked) tracked->news = true;
     }
     if (tracker->options.redirect) {
         kw_tracking_forward(session, tracker->options.redirect_worker, tracker->options.redirect, frame, len,
@@ -221,20 +221,29 @@ static bool restore_names(const struct kw_worker *worker, const char *frame, siz
     return at == end;
 }
 
+static void invalidate_stored(struct kw_tracker *tracker, struct tracked_node *tracked, const char *frame, size_t len) {
+    struct kw_str restored = {0};
+    if (!restore_names(tracker->session->worker, frame, len, &restored)) {
+        invalidate(tracker, tracked, frame, len);
+    } else if (restored.len) {
+        invalidate(tracker, tracked, restored.data, restored.len);
+    }
+    kw_str_deinit(&restored);
+}
+
+void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_t len) {
+    struct kw_tracker *tracker = tracker_of(session);
+    if (!tracker->options.bcast) invalidate_stored(tracker, NULL, frame, len);
+}
+
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     struct tracked_node *tracked = link->owner_ref;
-    struct kw_str own = {0};
     char small[512];
     char *text = frame->bytes <= sizeof(small) ? small : kw_malloc(frame->bytes);
     size_t len = kw_outq_peek(frame, text, frame->bytes);
     static const char begins[] = ">2\r\n$10\r\ninvalidate\r\n";
     bool known = len >= sizeof(begins) && memcmp(text, begins, sizeof(begins) - 1) == 0;
-    if (known && restore_names(link->worker, text, len, &own)) {
-        if (own.len) invalidate(tracked->tracker, tracked, own.data, own.len);
-    } else if (known) {
-        invalidate(tracked->tracker, tracked, text, len);
-    }
-    kw_str_deinit(&own);
+    if (known) invalidate_stored(tracked->tracker, tracked, text, len);
     if (text != small) kw_free(text);
 }
 

@@ -64,6 +64,12 @@ void kw_tracking_next_command(struct kw_session *session, const struct kw_comman
 struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *node);
 
 /*
+ * Sends an invalidation for keys whose reads no node has tracked. `frame` is a RESP3 push with stored key names. It
+ * does nothing in BCAST mode, which does not depend on reads.
+ */
+void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_t len);
+
+/*
  * Tells all tracking clients to forget everything, because slots have other owners. These did not record which keys the
  * clients had read.
  */

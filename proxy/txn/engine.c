@@ -8,6 +8,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/catalog/command.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch_set.h"
@@ -197,6 +198,24 @@ static void learn_about_scripts(struct kw_txn_run *run) {
     }
 }
 
+/* Redis 7.0 tracks only a script's declared keys, and a step has none. So the client must not cache what it has read.
+ */
+static void invalidate_reads(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
+    struct kw_str frame = {0};
+    bool reads = false;
+    for (size_t i = 0; i < program->command_count; i++) {
+        reads |= program->commands[i].kind != KW_TXN_WRITE && program->commands[i].slot >= 0;
+    }
+    if (!reads) return;
+    kw_str_resp_push(&frame, 3, 2);
+    kw_str_resp_text(&frame, "invalidate");
+    kw_str_resp_array(&frame, program->key_count);
+    for (size_t i = 0; i < program->key_count; i++)
+        kw_str_resp_bulk(&frame, program->keys[i]->name, program->keys[i]->len);
+    kw_pipeline_client.invalidate(pipeline, frame.data, frame.len);
+    kw_str_deinit(&frame);
+}
+
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
@@ -208,7 +227,10 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
         return;
     }
     if (client->state == KW_REQ_PARKED) kw_dispatch_forget(client); /* a forwarded script kept its place there */
+    struct kw_pipeline *pipeline = client->pipeline;
     kw_request_finish_async(worker, client, reply);
+    if (pipeline && pipeline->tracking && !pipeline->closing && !kw_command_accepts_newer())
+        invalidate_reads(pipeline, kw_txn_program_of(run->txn));
 }
 
 static void drive(struct kw_txn_run *run) {
@@ -229,12 +251,10 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
     struct kw_txn_options options = default_options(worker);
     struct kw_txn_time time = kw_txn_now(worker);
-    const struct kw_pipeline *pipeline = job->client->pipeline;
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
     options.expects_reads = job->expects_reads;
     options.client_watches = job->watches != NULL;
-    options.tracking = pipeline && pipeline->tracking;
     options.durable = job->client->replicas || kw_server_limits(worker->server)->durable;
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);

@@ -94,7 +94,8 @@ local function run_directly()
   local unavailable = setmetatable({}, restricted)
 
   -- The arguments are SHADOWED_GLOBALS in sandbox.lua.
-  local succeeded, result = pcall(EMBEDDED.main, api, api, keys, args, stop, stop, deterministic_math, unavailable, unavailable, stop, stop)
+  local succeeded, result =
+    pcall(EMBEDDED.main, api, api, keys, args, stop, stop, deterministic_math, unavailable, unavailable, stop, stop, stop)
   return succeeded and not stopped, result
 end
 

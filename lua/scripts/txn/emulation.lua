@@ -9,7 +9,6 @@ local function create_emulator(top_level)
   local resp3 = (top_level and request.resp or hop.resp) == 3
   local WRONGTYPE = { err = 'WRONGTYPE Operation against a key holding the wrong kind of value' }
   local SYNTAX_ERROR = { err = 'ERR syntax error' }
-  local MAX_EXPIRY_MS = 2 ^ 63 - 1024 -- the largest Lua number that is a 64-bit integer
 
   -- Helpers -------------------------------------------------------------------------------------------------------
 
@@ -25,6 +24,14 @@ local function create_emulator(top_level)
       check(reply)
     end
     return replies
+  end
+
+  -- Converts an error that pcall() has caught to a reply.
+  local function error_reply(failure)
+    if type(failure) == 'table' then
+      return failure.reply or failure
+    end
+    return { err = find(failure, '^%u+ ') and failure or 'ERR ' .. failure }
   end
 
   local function read(name, key, ...)
@@ -263,6 +270,30 @@ local function create_emulator(top_level)
     end
   end
 
+  -- Appends RESP to `parts`. The server's own conversion has no null array, and would reorder a map.
+  local function encode(parts, value)
+    if type(value) == 'table' then
+      parts[#parts + 1] = '*' .. #value .. '\r\n'
+      for _, element in ipairs(value) do
+        encode(parts, element)
+      end
+    elseif type(value) == 'string' then
+      parts[#parts + 1] = '$' .. #value .. '\r\n' .. value .. '\r\n'
+    else
+      parts[#parts + 1] = value and format(':%.0f\r\n', value) or null_array()
+    end
+  end
+
+  local function encode_streams(streams)
+    local parts = { (resp3 and '%' or '*') .. #streams .. '\r\n' }
+    for _, stream in ipairs(streams) do
+      parts[#parts + 1] = not resp3 and '*2\r\n' or nil
+      encode(parts, stream[1])
+      encode(parts, stream[2])
+    end
+    return table.concat(parts)
+  end
+
   function handlers.xread(args, keys)
     local options, ids = slice(args, 1, #args - 2 * #keys), slice(args, #args - #keys + 1)
     remove_block_option(options)
@@ -274,7 +305,7 @@ local function create_emulator(top_level)
       -- Nothing may be delivered if any stream has an error. Reading such a stream changes nothing.
       check_all(scatter('XPENDING', keys, false, function(key, i)
         local valid = (ids[i] == '>' or find(ids[i], '^%d+%-?%d*$') and sub(ids[i], -1) ~= '-')
-          and not is_error(try('XPENDING', key, find_group(options) or '', '-', '+', 1))
+          and not is_error(try('XPENDING', key, find_group(options) or '', ids[i] == '>' and '-' or ids[i], '+', 1))
         return valid or read_stream(key, i)
       end))
     end
@@ -286,6 +317,8 @@ local function create_emulator(top_level)
     end
     if not streams[1] then
       return null(true)
+    elseif top_level then
+      return { client_reply = encode_streams(streams) }
     end
     return resp3 and { map = by_name } or streams
   end
@@ -314,7 +347,7 @@ local function create_emulator(top_level)
     if succeeded then
       return reply
     end
-    return type(reply) == 'table' and reply.reply or { err = 'ERR ' .. tostring(reply) }
+    return error_reply(reply)
   end
 
   local function size_of(key)
@@ -333,16 +366,25 @@ local function create_emulator(top_level)
     return call('DUMP', key)
   end
 
+  -- Returns the expiry time as a string, because a Lua number has only 53 bits.
+  local function expiry_of(key)
+    if module_loaded then
+      return match(call('KW.CALL_RO', 2, build_frame({ 'PEXPIRETIME', key })), '%-?%d+')
+    end
+    local expiry = call('PEXPIRETIME', key)
+    return expiry < 2 ^ 63 and format('%.0f', expiry) or '9223372036854775807'
+  end
+
   local function copy_value(source, destination, finish)
     local value = invoke('DUMP', source, nil, false, function()
       local payload = dump(source)
-      return is_error(payload) and payload or payload and { payload, call('PEXPIRETIME', source) }
+      return is_error(payload) and payload or payload and { payload, expiry_of(source) }
     end)
     return check(value) and check(invoke('RESTORE', destination, nil, true, with_temporary_keys, slot_of(destination), true,
       function(name_for)
-        local copy = name_for(value[1])
-        if value[2] > 0 then
-          call('PEXPIREAT', copy, format('%.0f', math.min(math.max(value[2], now_ms() + 1), MAX_EXPIRY_MS)))
+        local copy, expiry, soon = name_for(value[1]), value[2], now_ms() + 1
+        if expiry ~= '-1' then
+          call('PEXPIREAT', copy, tonumber(expiry) > soon and expiry or format('%.0f', soon))
         end
         return finish(copy)
       end))
@@ -396,7 +438,7 @@ local function create_emulator(top_level)
       local is_key = surplus[text] == 0
       if surplus[text] and not is_key then
         args[i] = 'keyway:{marker}'
-        for _, key in ipairs(try('COMMAND', 'GETKEYS', unpack(args))) do
+        for _, key in ipairs(query_keys(args)) do
           is_key = is_key or key == args[i]
         end
         args[i] = text
@@ -406,7 +448,11 @@ local function create_emulator(top_level)
     return positions
   end
 
+  -- Every command that takes an unlimited number of inputs has its destination first.
   local function written_keys(args)
+    if #args > MAX_UNPACK then
+      return { query_keys(args)[1] }
+    end
     local keys = {}
     for _, entry in ipairs(try('COMMAND', 'GETKEYSANDFLAGS', unpack(args))) do
       keys[#keys + 1] = entry[2][1].ok ~= 'RO' and entry[1] or nil
@@ -718,7 +764,7 @@ local function create_emulator(top_level)
     elseif succeeded then
       return reply
     end
-    return type(reply) == 'table' and reply.reply or { err = 'ERR ' .. tostring(reply) }
+    return error_reply(reply)
   end
 end
 

@@ -56,8 +56,7 @@ local function run_frame(frame, writes)
   if sub(frame, 1, 1) ~= '*' then
     return frame
   end
-  -- Redis 7.0 does not track the reads of a module for client-side caching.
-  if module_loaded and not (request.tracking and #frame < 6 * MAX_UNPACK) then
+  if module_loaded then
     return call(writes and 'KW.CALL' or 'KW.CALL_RO', request.resp, frame)
   end
   return run_without_module(parse_frame(frame))

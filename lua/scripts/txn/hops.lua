@@ -184,7 +184,7 @@ function steps.begin(program)
   local refusal = not probe(request.home_slot) and { 'MOVED' }
     or check_keys()
     or request.distributed and check_deadline()
-    or request.needs_memory and start_writing(request.home_slot, true)
+    or request.needs_memory and program.kinds ~= 's' and start_writing(request.home_slot, true)
   if refusal then
     return refusal
   end
@@ -196,7 +196,7 @@ function steps.begin(program)
   elseif not hop.suspended and not (request.distributed and hop.wrote) then
     return hop_result(replies)
   end
-  return start_writing(request.home_slot) or commit(program, replies)
+  return start_writing(request.home_slot, request.needs_memory) or commit(program, replies)
 end
 
 -- A later hop. It starts at a key that the transaction has locked, which is the request's only key.

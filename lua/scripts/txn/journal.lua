@@ -46,7 +46,7 @@ local function suspend(refusal)
 end
 
 local function require_writing(slot)
-  local refusal = start_writing(slot)
+  local refusal = start_writing(slot, request.needs_memory)
   if refusal then
     suspend(refusal)
   end
@@ -258,7 +258,7 @@ end
 local function prepare_write(key, other_keys)
   if hop.watched then
     suspend({ 'WRITE' })
-  elseif request.step == 'hop' and not writing then
+  elseif not writing and (request.step == 'hop' or request.needs_memory) then
     require_writing(request.entry_slot)
   end
   hop.wrote = true

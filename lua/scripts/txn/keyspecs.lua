@@ -43,6 +43,19 @@ local function spec_of(args)
   return specs[name]
 end
 
+local function query_keys(args)
+  if #args <= MAX_UNPACK or not module_loaded then
+    local keys = try('COMMAND', 'GETKEYS', unpack(args))
+    return keys.err and {} or keys
+  end
+  local query = { 'COMMAND', 'GETKEYS' }
+  for i, arg in ipairs(args) do
+    query[i + 2] = arg
+  end
+  local reply = call('KW.CALL_RO', 2, build_frame(query))
+  return sub(reply, 1, 1) == '*' and parse_frame(reply) or {}
+end
+
 -- Returns the list of the command's keys. It is empty if the arguments are invalid, and the server then rejects the
 -- command without looking at any slot.
 local function keys_of(spec, args)
@@ -54,8 +67,7 @@ local function keys_of(spec, args)
   if not arity or (arity > 0 and #args ~= arity) or #args < -arity or first == 0 then
     return {}
   elseif not first then
-    local keys = try('COMMAND', 'GETKEYS', unpack(args))
-    return keys.err and {} or keys
+    return query_keys(args)
   end
   local keys = {}
   for i = first, last < 0 and #args + last or last, tonumber(step) do

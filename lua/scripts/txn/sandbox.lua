@@ -1,7 +1,7 @@
 -- Runs a user's script with a `redis` table whose calls go through the journal. Follows emulation.lua.
 
 -- The names that a script gets as parameters instead of as globals. lua/script_profile.c and direct.lua have the same list.
-local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load'
+local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv'
 
 -- Calls -----------------------------------------------------------------------------------------------------------
 
@@ -216,9 +216,13 @@ local function create_globals(keys, args)
   }
   local globals = read_only_view(overrides, _G)
   overrides._G = globals
+  overrides.getfenv = rawget(_G, 'getfenv') and function()
+    return globals
+  end
 
   function get_globals()
-    return api, api, keys, args, guarded_pcall, guarded_xpcall, random, coroutines, globals, guarded_loadstring, guarded_load
+    return api, api, keys, args, guarded_pcall, guarded_xpcall, random, coroutines, globals, guarded_loadstring, guarded_load,
+      rawget(overrides, 'getfenv')
   end
 
   return get_globals

@@ -1,0 +1,310 @@
+"""Commands and transactions whose keys are on different shards behave as they do on one plain server."""
+
+import os
+import subprocess
+import threading
+
+import pytest
+
+import harness
+from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, EventLog, multi, take_invalidations, words
+from harness import wait_until
+from meta_harness import pairs
+
+CALL = "return redis.call(unpack(ARGV))"
+
+
+def in_script(step):
+    return ("EVAL", CALL, 0, *words(step))
+
+
+class Commands(ComparisonTest):
+    NODE_CONFIG = {"notify-keyspace-events": "EA"}
+
+    # ---- Replies
+
+    @pytest.mark.core
+    def test_pipeline_order(self):
+        steps = ["MSET a 1 b 5", ("EVAL", TRANSFER, 2, "a", "b", 1), "GET a", "RENAME a b", "GET b"]
+        self.assertEqual(self.c.pipeline([words(step) for step in steps]), [b"OK", 6, b"0", b"OK", b"0"])
+
+    @pytest.mark.core
+    def test_multi_key_commands(self):
+        self.assertSameReplies(
+            "RPUSH a 1 2 3", "LMOVE a b LEFT RIGHT", "RPOPLPUSH a f", "LMOVE a b UP DOWN", "LMPOP 2 c b LEFT", "LMPOP 2 c b LEFT", "EXPIREAT a 4000000000",
+            "RENAME a b", "EXPIRETIME b", "RENAME a b", "COPY b c", "COPY b c", "RENAMENX b c", "SORT c STORE a", "DEL a b c f",
+            "SADD a 1 2 3", "SADD b 2 3 4", "SINTER a b", "SINTERCARD 2 a b LIMIT 1", "SMOVE a b 1", "SDIFFSTORE c b a", "LMOVE a b LEFT LEFT",
+            "ZUNIONSTORE f 2 a b WEIGHTS 2 3", "ZRANGESTORE c f 0 1", "ZINTER 2 c f WITHSCORES", "ZUNION 2 a b WEIGHTS 1", "DEL a b c f",
+            "MSETNX a 12 b 23", "MSETNX b 1 c 2", "LCS a b IDX", "BITOP XOR c a b", "GET c", "DEL a b c",
+            "PFADD a 1", "PFADD b 2", "PFCOUNT a b", "PFMERGE c a b", "PFCOUNT c", "DEL a b c",
+            "GEOADD a 1 1 p 2 2 q", "GEOSEARCHSTORE b a FROMMEMBER p BYRADIUS 10 km", "GEORADIUS a 1 1 900 km STORE c", "ZRANGE c 0 -1", "DBSIZE",
+        )  # fmt: skip
+
+    def test_nulls_and_large_integers_inside_exec(self):
+        self.assertSameReplies(*multi(
+            "MGET a b a", "HSET a f 1", "HMGET a none f none", "ZADD b 1.5 m", "ZMSCORE b none m none", "DEL a b",
+            "BITFIELD a OVERFLOW FAIL INCRBY u8 0 300 GET u8 0", "GEOADD b 1 1 p", "GEOPOS b none p none", "DEL a", "XADD a 1-1 f v",
+            "XGROUP CREATE a g 0", "XPENDING a g", "XREADGROUP GROUP g c STREAMS a >", "XDEL a 1-1", "XREADGROUP GROUP g c STREAMS a 0",
+            "GET none", "LPOP none 2", "INCRBY c 9223372036854775807",
+        ))  # fmt: skip
+
+    def test_any_command_inside_multi(self):
+        self.assertSameReplies(
+            "MULTI", "RPUSH b 1 2 3 4", "BLPOP a b 0", "BRPOP a c 0", "BLMOVE b c LEFT RIGHT 0", "BRPOPLPUSH a b 0", "BLMPOP 0 2 a c LEFT", "BLPOP a x",
+            "ZADD z 1.5 m", "BZPOPMIN a z 0", "BZMPOP 0 1 z MIN", "XADD s 1 f v", "XREAD BLOCK 0 STREAMS a s 0 0", "XREAD BLOCK 0 STREAMS s $",
+            "SELECT 0", "UNWATCH", "PING", "EXEC",
+            "MULTI", "FLUSHDB", "SET a 1", "CLIENT SETNAME me", "SET b 2", "CLIENT GETNAME", "DBSIZE", "KEYS b", "EXEC",
+            "MULTI", "INCR a", ("SCRIPT", "LOAD", "return 1"), "EXEC", "MULTI", "DBSIZE", "EXEC", "MULTI", "FLUSHALL", "DISCARD",
+            "WATCH a", "INCR a", "MULTI", "FLUSHALL", "EXEC", "MULTI", "FLUSHALL", "NONE", "EXEC", "DBSIZE",
+        )  # fmt: skip
+
+    def test_a_command_for_all_shards_cannot_be_between_writes(self):
+        replies = self.c.pipeline([words(step) for step in multi("SET a 1", "DBSIZE", "SET b 1")])
+        self.assertError(replies[-2], "ERR 'dbsize' affects all shards")
+        self.assertError(replies[-1], "EXECABORT")
+
+    @pytest.mark.core
+    def test_commands_newer_than_redis_7_0(self):
+        """A server that lacks one of them must reject it in the same way."""
+        for command in (
+            "HEXPIREAT b 4000000000 FIELDS 1 f", "HEXPIRETIME b FIELDS 2 f none", "HGETEX b PERSIST FIELDS 2 none f", "HGETDEL b FIELDS 1 f",
+            "DELIFEQ c 1", "DELEX c IFEQ 1", "SET c 2 IFEQ 1", "MSETEX 2 a 1 c 2 EXAT 4000000000", "MSETEX 2 x 1 c 2 NX", "BITOP DIFF x a c",
+        ):  # fmt: skip
+            script = ("EVAL", "redis.call('INCR', KEYS[1]) return redis.pcall(unpack(ARGV))", 1, "a", *words(command))
+            setup, check = ("HSET b f 1", "SET c 1"), ("MGET a c x", "HGETALL b", "EXPIRETIME c")
+            self.assertSameReplies(*setup, *multi("INCR a", command), *check, "FLUSHALL", *setup, script, *check)
+
+    def test_sort_with_patterns(self):
+        self.assertSameReplies(
+            ("RPUSH", "a", *range(200)), ("MSET", *[word for i in range(199) for word in ("w%d" % i, i * 7 % 1009 + 1)]), "HSET h5 f five",
+            "SORT a BY w* DESC LIMIT 0 80", "SORT_RO a GET # GET h*->f LIMIT 3 4", "SORT a BY w* GET w* STORE b", "LRANGE b 0 -1", "DBSIZE",
+        )  # fmt: skip
+
+    def test_the_largest_expiry_time(self):
+        self.assertSameReplies(
+            "MSET a 1 b 1", "PEXPIREAT a 9223372036854775807", *multi("INCR a", "PEXPIREAT b 9223372036854775807"),
+            ("EVAL", TRANSFER, 2, "a", "b", 1), "PEXPIRETIME a", "PEXPIRETIME b", "RENAME a c", "PEXPIRETIME c", "COPY b a", "PEXPIRETIME a",
+            "PEXPIREAT b 9007199254740993", "RENAME b a", "PEXPIRETIME a", "MGET a b c",
+        )  # fmt: skip
+
+    def test_reserved_key_names(self):
+        with self.proxy.client() as other:
+            other.pipeline([("SELECT", 3), ("SET", "secret", 1)])
+        stored = next(key for node in self.cluster.nodes for key in node("KEYS", "*secret"))
+        for name in (stored, "keyway:{a}locks"):
+            for command in (("GET", name), ("MGET", "a", name), ("RENAME", name, "b"), ("EVAL", "return 1", 2, "b", name)):
+                self.assertError(self.c(*command), "ERR Key names that begin with")
+                self.assertError(self.c.pipeline([("MULTI",), ("GET", "b"), command, ("DISCARD",)])[2], "ERR Key names that begin with")
+            self.assertError(self.c("WATCH", "b", name), "ERR Key names that begin with")
+        self.assertError(self.c(*in_script("HSET keyway:{a}locks a x")), "ERR Key names that begin with")
+
+    # ---- Streams
+
+    @pytest.mark.core
+    def test_xreadgroup_delivers_each_entry_once(self):
+        setup = [step for key in "ab" for step in ["XGROUP CREATE %s g 0 MKSTREAM" % key] + ["XADD %s %d f v" % (key, i) for i in (1, 2)]]
+        read = "XREADGROUP GROUP g c COUNT 1 STREAMS a b > >"
+        blocking = "XREADGROUP GROUP g c COUNT 1 BLOCK 1 STREAMS a b > >"
+        for steps in ([read], multi(read), multi(read, read), [in_script(read)], [blocking]):
+            self.assertSameReplies(*setup, *steps, *steps, *steps, "XPENDING a g", "XPENDING b g", "XDEL a 1", "XREADGROUP GROUP g c STREAMS b a 0 0")
+
+    def test_stream_errors_and_blocking(self):
+        self.assertSameReplies(
+            "XREAD BLOCK 5 STREAMS a b $ 0", "XADD a 1 f v", "XADD b 1 f v", "XADD b 2 g w", "XREAD COUNT 1 BLOCK 0 STREAMS b c a 0 0 0",
+            "XREAD STREAMS a b a 0 0 0", "XREAD BLOCK 1 STREAMS a b $ 1", "XREAD BLOCK x STREAMS a b 0 0", "XREAD BLOCK 1 STREAMS a b 0 x",
+            "XGROUP CREATE a block 0", "XREADGROUP GROUP block me BLOCK 0 STREAMS a b > >", "XGROUP CREATE b block 0",
+            "XREADGROUP GROUP block me STREAMS a b > $", "XREADGROUP GROUP block me STREAMS a b > 99999999999999999999999",
+            "XREADGROUP GROUP block me BLOCK 0 STREAMS a b > >", "XREADGROUP GROUP block me BLOCK 5 STREAMS a b > >", "SET c 1",
+            "XREAD BLOCK 0 STREAMS a c 0 $",
+        )  # fmt: skip
+        readers = [self.block("XREAD", "BLOCK", 0, "STREAMS", "a", "b", 1, 2) for _ in range(3)]
+        readers.append(self.block("XREADGROUP", "GROUP", "block", "me", "BLOCK", 0, "STREAMS", "a", "b", ">", ">"))
+        self.c.ok("XADD", "b", 3, "h", "x")
+        self.assertEqual([c.read() for c in readers], [[[b"b", [[b"3-0", [b"h", b"x"]]]]]] * 4)
+        self.assertIsNone(self.c("XREADGROUP", "GROUP", "block", "me", "STREAMS", "a", "b", ">", ">"))
+
+    def test_a_blocked_consumer_gets_an_entry_from_a_transaction(self):
+        self.c.ok("XGROUP", "CREATE", "b", "g", 0, "MKSTREAM")
+        consumer = self.block("XREADGROUP", "GROUP", "g", "me", "BLOCK", 0, "STREAMS", "b", ">")
+        wait_until(lambda: self.node_of("b").info("clients")["blocked_clients"] == "1", 10, "the client to block on its node")
+        self.c.pipeline([words(step) for step in multi("INCR a", "XADD b 1 f v")])
+        self.assertEqual(consumer.read(), [[b"b", [[b"1-0", [b"f", b"v"]]]]])
+
+    # ---- Blocking commands
+
+    @pytest.mark.core
+    def test_blocking_commands(self):
+        self.assertSameReplies(
+            "BLPOP a b 0.01", "BRPOPLPUSH a b 0.01", "BZPOPMIN a c 0.01", "BLPOP a b -1", "BLPOP a b x", "RPUSH b 1 2 3", "BLPOP a b 0", "RPUSH a 4 5",
+            "BRPOP b a 0", "BLPOP a b 0", "BLMPOP 0 2 a b LEFT COUNT 9", "BLMPOP 0 2 a b UP", "BLMOVE b a LEFT RIGHT 0", "LRANGE a 0 -1",
+            "BRPOPLPUSH a b 0", "EXISTS a", "ZADD c 1.5 x 2 y inf z", "BZPOPMIN a c 0", "BZPOPMAX a c 0", "BZMPOP 0 2 a c MIN", "BLPOP a b 0",
+            "SET a 1", "BLPOP a b 0", "BLPOP b a 0",
+        )  # fmt: skip
+
+    def test_blocked_clients_are_served_in_order(self):
+        clients = [self.block("BLPOP", "a", "b", 0) for _ in range(5)]
+        clients.pop(1).close()
+        wait_until(lambda: self.proxy.info("clients")["blocked_clients"] == "4", 10, "the proxy to notice the disconnect")
+        self.c.ok("RPUSH", "b", 1, 2)
+        self.assertEqual([c.read() for c in clients[:2]], [[b"b", b"1"], [b"b", b"2"]])
+        self.c.ok("RPUSH", "a", 3)
+        self.assertEqual(clients[2].read(), [b"a", b"3"])
+        self.c.pipeline([words(step) for step in multi("RPUSH a 4", "RPUSH b 5")])
+        self.assertEqual(clients[3].read(), [b"a", b"4"])
+        self.assertEqual(self.c("LRANGE", "b", 0, -1), [b"5"])
+
+    @pytest.mark.tsan
+    def test_each_element_is_popped_once(self):
+        proxy = self.start_proxy({**self.DIRECTIVES, "workers": 2})
+        queues, count, popped = ["a", "b", "c"], 150, []
+
+        def consume(first):
+            with proxy.client() as c:
+                while len(popped) < count:
+                    reply = c.ok("BRPOP", *queues[first:], *queues[:first], 0.02)
+                    popped.extend([int(reply[1])] if reply else [])
+
+        consumers = [harness.Worker(consume, i % 3) for i in range(6)]
+        with proxy.client() as c:
+            for i in range(count):
+                c.ok("EVAL", "redis.call('INCR', KEYS[1]) redis.call('LPUSH', ARGV[1], ARGV[2])", 1, "count", queues[i % 3], i)
+        for consumer in consumers:
+            consumer.finish()
+        self.assertEqual(sorted(popped), list(range(count)))
+
+    def test_client_unblock(self):
+        for how, reply in (("TIMEOUT", None), ("ERROR", harness.ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK"))):
+            c = self.block("BLPOP", "a", "b", 0)
+            wait_until(lambda: self.c("CLIENT", "UNBLOCK", c.id, how) == 1, 10, "the client to be unblocked")
+            self.assertEqual(c.read(), reply)
+
+    # ---- WATCH, tracking and notifications
+
+    @pytest.mark.core
+    def test_watch(self):
+        """`between` runs on another connection after WATCH."""
+        transfer = ("EVAL", TRANSFER, 2, "b", "c", 1)
+        for resp, watches in ((2, ["WATCH a b"]), (3, ["WATCH b", "WATCH a"]), (2, ["WATCH b"])):
+            with self.both(resp) as watchers, self.both(resp) as writers:
+                for between in (
+                    [], ["INCR b"], ["INCR b", "DECR b"], ["SET b 0"], [transfer], multi("INCR c", "INCR b"), ["INCR c", "INCR {b}other"],
+                    multi("INCR c", "GET b"), multi("INCR c", "INCR {b}other"), [("EVAL_RO", "return redis.call('MGET', unpack(KEYS))", 2, "a", "b")],
+                    ["LCS a b"], ["COPY b c REPLACE"], [("EVAL", "redis.call('GET', KEYS[1]) redis.call('INCR', KEYS[2])", 2, "b", "c")],
+                ):  # fmt: skip
+                    for body in (["INCR a", "INCR b"], ["GET a", "GET b"], ["INCR c"], [transfer], []):
+                        differences = self.compare(*writers, ["MSET a 0 b 0 c 0", "EXPIRE b 50"]) + self.compare(*watchers, watches)
+                        differences += self.compare(*writers, between) + self.compare(*watchers, multi(*body))
+                        self.assertEqual(differences, [], (watches, between, body))
+
+    def test_unwatch_and_discard(self):
+        self.assertSameReplies(
+            "WATCH a b", "INCR b", "UNWATCH", *multi("INCR a"), "WATCH a b", "INCR b", "MULTI", "DISCARD", *multi("INCR a", "INCR b"),
+            "WATCH a b", "INCR b", *multi("INCR a"), *multi("INCR a", "INCR b"), "WATCH a b", "FLUSHALL", *multi("INCR c"),
+        )  # fmt: skip
+
+    @pytest.mark.core
+    def test_client_tracking(self):
+        script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}"
+        for reads in (
+            multi("GET a", "GET b"), multi("GET a", "GET b", "INCR c"), multi("MGET a b"), ["LCS a b"], [("EVAL_RO", script, 2, "a", "b")],
+            [("EVAL", "redis.call('INCR', 'c') " + script, 2, "a", "b")], ["WATCH a b", *multi("GET a", "GET b")],
+        ):  # fmt: skip
+            with self.both(3) as (tracker, plain):
+                self.compare(tracker, plain, ["MSET a 1 b 1", "CLIENT TRACKING ON NOLOOP"])
+                self.assertEqual(self.compare(tracker, plain, reads), [])
+                early = take_invalidations(tracker, self.c)
+                self.c.ok("EVAL", TRANSFER, 2, "a", "b", 1)
+                late = take_invalidations(tracker, self.c)
+            # On Redis 7.0, the proxy invalidates the keys right after its reply.
+            self.assertLessEqual({b"a", b"b"}, early if harness.server_release() == "redis-7.0" else late - early, reads)
+
+    def test_tracking_covers_all_keys_of_a_frequent_script(self):
+        tracker = self.client()
+        tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON")])
+        call = ("EVAL", "local call = redis.call return {call('GET', KEYS[1]), call('GET', KEYS[2])}", 2, "a", "{a}x")
+        self.c.pipeline([call] * WARM_UP_CALLS)
+        tracker.ok(*call)
+        self.c.ok("SET", "{a}x", 1)
+        self.assertIn(b"{a}x", take_invalidations(tracker, self.c))
+
+    @pytest.mark.core
+    def test_keyspace_events(self):
+        self.configure(self.judge, "notify-keyspace-events", "EA")
+        logs = EventLog(self, self.proxy), EventLog(self, self.judge)
+        with self.both(2) as clients:
+            for steps in (
+                multi("SET a 1 EX 50", "INCR b"), [("EVAL", TRANSFER, 2, "a", "b", 1)], ["RENAME a c"], ["COPY c b REPLACE"], ["BITOP OR a b c"],
+                multi("DEL a b c"), ["MSETNX a 1 b 1"], ["DEL a b", "RPUSH a 1", "LMOVE a b LEFT LEFT"], ["SORT b STORE c"], ["BLPOP a b 0"],
+                ["SADD a 1 2", "SMOVE a b 1", "SUNIONSTORE c a b", "SINTERSTORE c a b"], ["ZUNIONSTORE c 2 a b", "ZRANGESTORE a c 0 0"],
+            ):  # fmt: skip
+                self.assertEqual(self.compare(*clients, steps), [])
+                self.assertEqual(logs[0].take(), logs[1].take(), steps)
+
+    @pytest.mark.core
+    def test_a_key_does_not_expire_between_hops(self):
+        script = """
+            redis.call('SET', KEYS[1], 1, 'PX', 5)
+            redis.call('INCR', KEYS[2])
+            for _ = 1, 100 do
+                redis.call('INCR', KEYS[2])
+                redis.call('INCR', KEYS[1])
+            end
+            return {redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1]) >= 0, redis.call('INCR', KEYS[ARGV[1] + 0]) > 0}"""
+        log = EventLog(self, self.proxy)
+        for last_key in (1, 2):
+            self.assertEqual(self.c("EVAL", script, 2, "a", "b", last_key), [b"101", 1, 1])
+            wait_until(lambda: self.c("EXISTS", "a") == 0, 10, "the key to expire")
+            self.assertEqual([event for event in log.take()[b"a"] if event != "incrby"], ["set", "expire", "expired"])
+
+    # ---- Concurrency
+
+    def test_mset_atomic(self):
+        self.configure(self.proxy, "mset-atomic", "yes")
+        self.c.ok("MSET", "a", 0, "b", 0, "c", 0)
+        writes = [command for i in range(100) for command in (("MSET", "a", i, "b", i, "c", i), *map(words, multi("INCR c", "INCR b", "INCR a")))]
+        writer = harness.Worker(self.client().pipeline, writes)
+        while writer.is_alive():
+            self.assertEqual(len(set(self.c.ok("MGET", "a", "b", "c"))), 1)
+            self.assertEqual(len(set(self.c.pipeline([words(step) for step in multi("GET a", "GET b", "GET c")])[-1])), 1)
+        self.assertNoErrors(writer.finish())
+        self.assertSameReplies("MSET a 1 b", "MSET a 1 b 2 a 3", "RPUSH c 1", "MGET a none b c a")
+
+    def test_a_transaction_on_many_busy_keys_does_not_starve(self):
+        """There is no moment at which all of the keys are unlocked."""
+        accounts, stop = ["account:%d" % i for i in range(16)], threading.Event()
+        other = self.start_proxy(self.DIRECTIVES)
+
+        def pay(source, destination):
+            with other.client() as c:
+                while not stop.is_set():
+                    self.assertNoErrors(c.pipeline([("EVAL", TRANSFER, 2, source, destination, 1)] * 5))
+
+        self.addCleanup(stop.set)
+        payers = [harness.Worker(pay, accounts[i], accounts[i - 1]) for i in range(16)]
+        total = "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('INCRBY', key, 0) end return n"
+        self.assertEqual([self.c("EVAL", total, 16, *accounts) for _ in range(10)], [0] * 10)
+        stop.set()
+        for payer in payers:
+            payer.finish()
+
+    # ---- Settings and advice
+
+    def test_only_copied_values_are_limited(self):
+        self.configure(self.proxy, "cross-slot-max-bytes", 100000)
+        self.c.ok("MSET", "a", os.urandom(200000), "b", os.urandom(200000))
+        self.assertEqual(self.c("EVAL", "return redis.call('APPEND', KEYS[1], 'x') + redis.call('APPEND', KEYS[2], 'x')", 2, "a", "b"), 400002)
+        for command in ("RENAME a c", "COPY a c", "BITOP OR c a b"):
+            self.assertIn("exceeds 'cross-slot-max-bytes'", self.c(*words(command)).text)
+        self.assertEqual(sorted(self.c("KEYS", "*")), [b"a", b"b"])
+
+    def test_advice(self):
+        self.c.ok("KEYWAY", "ADVICE", "RESET")
+        moves = [("bull:%s:wait" % queue, "bull:%s:active" % queue) for queue in "xyz"] + [("rq:job:1", "rq:job:2"), ("rq:job:1", "rq:queues"), "ab"]
+        self.c.pipeline([("RPOPLPUSH", *keys) for keys in moves])
+        rows = [(row["keys"], row["commands"], row["advice"]) for row in map(pairs, self.c("KEYWAY", "ADVICE"))]
+        self.assertEqual(rows, [("bull:*", 3, "KEYWAY FAMILY SET bull bull:{*}:*"), ("rq:*", 2, "KEYWAY FAMILY SET rq {rq}:*"), ("*", 1, "SELECT 1")])
+        disabled = self.start_proxy({"cross-slot": "no"})
+        with disabled.client() as c:
+            self.assertError(c("RPOPLPUSH", *moves[0]), "CROSSSLOT")
+        out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(disabled.port)], text=True)
+        self.assertIn("Rejected with CROSSSLOT: 1\n  To avoid the cross-slot overhead: KEYWAY FAMILY SET bull bull:{*}:*\n", out)

@@ -1,0 +1,208 @@
+"""Cross-slot execution with large data, with little memory, and without the module or the metadata service."""
+
+import collections
+import time
+
+import pytest
+
+from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, words
+from harness import slot_of, wait_until
+from meta_harness import pairs
+
+FILL = """
+for first = ARGV[1], ARGV[2], 1000 do
+    local members = {}
+    for i = first, math.min(first + 999, ARGV[2]) do
+        members[#members + 1] = tostring(i)
+        members[#members + 1] = ARGV[3] == 'ZADD' and tostring(i) or nil
+    end
+    redis.call(ARGV[3], KEYS[1], unpack(members))
+end"""
+READS = (
+    multi("GET a", "GET b", "GET {a}x", "GET f"), multi("MGET a b"), ["LCS a b"], ["SORT_RO {a}list BY * GET # GET *"],
+    [("EVAL", "return redis.call('MGET', KEYS[1], ARGV[1])", 1, "a", "b")], [("EVAL_RO", "return redis.call('GET', KEYS[2])", 2, "a", "b")],
+    ["WATCH a b", *multi("GET a", "GET b")],
+)  # fmt: skip
+WRITES = (
+    multi("INCR a", "INCR b"), multi("GET b", "INCR a"), ["RENAME a b"], ["COPY a c"], ["LMOVE {a}list c LEFT LEFT"], ["MSETNX c 1 {a}y 1"],
+    [("EVAL", TRANSFER, 2, "a", "b", 1)], ["BLMOVE {a}list c LEFT LEFT 0"],
+)  # fmt: skip
+
+
+class LimitsTest(ComparisonTest):
+    def run_steps(self, steps):
+        return self.c.pipeline([words(step) for step in steps])[-1]
+
+    def fill_keys(self):
+        for c in (self.c, self.judge):
+            c("MSET", "a", 5, "b", 5)
+            c("RPUSH", "{a}list", "a", "b")
+
+    def assertReadsWork(self):
+        with self.judge.client() as plain:
+            self.assertEqual(self.compare(self.c, plain, [step for steps in READS for step in steps]), [])
+
+    def assertRejected(self, writes, code, fix=""):
+        for steps in writes:
+            reply = self.run_steps(steps)
+            self.assertError(reply, code)
+            self.assertIn(fix, reply.text)
+        self.assertEqual(self.c("MGET", "a", "b"), [b"5", b"5"])
+        self.assertEqual((self.c("LLEN", "{a}list"), self.c("EXISTS", "c", "{a}y")), (2, 0))
+
+
+class WithModule(LimitsTest):
+    def work_of(self, steps):
+        """Returns how often the nodes run each command, and the bytes that they send. Polling inflates only some rounds."""
+
+        def totals():
+            counts = collections.Counter()
+            for info in [node.info() for node in self.cluster.nodes]:
+                counts["bytes"] += int(info["total_net_output_bytes"])
+                counts.update({name[8:]: int(value[6:].split(",")[0]) for name, value in info.items() if name.startswith("cmdstat_")})
+            return counts
+
+        rounds, before = [], totals()
+        for _ in range(3):
+            self.assertNoErrors([self.run_steps(steps)])
+            after = totals()
+            rounds.append(after - before)
+            before = after
+        return rounds[0] & rounds[1] & rounds[2]
+
+    @pytest.mark.release_only
+    def test_work_does_not_depend_on_the_size_of_values(self):
+        for key, command in (("a", "RPUSH"), ("b", "ZADD")):
+            for first in range(0, 1000000, 10000):
+                self.node_of(key)("EVAL", FILL, 1, key, first, first + 9999, command)
+        self.c.ok("ZADD", "c", 1, 1, 2, 2)
+        for steps in (
+            multi("LPOP a", "ZINCRBY b 1 x"), multi("LINDEX a 0", "ZSCORE b 5"), ["LMOVE a f LEFT LEFT"], ["BLMOVE f a LEFT LEFT 0"], ["ZMPOP 2 {a}none b MAX"],
+            [("EVAL", "return redis.call('ZADD', KEYS[2], 1, redis.call('LPOP', KEYS[1]))", 2, "a", "b")], ["ZINTER 2 b c"], ["ZRANGESTORE {c}top b 0 9"],
+            [("EVAL", "local rcall = redis.call return rcall('ZINCRBY', KEYS[1], 1, 'p')", 1, "b")], ["WATCH a b", *multi("LPOP a", "ZREM b x")],
+        ):  # fmt: skip
+            work = self.work_of(steps)
+            self.assertLess(work.pop("bytes"), 500000, steps)  # mostly INFO; the smaller value has 5 MB
+            if not any(str(step).startswith(("ZINTER", "ZRANGESTORE")) for step in steps):
+                self.assertEqual(work["dump"] + work["restore"] + work["copy"], 0, steps)
+            self.assertLess(sum(count for name, count in work.items() if name not in ("info", "ping", "kw.slots")), 200, (steps, work))
+
+    def test_exec_with_40000_keys(self):
+        keys = ["key:%d" % i for i in range(40000)]
+        before = sum(node.calls("evalsha") for node in self.cluster.nodes)
+        self.assertEqual(self.run_steps(multi(*[("INCR", key) for key in keys])), [1] * len(keys))
+        self.assertLess(sum(node.calls("evalsha") for node in self.cluster.nodes) - before, 1000)
+        self.assertEqual(self.c("MGET", *keys), [b"1"] * len(keys))
+
+    def test_a_command_with_20000_arguments(self):
+        many = range(20000)
+        self.assertSameReplies(
+            *multi("INCR a", ("RPUSH", "b", *many)), *multi("MGET a c", ("SADD", "c", *many)), ("EVAL", "return #ARGV", 2, "a", "b", *many),
+            ("MSETNX", *["{%s}%d" % ("abc"[i % 3], i) for i in many]), "DBSIZE", "SADD {a}set x",
+            ("ZUNIONSTORE", "d", 10000, "c", "{a}set", *["{a}none%d" % i for i in range(9998)], "WEIGHTS", *range(10000)),
+        )  # fmt: skip
+
+    @pytest.mark.core
+    def test_a_full_shard_rejects_a_transaction_before_it_starts(self):
+        self.fill_keys()
+        for key in "ab":
+            self.configure(self.node_of(key), "maxmemory", 1)
+            self.assertRejected([multi("INCR a", "INCR b"), multi("INCR b", "INCR a")], "EXECABORT", "OOM")
+            self.assertRejected([[("EVAL", TRANSFER, 2, "a", "b", 1)], ["COPY a b REPLACE"]], "OOM")
+            self.assertReadsWork()
+            self.assertEqual(self.run_steps(multi("DEL {a}none", "DEL {b}none")), [0, 0])
+            self.node_of(key)("CONFIG", "SET", "maxmemory", 0)
+
+    def test_a_transaction_that_fills_a_shard_finishes(self):
+        for key in "ab":
+            node = self.node_of(key)
+            self.configure(node, "maxmemory", int(node.info("memory")["used_memory"]) + (20 << 20))
+        script = "for i = 1, 2 do for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, i * 3e7, 'x') end end return 1"
+        self.assertEqual(self.c("EVAL", script, 2, "a", "b"), 1)
+        self.assertEqual(self.run_steps(multi("STRLEN a", "STRLEN b")), [60000001] * 2)
+
+    @pytest.mark.core
+    def test_allkeys_eviction_policies(self):
+        self.fill_keys()
+        node = self.node_of("b")
+        self.configure(node, "maxmemory-policy", "allkeys-lru")
+        self.configure(node, "maxmemory", "1gb")
+        self.assertEqual(self.run_steps(multi("INCRBY a 0", "INCRBY b 0")), [5, 5])
+        node("SETRANGE", "{b}ballast", 100 << 20, "x")
+        node("CONFIG", "SET", "maxmemory", int(int(node.info("memory")["used_memory"]) * 1.08))
+        wait_until(lambda: self.run_steps(multi("INCRBY a 0", "INCRBY b 0")) != [5, 5], 10, "the module to notice the limit")
+        self.assertRejected([multi("INCR a", "INCR b"), multi("INCR b", "INCR a"), [("EVAL", TRANSFER, 2, "a", "b", 1)]], "CROSSSLOT", "maxmemory")
+        self.assertReadsWork()
+        self.assertEqual(self.run_steps(multi("INCR b", "INCR f")), [6, 1])
+
+
+class Colocation(ComparisonTest):
+    def test_a_slow_pair_of_slots_moves_to_one_shard(self):
+        """A frozen node stands in for network latency. The pair qualifies with fewer than 200 transactions in 10 seconds."""
+
+        def are_together():
+            owners = {next(r[2][1] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS") if r[0] <= slot <= r[1]) for slot in slots}
+            return len(owners) == 1
+
+        def slow_transfer():
+            self.node_of("a").freeze()
+            self.c.cmd("EVAL", TRANSFER, 2, "a", "b", 0)
+            time.sleep(0.06)
+            self.node_of("a").thaw()
+            self.assertEqual(self.c.read(), 5)
+            return are_together() and self.meta.leader().keyway("OPS") == []
+
+        slots = [slot_of(key) for key in "ab"]
+        self.c.ok("MSET", "a", 5, "b", 5)
+        with self.meta.leader().client() as leader:
+            leader.config_set("move-together-for", 600)
+            self.assertNoErrors(self.c.pipeline([("EVAL", TRANSFER, 2, "shop", "customer:%d" % i, 1) for i in range(300)]))
+            wait_until(slow_transfer, 60, "both slots to be on one shard")
+            self.assertEqual(len(self.cluster.nodes[0]("CLUSTER", "SLOTS")), 5, "a slot with changing partners has moved")
+            source, destination = self.cluster.nodes[:2]
+            (leg,) = self.meta.leader().keyway("RESHARD", 1, "FROM", source.addr, "TO", destination.addr, "DRYRUN")
+            self.assertEqual(str(pairs(leg)["slots"]), "5460")
+            leader.config_set("move-together-for", 0)
+        wait_until(lambda: not are_together() and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
+        self.assertEqual(self.c("MGET", "a", "b"), [b"5", b"5"])
+
+
+class WithoutLocks:
+    FIX = None  # part of the error message
+
+    def test_reads_work(self):
+        self.fill_keys()
+        self.assertReadsWork()
+        self.assertSameReplies(
+            "SADD a 1 2", "SADD b 2 3", "SINTER a b", ("EVAL", "return redis.call('DBSIZE')", 0), "WATCH a b", "SADD b 4", *multi("SCARD a", "SCARD b"),
+            *multi("MGET a c", "HMGET c f g", "ZMSCORE f m", "GEOPOS f m"),
+        )  # fmt: skip
+
+    def test_writes_on_one_shard_work(self):
+        script = "local call = redis.call call('INCR', KEYS[1]) return call('INCR', ARGV[1])"
+        self.assertSameReplies(
+            *multi("INCR b", "INCRBY f 9223372036854775807", "LPOP {f}none 1"), "RENAME b f", ("EVAL", TRANSFER, 2, "b", "f", 1), "RPUSH {b}list 1 2",
+            "LMOVE {b}list {f}list LEFT LEFT", "BLPOP {b}none {f}list 0", *[("EVAL", script, 1, "b", "f")] * WARM_UP_CALLS,
+            "WATCH b f", *multi("INCR b", "INCR f"), "WATCH b f", "INCR f", *multi("INCR b"),
+        )  # fmt: skip
+
+    def test_writes_on_several_shards_are_rejected(self):
+        self.fill_keys()
+        read_first = "redis.call('GET', ARGV[1]) redis.call('INCR', KEYS[1])"
+        self.assertRejected([*WRITES, [("EVAL", read_first, 1, "a", "b")], ["WATCH a b", *multi("INCR a")]], "CROSSSLOT", self.FIX)
+
+    def test_an_undeclared_key_after_a_write_fails_that_call(self):
+        reply = self.c("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1])", 1, "a", "b")
+        self.assertError(reply, "CROSSSLOT The script accessed 'b' on another shard after it had written")
+        self.assertEqual(self.c("MGET", "a", "b"), [b"1", None])
+
+
+@pytest.mark.core
+class WithoutModule(WithoutLocks, LimitsTest):
+    MODULE = False
+    FIX = "module"
+
+
+class WithoutMetadataService(WithoutLocks, LimitsTest):
+    ATTACHED = False
+    FIX = "meta-nodes"

@@ -1,0 +1,191 @@
+"""
+Random cross-slot commands, transactions and scripts get the same replies as on one plain server, and cause the same
+notifications and invalidations. KEYWAY_RANDOM_COMMANDS sets the number of commands, and KEYWAY_TEST_SEED selects them.
+"""
+
+import os
+import threading
+
+import pytest
+
+import harness
+import random_commands
+from cross_slot_comparison import ComparisonTest, EventLog, take_invalidations
+from harness import slot_of
+
+COMMANDS = int(os.environ.get("KEYWAY_RANDOM_COMMANDS", "4000"))
+
+# Runs the commands in ARGV, each preceded by its number of arguments. Their keys are undeclared, except for KEYS.
+RUN_ALL = """
+local replies, i = {}, 1
+while ARGV[i] do
+    replies[#replies + 1] = redis.pcall(unpack(ARGV, i + 1, i + ARGV[i]))
+    i = i + ARGV[i] + 1
+end
+return replies"""
+COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('DECR', KEYS[2])}"
+
+
+class Generator(random_commands.Generator):
+    """Without hash tags, nearly every command with several keys is a cross-slot command."""
+
+    def __init__(self, seed, client, keys):
+        super().__init__(seed, client)
+        self.names, self.queue = keys, []
+        self.single += [self.groups, self.groups, self.cross_slot, self.cross_slot, self.large]
+
+    def key(self, tag=None):
+        return self.r.choice(self.names)
+
+    def tag_of(self, key):
+        return None
+
+    def multi_key(self):
+        return [self.key() if word == "odd" else word for word in super().multi_key()]
+
+    def cross_slot(self):
+        k, other, third = self.key(), self.key(), self.key()
+        return self.pick(
+            ["MSETNX", k, "1", other, "2"], ["SORT", k, "ALPHA", "STORE", other], ["ZRANGESTORE", other, k, 0, 2, "REV"],
+            ["SDIFFSTORE", third, k, other], ["RPOPLPUSH", k, other], ["ZDIFFSTORE", third, 2, k, other], ["ZINTERCARD", 2, k, other],
+            ["LMPOP", 2, k, other, "RIGHT", "COUNT", 2], ["LCS", k, other, "LEN"],
+        )  # fmt: skip
+
+    def groups(self):
+        """Streams have their own keys, so that they live long enough to have entries and groups."""
+        k, other = self.key()[:-1] + b"s", self.r.choice(self.names)[:-1] + b"t"
+        k, other = self.r.sample([k, other], 2)
+        self.stream_id += 1
+        some, consumer = "%d-1" % self.r.randrange(1, self.stream_id + 1), self.pick("ann", "bob")
+        read = ["XREADGROUP", "GROUP", "g", consumer, "COUNT", self.r.randint(1, 3), *self.pick([], [], ["NOACK"]), "STREAMS", k, other]
+        add = ["XADD", k, "MAXLEN", 6, "%d-1" % self.stream_id, "f", self.small()]
+        return self.pick(
+            add, add, add, read + [">", ">"], read + [">", ">"], read + ["0", ">"], ["XGROUP", "CREATE", k, "g", 0, "MKSTREAM"],
+            ["XACK", k, "g", some], ["XPENDING", k, "g"], ["XAUTOCLAIM", k, "g", consumer, 0, 0, "COUNT", 2], ["XREAD", "STREAMS", k, other, some, 0],
+        )  # fmt: skip
+
+    def large(self):
+        """These values outgrow the compact encodings. Sets of integers keep their order."""
+        k, many = self.key(), range(self.r.randrange(100), 300)
+        return self.pick(
+            ["RPUSH", k, *many], ["ZADD", k, *[word for i in many for word in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 1000], ["DEL", k], ["DEL", k],
+        )  # fmt: skip
+
+    def scripts(self):
+        k, other = self.key(), self.key()
+        calls = [self.scriptable() for _ in range(self.r.randint(1, 5))]
+        declared = self.keys(0, 2)
+        run_all = [RUN_ALL, len(declared), *declared, *[word for call in calls for word in (len(call), *call)]]
+        return self.pick(
+            super().scripts(), ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", COUNT, 2, k, other],
+            ["EVAL_RO", "return redis.call('SET', KEYS[1], 1)", 2, k, other], ["EVAL_RO", "return redis.call('GET', KEYS[2])", 2, k, other],
+        )  # fmt: skip
+
+    def is_comparable(self, command):
+        """A copied value can have a smaller encoding."""
+        return command[:2] != ["OBJECT", "ENCODING"]
+
+    def draw(self, source, accepts=lambda command: True):
+        while not (self.is_comparable(command := source()) and accepts(command)):
+            pass
+        return command
+
+    def scriptable(self):
+        return self.draw(lambda: self.r.choice(self.single + [self.multi_key])(), lambda c: c[0].upper().encode() not in random_commands.UNORDERED)
+
+    def one(self):
+        return self.draw(self.scripts if self.r.random() < 0.1 else super().command, lambda command: command[0] != "SELECT")
+
+    def transaction(self):
+        """The client's own writes between WATCH and MULTI abort the transaction too."""
+        watch = [["WATCH", *self.keys(1, 4)], *[self.one() for _ in range(self.r.randrange(3))]] if self.r.random() < 0.4 else []
+        return [*watch, ["MULTI"], *[self.one() for _ in range(self.r.randrange(1, 8))], ["EXEC"]]
+
+    def unit(self):
+        return self.transaction() if self.r.random() < 0.08 else [self.one()]
+
+    def command(self):
+        self.queue = self.queue or self.unit()
+        return self.queue.pop(0)
+
+
+class RandomTest(ComparisonTest, random_commands.DifferentialTest):
+    TEST_TIMEOUT = 600
+    state = threading.local()
+
+    def keys_for(self, client):
+        return [b"%d-%d" % (client, i) for i in range(10, 40)]
+
+    def same(self, command, got, got_raw, want, want_raw):
+        """An unordered reply is also unordered inside the reply to EXEC."""
+        same = super().same
+        if command == ["MULTI"]:
+            self.state.queued = []
+        elif want_raw == b"+QUEUED\r\n":
+            self.state.queued.append(command)
+        elif command == ["EXEC"] and got_raw != want_raw and sorted(got_raw) == sorted(want_raw):
+            return all(same(c, g, repr(g), w, repr(w)) for c, g, w in zip(self.state.queued, got, want, strict=True))
+        return same(command, got, got_raw, want, want_raw)
+
+    def one_client(self, number, count):
+        generator, history = Generator(harness.SEED, number, self.keys_for(number)), []
+        with self.proxy.client() as proxy, self.judge.client() as plain:
+            for c in (proxy, plain):
+                c("HELLO", 2 + number % 2)
+            while count > 0:
+                count -= self.round(generator, proxy, plain, history)
+
+    def compare_replies(self, count):
+        clients = [harness.Worker(self.one_client, i, count // random_commands.CLIENTS) for i in range(random_commands.CLIENTS)]
+        for client in clients:
+            client.finish(3000)
+        self.assertEqual(sorted(self.c.ok("KEYS", "*")), sorted(self.judge("KEYS", "*")))
+
+
+class WithModule(RandomTest):
+    NODE_CONFIG = {"notify-keyspace-events": "EA"}
+
+    @pytest.mark.asan
+    def test_replies(self):
+        self.compare_replies(COMMANDS)
+
+    def test_notifications_and_invalidations(self):
+        """Keyway may invalidate more keys than a plain server, but never fewer."""
+        self.configure(self.judge, "notify-keyspace-events", "EA")
+        generator = Generator(harness.SEED, 9, self.keys_for(9)[:12])
+        servers, results = (self.proxy, self.judge), []
+        batches = [[[generator.unit() for _ in range(5)] for _ in "rw"] for _ in range(COMMANDS // 100)]
+        for server in servers:
+            log, results = EventLog(self, server), results + [[]]
+            with server.client() as tracker, server.client() as writer:
+                tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON")])
+                for reads, writes in batches:
+                    invalidated = set()
+                    for command in sum(reads, []):
+                        reply = tracker(*command)
+                        while isinstance(reply, harness.Push):
+                            invalidated.update(reply[1])
+                            reply = tracker.read()
+                    writer.pipeline(sum(writes, []))
+                    results[-1].append((log.take(), invalidated | take_invalidations(tracker, writer)))
+        cached = set()  # an early invalidation makes a later one unnecessary
+        for batch, (got, want) in zip(batches, zip(*results)):
+            context = "seed %d:\n%s" % (harness.SEED, "\n".join("%.500r" % command for units in batch for command in sum(units, [])))
+            self.assertEqual(got[0], want[0], context)
+            cached |= got[1]
+            self.assertLessEqual(want[1], cached, context)
+            cached -= want[1] - got[1]
+
+
+class WithoutModule(RandomTest):
+    """Without locks, the keys must be in different slots of one shard."""
+
+    MODULE = False
+    ATTACHED = False
+
+    def keys_for(self, client):
+        tags = [b"{%d-%d}" % (client, i) for i in range(200)]
+        return [tag + b"k" for tag in tags if slot_of(tag) < self.cluster.shard_slot(1)][:30]
+
+    def test_replies(self):
+        self.compare_replies(COMMANDS // 2)
