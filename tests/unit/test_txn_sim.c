@@ -2,7 +2,7 @@
  * Runs real coordinators and step scripts against the model nodes in txn_sim/model.lua, under a fake clock. Steps are
  * lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose unreplicated
  * writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable order, and leave
- * nothing behind. Each mutation removes one rule from the scripts, and must cause a violation.
+ * nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
  *
  *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
  */
@@ -79,6 +79,8 @@ static struct world {
 } world;
 
 static struct { unsigned steps, recoveries, deadlocks; } totals;
+/* Rules that the test breaks while it carries the calls. */
+static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
 static lua_State *lua;
 static bool tracing;
 
@@ -241,21 +243,28 @@ static struct message *new_message(void) {
     return message;
 }
 
+/* Sends the message's step without reporting its outcome. */
+static void send_late(const struct message *message, unsigned max_delay_us) {
+    struct message *late = new_message();
+    *late = (struct message){TO_NODE, after(max_delay_us), .sha1 = message->sha1, .shard = message->shard};
+    kw_str_append(&late->args, message->args.data, message->args.len);
+}
+
 static void send_call(struct run *run, struct kw_txn_call *call) {
     struct message *message = new_message();
     *message =
         (struct message){TO_NODE, after(2 * MS), run, call, call->script->sha1, .shard = world.known_owner[call->slot]};
     kw_str_append(&message->args, call->args.data ? call->args.data : "", call->args.len);
     run->outstanding++;
-    if (call->kind != KW_TXN_CALL_SCRIPT || !fault_occurs(6)) return;
-    /* The connection breaks. The node may still get the step, even after its retry. */
-    if (random_below(3)) {
-        struct message *late = new_message();
-        *late = (struct message){TO_NODE, after(random_below(2) ? 5 * MS : 1500 * MS), .sha1 = message->sha1,
-                                 .args = message->args, .shard = message->shard};
-        message->args = (struct kw_str){0};
+    if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
+        send_late(message, 1500 * MS);
+        kw_str_append_text(&message->reply, "*1\r\n$2\r\nOK\r\n");
+        message->stage = TO_PROXY;
+    } else if (call->kind == KW_TXN_CALL_SCRIPT && fault_occurs(6)) {
+        /* The connection breaks. The node may still get the step, even after its retry. */
+        if (random_below(3)) send_late(message, random_below(2) ? 5 * MS : 1500 * MS);
+        message->stage = TO_PROXY;
     }
-    message->stage = TO_PROXY;
 }
 
 static void drive(struct run *run) {
@@ -340,7 +349,8 @@ static void execute(struct message *message) {
         call_model("run", "uss", message->shard, message->sha1, message->args.data);
         kw_str_append_text(&message->reply, lua_tostring(lua, RESULT));
         /* Without a barrier, WAIT returns at once after a step that has written nothing. */
-        waits = call && call->replicate && (call->needs_barrier || lua_toboolean(lua, SECOND_RESULT));
+        bool has_barrier = call && call->needs_barrier && sabotage != NO_BARRIER;
+        waits = call && call->replicate && sabotage != NO_WAIT && (has_barrier || lua_toboolean(lua, SECOND_RESULT));
         totals.steps++;
         totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
         if (tracing) {
@@ -500,24 +510,28 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
 static void test_every_rule_is_needed(void **state) {
     static const struct {
         const char *rule, *old, *new;
+        enum sabotage sabotage;
     } mutations[] = {
-        {"locks are respected", "if owner and owner ~= request.id then", "if false then"},
-        {"locks on undeclared keys are respected", "available = not owner or owner == request.id", ""},
-        {"a hop returns its stored result", "if stored then", "if false then"},
-        {"a hop needs its lock", "if owner ~= request.id or sub(", "if detail and sub("},
-        {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true"},
-        {"an aborted transaction never commits", "return { 'LATE', now }", ""},
+        {"locks are respected", "if owner and owner ~= request.id then", "if false then", NONE},
+        {"locks on undeclared keys are respected", "available = not owner or owner == request.id", "", NONE},
+        {"a hop returns its stored result", "if stored then", "if false then", NONE},
+        {"a hop needs its lock", "if owner ~= request.id or sub(", "if detail and sub(", NONE},
+        {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true", NONE},
+        {"an aborted transaction never commits", "return { 'LATE', now }", "", NONE},
         {"a tombstone stops a commit before the deadline", "request.deadline_ms or call(",
-         "request.deadline_ms or false and call("},
-        {"a takeover leaves a tombstone", "if request.take_over then", "if false then"},
-        {"a tentative lock is confirmed", "return { 'OK', nonce }", "set_lock(slot, key, '') return { 'OK', '' }"},
-        {"the home slot is released first", "if request.home_first and not probe(",
-         "if request.home_first then return { 'OK' } elseif false and not probe("},
+         "request.deadline_ms or false and call(", NONE},
+        {"a takeover leaves a tombstone", "if request.take_over then", "if false then", NONE},
+        {"a tentative lock is confirmed", "return { 'OK', nonce }", "set_lock(slot, key, '') return { 'OK', '' }",
+         NONE},
+        {"the home slot is released first", "", "", HOME_RELEASED_LAST},
+        {"each step is replicated before the next one", "", "", NO_WAIT},
+        {"a repeated step waits for the first one's writes", "", "", NO_BARRIER},
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {
         const char *violation = NULL;
         unsigned seed = 0;
+        sabotage = mutations[i].sabotage;
         open_model(mutations[i].old, mutations[i].new);
         while (!violation && seed < MAX_MUTATION_SEEDS) violation = simulate(++seed);
         if (!violation) fail_msg("Nothing fails without this rule: %s", mutations[i].rule);
