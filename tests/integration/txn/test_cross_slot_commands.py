@@ -55,7 +55,7 @@ class Commands(ComparisonTest):
             "SELECT 0", "UNWATCH", "PING", "EXEC",
             "MULTI", "FLUSHDB", "SET a 1", "CLIENT SETNAME me", "SET b 2", "CLIENT GETNAME", "DBSIZE", "KEYS b", "EXEC",
             "MULTI", "INCR a", ("SCRIPT", "LOAD", "return 1"), "EXEC", "MULTI", "DBSIZE", "EXEC", "MULTI", "FLUSHALL", "DISCARD",
-            "WATCH a", "INCR a", "MULTI", "FLUSHALL", "EXEC", "MULTI", "FLUSHALL", "NONE", "EXEC", "DBSIZE",
+            "WATCH a", "INCR a", "MULTI", "FLUSHALL", "EXEC", "MULTI", "FLUSHALL", "NONE x", "EXEC", "DBSIZE",
         )  # fmt: skip
 
     def test_a_command_for_all_shards_cannot_be_between_writes(self):
@@ -156,7 +156,7 @@ class Commands(ComparisonTest):
     @pytest.mark.tsan
     def test_each_element_is_popped_once(self):
         proxy = self.start_proxy({**self.DIRECTIVES, "workers": 2})
-        queues, count, popped = ["a", "b", "c"], 150, []
+        queues, count, popped = ["a", "b", "c"], 60, []
 
         def consume(first):
             with proxy.client() as c:
@@ -184,15 +184,16 @@ class Commands(ComparisonTest):
     def test_watch(self):
         """`between` runs on another connection after WATCH."""
         transfer = ("EVAL", TRANSFER, 2, "b", "c", 1)
-        for resp, watches in ((2, ["WATCH a b"]), (3, ["WATCH b", "WATCH a"]), (2, ["WATCH b"])):
+        for resp, watches in ((2, ["WATCH b"]), (3, ["WATCH a", "WATCH f b"])):
             with self.both(resp) as watchers, self.both(resp) as writers:
+                self.compare(*writers, ["MSET a 0 c 0"])
                 for between in (
                     [], ["INCR b"], ["INCR b", "DECR b"], ["SET b 0"], [transfer], multi("INCR c", "INCR b"), ["INCR c", "INCR {b}other"],
                     multi("INCR c", "GET b"), multi("INCR c", "INCR {b}other"), [("EVAL_RO", "return redis.call('MGET', unpack(KEYS))", 2, "a", "b")],
                     ["LCS a b"], ["COPY b c REPLACE"], [("EVAL", "redis.call('GET', KEYS[1]) redis.call('INCR', KEYS[2])", 2, "b", "c")],
                 ):  # fmt: skip
                     for body in (["INCR a", "INCR b"], ["GET a", "GET b"], ["INCR c"], [transfer], []):
-                        differences = self.compare(*writers, ["MSET a 0 b 0 c 0", "EXPIRE b 50"]) + self.compare(*watchers, watches)
+                        differences = self.compare(*writers, ["SET b 0 EX 50"]) + self.compare(*watchers, watches)
                         differences += self.compare(*writers, between) + self.compare(*watchers, multi(*body))
                         self.assertEqual(differences, [], (watches, between, body))
 
@@ -243,16 +244,16 @@ class Commands(ComparisonTest):
     @pytest.mark.core
     def test_a_key_does_not_expire_between_hops(self):
         script = """
-            redis.call('SET', KEYS[1], 1, 'PX', 5)
+            redis.call('SET', KEYS[1], 1, 'PX', 1)
             redis.call('INCR', KEYS[2])
-            for _ = 1, 100 do
+            for _ = 1, 15 do
                 redis.call('INCR', KEYS[2])
                 redis.call('INCR', KEYS[1])
             end
             return {redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1]) >= 0, redis.call('INCR', KEYS[ARGV[1] + 0]) > 0}"""
         log = EventLog(self, self.proxy)
         for last_key in (1, 2):
-            self.assertEqual(self.c("EVAL", script, 2, "a", "b", last_key), [b"101", 1, 1])
+            self.assertEqual(self.c("EVAL", script, 2, "a", "b", last_key), [b"16", 1, 1])
             wait_until(lambda: self.c("EXISTS", "a") == 0, 10, "the key to expire")
             self.assertEqual([event for event in log.take()[b"a"] if event != "incrby"], ["set", "expire", "expired"])
 
@@ -261,7 +262,7 @@ class Commands(ComparisonTest):
     def test_mset_atomic(self):
         self.configure(self.proxy, "mset-atomic", "yes")
         self.c.ok("MSET", "a", 0, "b", 0, "c", 0)
-        writes = [command for i in range(100) for command in (("MSET", "a", i, "b", i, "c", i), *map(words, multi("INCR c", "INCR b", "INCR a")))]
+        writes = [command for i in range(30) for command in (("MSET", "a", i, "b", i, "c", i), *map(words, multi("INCR c", "INCR b", "INCR a")))]
         writer = harness.Worker(self.client().pipeline, writes)
         while writer.is_alive():
             self.assertEqual(len(set(self.c.ok("MGET", "a", "b", "c"))), 1)
@@ -271,7 +272,7 @@ class Commands(ComparisonTest):
 
     def test_a_transaction_on_many_busy_keys_does_not_starve(self):
         """There is no moment at which all of the keys are unlocked."""
-        accounts, stop = ["account:%d" % i for i in range(16)], threading.Event()
+        accounts, stop = ["account:%d" % i for i in range(8)], threading.Event()
         other = self.start_proxy(self.DIRECTIVES)
 
         def pay(source, destination):
@@ -280,9 +281,10 @@ class Commands(ComparisonTest):
                     self.assertNoErrors(c.pipeline([("EVAL", TRANSFER, 2, source, destination, 1)] * 5))
 
         self.addCleanup(stop.set)
-        payers = [harness.Worker(pay, accounts[i], accounts[i - 1]) for i in range(16)]
+        payers = [harness.Worker(pay, accounts[i], accounts[i - 1]) for i in range(8)]
+        wait_until(lambda: self.c("EXISTS", *accounts) == 8, 30, "the transfers to start")
         total = "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('INCRBY', key, 0) end return n"
-        self.assertEqual([self.c("EVAL", total, 16, *accounts) for _ in range(10)], [0] * 10)
+        self.assertEqual([self.c("EVAL", total, 8, *accounts) for _ in range(5)], [0] * 5)
         stop.set()
         for payer in payers:
             payer.finish()

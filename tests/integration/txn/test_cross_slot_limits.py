@@ -96,11 +96,13 @@ class WithModule(LimitsTest):
 
     def test_a_command_with_20000_arguments(self):
         many = range(20000)
-        self.assertSameReplies(
+        steps = (
             *multi("INCR a", ("RPUSH", "b", *many)), *multi("MGET a c", ("SADD", "c", *many)), ("EVAL", "return #ARGV", 2, "a", "b", *many),
             ("MSETNX", *["{%s}%d" % ("abc"[i % 3], i) for i in many]), "DBSIZE", "SADD {a}set x",
             ("ZUNIONSTORE", "d", 10000, "c", "{a}set", *["{a}none%d" % i for i in range(9998)], "WEIGHTS", *range(10000)),
         )  # fmt: skip
+        with self.both(2) as clients:
+            self.assertEqual(self.compare(*clients, steps), [])
 
     @pytest.mark.core
     def test_a_full_shard_rejects_a_transaction_before_it_starts(self):

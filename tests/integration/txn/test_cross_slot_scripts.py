@@ -142,7 +142,8 @@ class Scripts(ComparisonTest):
             "return redis.call('RENAME', 'none', KEYS[2])", "#!lua flags=no-writes\nreturn redis.call('DEL', KEYS[2])",
             "#!lua flags=nosuch\nreturn 1", "#!lua\nerror('x')", "return 1 end, function() return 2",
         ])  # fmt: skip
-        self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", "#!lua\nreturn 1", 2, "a", "b"), ("EVALSHA", "f" * 40, 2, "a", "b"))
+        self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", "#!lua\nreturn 1", 2, "a", "b"))
+        self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
 
     def test_sandbox(self):
         self.assertSameInEveryStage(["MSET a 1 b 1"], [
