@@ -14,9 +14,11 @@ class CrossSlotFeatures(harness.JudgedTest):
     def setUpClass(cls):
         cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
         cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         cls.DIRECTIVES = {
             "workers": 1,
             "request-timeout": 30000,
+            "databases-spread": 2,
             "meta-secret": meta_harness.SECRET,
             "meta-nodes": cls.meta.addresses(),
         }
@@ -62,8 +64,18 @@ class CrossSlotFeatures(harness.JudgedTest):
         self.check("MGET", self.a, self.b)
         self.assertGreater(self.c("PEXPIRETIME", self.b), 2**63 - 2048)
 
+    def test_sort_patterns_cannot_read_another_database(self):
+        self.c.ok("SET", "weight:1", 5)
+        self.c.ok("SELECT", 2)
+        self.c.ok("RPUSH", "list", 1)
+        for function in ("call", "pcall"):
+            script = "return redis.%s('SORT', KEYS[1], unpack(ARGV))" % function
+            for option in ("GET", "BY"):
+                self.assertError(self.c("EVAL", script, 1, "list", option, "weight:*"), "ERR %s option of SORT denied" % option)
+            self.assertEqual(self.c("EVAL", script, 1, "list", "BY", "nosort"), [b"1"])
+
     def test_scripts_cannot_call_the_module(self):
-        for database in (0, 1):
+        for database in (0, 1, 2):
             self.c.ok("SELECT", database)
             for name in ("KW.ENTER", "kw.enter"):
                 with self.subTest(database=database, name=name):
