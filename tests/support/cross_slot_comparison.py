@@ -12,6 +12,10 @@ TRANSFER = "local from, to = KEYS[1], KEYS[2] redis.call('DECRBY', from, ARGV[1]
 # coordinator. After this many calls, a script has gone through all stages. See lua/script_profile.h.
 WARM_UP_CALLS = 10
 
+# One key on each shard. Messages about these keys follow all earlier messages from that shard.
+EVENT_MARKERS = (b"{a}events", b"{b}events", b"{c}events")
+TRACKING_MARKERS = (b"{a}tracking", b"{b}tracking", b"{c}tracking")
+
 
 def words(step):
     return step.split() if isinstance(step, str) else step
@@ -110,8 +114,6 @@ class ComparisonTest(harness.JudgedTest):
 class EventLog:
     """Collects the keyspace notifications of the proxy or the plain server."""
 
-    MARKERS = (b"{a}marker", b"{b}marker", b"{c}marker")  # one on each shard
-
     def __init__(self, test, server):
         self.listener, self.writer = server.client(), server.client()
         test.addCleanup(self.listener.close)
@@ -120,18 +122,18 @@ class EventLog:
 
     def take(self):
         """Returns each key's events since the last call. Events of different shards have no defined order."""
-        self.writer.pipeline([command for key in self.MARKERS for command in (("SET", key, 1), ("DEL", key))])
+        self.writer.pipeline([command for key in EVENT_MARKERS for command in (("SET", key, 1), ("DEL", key))])
         events = {}
-        while not all("del" in events.get(key, ()) for key in self.MARKERS):
+        while not all("del" in events.get(key, ()) for key in EVENT_MARKERS):
             _, _, channel, key = self.listener.read()
             events.setdefault(key, []).append(channel.decode().split(":")[1])
-        return {key: names for key, names in events.items() if key not in self.MARKERS}
+        return {key: names for key, names in events.items() if key not in EVENT_MARKERS + TRACKING_MARKERS}
 
 
 def take_invalidations(tracker, writer):
     """Returns the keys that have been invalidated for a RESP3 client with CLIENT TRACKING. None stands for a flush."""
     keys = set()
-    for key in EventLog.MARKERS:
+    for key in TRACKING_MARKERS:
         reply = tracker("EXISTS", key)
         while isinstance(reply, harness.Push):
             keys.update(reply[1] or [None])
@@ -139,4 +141,4 @@ def take_invalidations(tracker, writer):
         writer.pipeline([("SET", key, 1), ("DEL", key)])
         while key not in keys:
             keys.update(tracker.read()[1] or [None])
-    return keys - set(EventLog.MARKERS)
+    return keys - set(TRACKING_MARKERS)

@@ -9,7 +9,8 @@ local function dispatch_slowly(...)
   local args = { ... }
   for i = 1, select('#', ...) do
     if type(args[i]) == 'number' then
-      args[i] = format('%.17g', args[i])
+      -- Server versions differ in how they format fractions and large numbers.
+      args[i] = args[i] % 1 == 0 and math.abs(args[i]) < 1e15 and format('%d', args[i]) or call('ECHO', args[i])
     elseif type(args[i]) ~= 'string' then
       return try(...) -- the server's own error
     end

@@ -132,6 +132,12 @@ class RandomTest(ComparisonTest, random_commands.DifferentialTest):
             return all(same(c, g, repr(g), w, repr(w)) or isinstance(g, harness.ReplyError) for c, g, w in zip(self.state.queued, got, want, strict=True))
         return same(command, got, got_raw, want, want_raw)
 
+    def mismatch(self, command, got, want, history):
+        recent = "\n    ".join("%.400r" % earlier for earlier in history[-12:])
+        if command == ["EXEC"]:
+            self.fail("seed %d:\n    %s\n  proxy: %.800r\n  plain: %.800r" % (harness.SEED, recent, got, want))
+        super().mismatch(command, got, want, history)
+
     def one_client(self, number, count):
         generator, history = Generator(harness.SEED, number, self.keys_for(number)), []
         with self.proxy.client() as proxy, self.judge.client() as plain:
