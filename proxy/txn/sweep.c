@@ -63,6 +63,14 @@ static void on_slots(struct kw_own_call *own, char *text, size_t len) {
     if (sweep->slot_count == 0 || !kw_worker_post(sweep->engine->worker, &sweep->message)) kw_free(sweep);
 }
 
+/* Such a node would answer -BUSY, and 'script-kill-after' would take that reply for progress. */
+static bool runs_long_script(const struct kw_node *node) {
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (link->held) return true;
+    }
+    return false;
+}
+
 static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
     static const char frame[] = "*2\r\n$8\r\nKW.SLOTS\r\n$3\r\n300\r\n";
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
@@ -80,6 +88,6 @@ void kw_txn_sweep(struct kw_txn_engine *engine) {
     if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
     engine->sweep_us = now_us;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->serves_slots && !node->failed) sweep_node(engine, node);
+        if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(engine, node);
     }
 }
