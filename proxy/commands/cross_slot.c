@@ -19,6 +19,7 @@
 #include "lua/reach.h"
 #include "lua/rights.h"
 #include "lua/script_profile.h"
+#include "lua/scripts.h"
 #include "lua/shebang.h"
 #include "lua/uses.h"
 #include "proxy/commands/script_texts.h"
@@ -35,7 +36,10 @@
 #include "proxy/thread/worker.h"
 #include "proxy/txn/engine.h"
 
-enum { WRAPPED_NAME_ARG = 6, WRAPPED_CALL_ARG = 8 }; /* positions in the call of a wrapped script */
+enum {
+    WRAPPED_NAME_ARG = 6,      /* the transaction's name in the call of a wrapped script */
+    KEPT_CALL_MAX = 16 * 1024, /* bytes; SLOWLOG shows only the name of a larger command */
+};
 
 bool kw_cross_slot_is_on(const struct kw_session *session) {
     return kw_server_limits(session->worker->server)->cross_slot;
@@ -78,6 +82,11 @@ static bool function_may_leave_slot(const struct kw_worker *worker, const struct
     return kw_functions_reach(worker->functions, name) & KW_REACH_ROAMS;
 }
 
+static bool has_text(struct kw_worker *worker, const struct kw_script_use *use) {
+    struct kw_scripts *scripts = worker->server->scripts;
+    return use->known == kw_scripts_changes(scripts) || kw_scripts_touch(scripts, use->name);
+}
+
 bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                                   size_t argc, const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
@@ -94,13 +103,13 @@ bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_co
         reach = function_may_leave_slot(worker, &(struct kw_arg){use->name, strlen(use->name)}, first_key)
                     ? KW_REACH_ROAMS
                     : 0;
-    } else if (use) {
+    } else if (use && has_text(worker, use)) {
         reach = kw_script_texts_reach(worker);
-    } else if (session->transaction && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
+    } else if ((use || session->transaction) && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
         struct kw_arg text = kw_rights_behind_line(&argv[1]);
         reach = kw_script_reach(text.data, text.len); /* a queued text is not registered yet */
     } else {
-        return false; /* one of Keyway's own scripts, or an invalid call */
+        return false; /* one of Keyway's own scripts, one that only the node may have, or an invalid call */
     }
     return reach & KW_REACH_ROAMS && kw_script_takes_text(&argv[2], argc);
 }
@@ -174,7 +183,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     bool read_only = is_read_only_call(cmd, profile);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     if (!read_only && kw_txn_engine_can_lock(worker)) kw_txn_engine_new_name(worker, name);
-    kw_str_resp_array(frame, WRAPPED_CALL_ARG + argc);
+    kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + argc);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);
     kw_str_resp_count(frame, 1);
@@ -214,7 +223,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     if (len < 4 || memcmp(error, "-KW", 3) != 0) return false;
     struct kw_arg frame = {req->frame.chunk->data + req->frame.off, req->frame.len};
     size_t argc = kw_next_words(&frame, &argv);
-    const struct kw_arg *call = argv + WRAPPED_CALL_ARG;
+    const struct kw_arg *call = argv + KW_WRAPPED_CALL_ARG;
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
     bool restarts = kw_arg_is(&line, "-KWRESTART");
     bool suspended = !restarts && parse_suspension(&line, &argv[WRAPPED_NAME_ARG], &job.resumed_id);
@@ -222,7 +231,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     if (!profile)
         profile = kw_script_profile_of_digest(kw_txn_engine_profiles(worker), worker->server->scripts, &call[1]);
     if (profile && (restarts || suspended)) {
-        add_script(worker, &job, profile, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - WRAPPED_CALL_ARG - 2);
+        add_script(worker, &job, profile, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
         hand_to_engine(req, &job);
     } else if (restarts) {
         kw_request_reply_error(worker, req, "NOSCRIPT No matching script. Please use EVAL.");
@@ -262,6 +271,18 @@ static struct kw_request *new_request(struct kw_session *session, const struct k
     return req;
 }
 
+/* SLOWLOG reads the command from the request, and so does the code that restores the key names in its reply. */
+static void keep_call(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc) {
+    struct kw_str frame = {0};
+    size_t bytes = 0;
+    for (size_t i = 0; i < argc; i++) bytes += argv[i].len;
+    if (bytes > KEPT_CALL_MAX && !req->space) return;
+    kw_str_resp_array(&frame, argc);
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+    if (kw_request_keep_copy(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
+    kw_str_deinit(&frame);
+}
+
 void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                        size_t argc) {
     if (kw_txn_command_blocks(cmd, argv, argc)) {
@@ -269,6 +290,7 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
         return;
     }
     struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd)};
+    keep_call(session->worker, job.client, argv, argc);
     add_command(session->worker, &job, cmd, argv, argc);
     if (is_script(cmd)) { /* for KEYWAY SCRIPTS */
         job.client->flags |= KW_REQF_SCRIPT;

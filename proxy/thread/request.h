@@ -115,6 +115,9 @@ struct kw_frame {
     struct kw_outq rest;
 };
 
+/* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
+enum { KW_WRAPPED_CALL_ARG = 8 };
+
 struct kw_request {
     struct kw_request *queue_next;
     struct kw_request *active_prev, *active_next;

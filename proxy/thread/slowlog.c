@@ -132,11 +132,21 @@ static bool read_count(const char **at, const char *end, char type, size_t *out)
     return true;
 }
 
-/* Adds the arguments of a frame of `cmd` that are shown. Returns how many it has; 0: it cannot be read. */
-static size_t keep_args(struct kw_str *words, const struct kw_command *cmd, const struct kw_frame *frame) {
-    const char *at = frame->chunk->data + frame->off, *end = at + frame->len;
+/* Returns the position of the client's command in the request's frame. */
+static size_t first_arg(const struct kw_request *req) {
+    return req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
+}
+
+/* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
+static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
+    const struct kw_command *cmd = req->cmd;
+    const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
     if (!read_count(&at, end, '*', &argc)) return 0;
+    for (size_t i = 0; i < first_arg(req); i++, argc--) {
+        if (!read_count(&at, end, '$', &len)) return 0;
+        at += len + 2;
+    }
     size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
     struct kw_arg before = {NULL, 0};
     /* Every command that takes a secret has one of these marks. For all others the search is skipped. */
@@ -170,7 +180,7 @@ static size_t keep_own_args(struct kw_str *words, const struct kw_request *req) 
         struct kw_arg *argv = kw_calloc(parse.argc, sizeof(*argv));
         for (uint32_t i = 0; i < parse.argc; i++)
             argv[i] = (struct kw_arg){base + parse.args[i].off, parse.args[i].len};
-        kw_own_words_init(&own, req->space, argv, parse.argc);
+        kw_own_words_init(&own, req->space, argv + first_arg(req), parse.argc - first_arg(req));
         argc = own.argc;
         size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc;
         for (size_t i = 0; i < shown; i++) keep(words, own.argv[i].data, own.argv[i].len, ARG_BYTES_MAX);
@@ -186,7 +196,7 @@ static void describe_args(struct kw_slow_entry *entry, const struct kw_request *
     /* A split command is shown as its first part, a streamed or very large one by its name alone. */
     if (req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
-        entry->argc = req->space ? keep_own_args(&entry->words, req) : keep_args(&entry->words, req->cmd, &req->frame);
+        entry->argc = req->space ? keep_own_args(&entry->words, req) : keep_args(&entry->words, req);
     }
     if (entry->argc) return;
     entry->words.len = before;

@@ -14,6 +14,7 @@
 #include "proxy/request/watch_set.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
+#include "proxy/thread/slowlog.h"
 #include "proxy/thread/worker.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/txn/wait.h"
@@ -228,6 +229,9 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     }
     if (client->state == KW_REQ_PARKED) kw_dispatch_forget(client); /* a forwarded script kept its place there */
     struct kw_pipeline *pipeline = client->pipeline;
+    uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
+    kw_stats_time(&worker->stats, client->cmd, total_us);
+    kw_slowlog_consider(worker, client, total_us);
     kw_request_finish_async(worker, client, reply);
     if (pipeline && pipeline->tracking && !pipeline->closing && !kw_command_accepts_newer())
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));

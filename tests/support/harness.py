@@ -1158,6 +1158,12 @@ class ProxyTest(unittest.TestCase):
         self.addCleanup(c.close)
         return c
 
+    def single_slot_client(self):
+        """A connection to a new proxy that has 'cross-slot' off."""
+        c = self.start_proxy({**self.DIRECTIVES, "cluster-port": 0, "cross-slot": "no"}).client()
+        self.addCleanup(c.close)
+        return c
+
     def start_proxy(self, directives=None, nodes=None, **kw):
         """A proxy of this test's own; its orderly end is part of the test."""
         proxy = Proxy(nodes if nodes is not None else self.cluster, directives, **kw)

@@ -240,7 +240,8 @@ local function run_script(script, keys, args, read_only)
       return script.main(get_globals())
     end
   else
-    main, message = compile(string.gsub(script.source, '^#![^\n]*', ''), '@user_script', get_globals)
+    local body = match(script.source, '^#![^\n]*(.*)') or script.source
+    main, message = compile(body, '@user_script', get_globals)
     if not main then
       return { err = 'ERR Error compiling script (new function): ' .. message }
     end

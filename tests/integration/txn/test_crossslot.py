@@ -1,6 +1,6 @@
 """
-Commands over several slots that cannot be split are refused with -CROSSSLOT that names two of the keys, their slots
-and a hash tag that would bring them together; scripts of one slot run wherever their slot is.
+With 'cross-slot' off, a multi-slot command that cannot be split gets -CROSSSLOT. The error names two of the keys, their
+slots, and a hash tag that would bring them together. Single-slot scripts run on the node that owns their slot.
 """
 
 import hashlib
@@ -12,6 +12,8 @@ import harness
 
 @pytest.mark.core
 class CrossSlot(harness.ProxyTest):
+    DIRECTIVES = {"cross-slot": "no"}
+
     def setUp(self):
         self.cluster.flush()
         self.a, self.b = "user:1", "order:7"
@@ -230,3 +232,18 @@ class Scripts(harness.ProxyTest):
     def test_without_keys(self):
         c = self.client()
         self.assertEqual(c("EVAL", "return ARGV[1]", 0, "x"), b"x")
+
+    def test_slowlog_shows_the_call_of_a_script_that_computes_its_keys(self):
+        """The first calls have a coordinator, and later ones are forwarded inside the runtime."""
+        c = self.start_proxy({"slowlog-log-slower-than": 0, "workers": 1}).client()
+        self.addCleanup(c.close)
+        digest = c.ok("SCRIPT", "LOAD", "return redis.call('STRLEN', KEYS[1] .. ARGV[1])")
+        call = [b"EVALSHA", digest, b"1", b"{slow}", b":a"]
+        for _ in range(12):
+            c.ok("SLOWLOG", "RESET")
+            self.assertEqual(c(*call), 0)
+            self.assertEqual([entry[3] for entry in c("SLOWLOG", "GET")], [call])
+
+    def test_a_script_that_only_the_node_has(self):
+        digest = self.cluster.primary_of(0)("SCRIPT", "LOAD", "return 'only on the node'")
+        self.assertEqual(self.client()("EVALSHA", digest, 1, self.cluster.key(0)), b"only on the node")
