@@ -85,7 +85,7 @@ test('error objects, and going on after them', async () => {
 });
 
 test('an error in a pipeline stays at its place', async () => {
-  const replies = await redis.pipeline().set('err:p', '1').lpush('err:p', 'x').sunion('err:p', 'err:q').get('err:p').exec();
+  const replies = await redis.pipeline().set('err:p', '1').lpush('err:p', 'x').rename('err:p', 'err:q').get('err:p').exec();
   assert.deepEqual([replies[0], replies[3]], [[null, 'OK'], [null, '1']]);
   assert.match(replies[1][0].message, errors.wrongType);
   assert.match(replies[2][0].message, errors.crossSlot);

@@ -92,7 +92,7 @@ class RedisCli(unittest.TestCase):
         for args, expected in (
             (["INCR", "cli:text"], "ERR value is not an integer"),
             (["LPUSH", "cli:text", "x"], "WRONGTYPE Operation against"),
-            (["RENAME", "cli:a", "cli:b"], "CROSSSLOT Keys in request don't hash to the same slot"),
+            (["RENAME", "cli:a", "cli:b"], "CROSSSLOT Cannot write to keys on different shards"),
             (["NOSUCH", "x"], "ERR unknown command 'NOSUCH'"),
         ):
             cli("SET", "cli:text", "words")

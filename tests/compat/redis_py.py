@@ -190,7 +190,7 @@ class RedisPy(unittest.TestCase):
         self.r.set("err:s", "x")
         with self.assertRaisesRegex(redis.ResponseError, "WRONGTYPE Operation against a key"):
             self.r.lpush("err:s", "y")
-        with self.assertRaisesRegex(redis.ResponseError, "don't hash to the same slot.*hash tag"):
+        with self.assertRaisesRegex(redis.ResponseError, "Cannot write to keys on different shards.*hash tag"):
             self.r.rename("err:a", "err:b")
         with self.assertRaisesRegex(redis.ResponseError, "unknown command 'NOSUCHCOMMAND'"):
             self.r.execute_command("NOSUCHCOMMAND")

@@ -98,7 +98,7 @@ function nodeRedisMaker({ createClient }, defaults = {}) {
 
 const errors = {
   wrongType: /WRONGTYPE Operation against a key holding the wrong kind of value/,
-  crossSlot: /CROSSSLOT Keys in request don't hash to the same slot.*hash tag/,
+  crossSlot: /CROSSSLOT Cannot write to keys on different shards.*hash tag/,
   notServed: /is not supported through Keyway/,
   wrongPassword: /WRONGPASS/,
   noAuth: /NOAUTH Authentication required/,

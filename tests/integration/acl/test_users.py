@@ -251,10 +251,15 @@ class Files(UsersTest):
         c = self.connect(proxy, "ann", "plain-word")
         self.assertNoErrors(c.pipeline([["ACL", "SETUSER", "bob", '~a"\\b', "(+get ~b)", "max-requests=5"], ["ACL", "DELUSER", "eve"],
                                         ["CONFIG", "REWRITE"], ["CONFIG", "REWRITE"]]))  # fmt: skip
-        listed = c("ACL", "LIST")
+
+        def users(client):
+            client.ok("GET", "k")  # the format depends on the nodes' version, which the proxy knows after this
+            return client("ACL", "LIST")
+
+        listed = users(self.connect(proxy))
         proxy.terminate()
         proxy.wait()
-        self.assertEqual(self.connect(proxy.start())("ACL", "LIST"), listed)
+        self.assertEqual(users(self.connect(proxy.start())), listed)
         with open(path) as f:
             self.assertNotIn("plain-word", f.read())
 

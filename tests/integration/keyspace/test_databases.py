@@ -361,10 +361,13 @@ class Spread(harness.ProxyTest):
         counts = [node("DBSIZE") for node in self.cluster.nodes]
         self.assertGreater(min(counts), 0)
         self.assertEqual(self.c("SUNION", "{a}1", "{a}2"), [])
-        error = self.c("SUNION", "one", "two")
+        self.assertEqual(self.c("SUNION", "one", "two"), [])
+        single_slot = self.single_slot_client()
+        single_slot.ok("SELECT", 1)
+        error = single_slot("SUNION", "one", "two")
         self.assertError(error, "CROSSSLOT")
         self.assertNotIn("db1h", error.text)
-        self.assertError(self.c.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
+        self.assertError(single_slot.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
 
     def test_nobody_sees_the_others(self):
         two = self.client()
@@ -394,8 +397,9 @@ class Spread(harness.ProxyTest):
 
     def test_scripts(self):
         c = self.c
-        script = "redis.call('SET',KEYS[1],'v') redis.call('SET',KEYS[1]..':more',1) return {KEYS[1],redis.call('KEYS','*:*')}"
-        self.assertEqual(c("EVAL", script, 1, "{a}"), [b"{a}", [b"{a}:more"]])
+        script = "redis.call('SET',KEYS[1],'v') redis.call('SET',KEYS[1]..':more',1) return {KEYS[1]}"
+        self.assertEqual(c("EVAL", script, 1, "{a}"), [b"{a}"])
+        self.assertEqual(c("EVAL", "return redis.call('KEYS','*:*')", 1, "{a}"), [b"{a}:more"])
         self.assertEqual(c("EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "{a}")[0], b"{a}")
         self.assertEqual(c("EVAL", "return redis.call('GET',KEYS[1])", 1, "{a}"), b"v")
         self.assertEqual(c("EVAL", "return 7", 0), 7)

@@ -111,6 +111,7 @@ class Tokens(FencedTest):
             "call('RENAME', foreign, record)",
         ]
         node = self.cluster.owner(slot_of("k"))
+        unchecked = self.client(self.start_proxy({"cross-slot": "no"}))  # the cross-slot runtime would reject these names
         for n, overwrite in enumerate(overwrites):
             with self.subTest(overwrite):
                 node("FLUSHALL")
@@ -124,7 +125,7 @@ class Tokens(FencedTest):
                 current = self.acquire("second")
                 self.c.ok(*current, "SET", "k", 1)
                 name = record.removeprefix(b"keyway:")
-                self.c.ok("EVAL", prelude + overwrite, 1, "{k}scratch", name, name + b"-foreign", *older, token)
+                unchecked.ok("EVAL", prelude + overwrite, 1, "{k}scratch", name, name + b"-foreign", *older, token)
                 self.assertError(self.c("FENCED", self.lock, token, "INCR", "k"), "STALETOKEN")
                 self.assertEqual(self.c(*current, "INCR", "k"), 2)
 
@@ -283,13 +284,13 @@ class ScriptsAndTransactions(FencedTest):
         self.check_scripts(self.c, "rq:a")
 
     def test_for_a_restricted_user(self):
-        self.c.ok("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "-del", "~k", "~" + self.lock)
+        self.c.ok("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "-del", "~k", "~{k}own", "~" + self.lock)
         self.addCleanup(self.c.ok, "ACL", "DELUSER", "limited")
         c = self.client()
         c.ok("AUTH", "limited", "secret")
         fence = self.check_scripts(c, "k")
         for script in ("return redis.call('DEL', KEYS[1])", "return redis.call('SET', '{k}other', 1)"):
-            self.assertError(c(*fence, "EVAL", script, 1, "k"), "ERR The user executing the script")
+            self.assertError(c(*fence, "EVAL", script, 1, "{k}own"), "ERR The user executing the script")
 
     def test_the_error_of_a_script_is_not_retried(self):
         script = "redis.call('INCR', KEYS[1]) return {err='UNVERIFIED 1'}"
@@ -322,8 +323,6 @@ class ScriptsAndTransactions(FencedTest):
 
 @pytest.mark.core
 class WithAndWithoutCrossSlot(FencedTest):
-    """This class comes last, because 'cross-slot' stays enabled for the whole cluster."""
-
     def test_no_command_reaches_internal_keys(self):
         _, fence = self.stale_and_current()
         node, record = self.record()
@@ -350,8 +349,6 @@ class WithAndWithoutCrossSlot(FencedTest):
         self.assertEqual(node("GET", record), before)
 
     def test_a_fenced_transaction_never_spans_slots(self):
-        if "valkey_version" in self.cluster.nodes[0].info("server"):
-            self.skipTest("cross-slot writes require Redis")
         c, fence = self.client(self.start_proxy({"cross-slot": "yes"})), self.acquire("a")
         for command in (("SET", "other", 1), ("MSET", "a", 1, "b", 2), ("DBSIZE",)):
             replies = c.pipeline([("MULTI",), (*fence, "INCR", "k"), command, ("EXEC",)])

@@ -379,8 +379,8 @@ class Asking(FollowTest):
     def test_in_multi(self):
         c = self.client()
         c.ok("MULTI")
-        self.assertError(c("KEYWAY", "STATUS"), "ERR 'keyway' is not supported through Keyway inside MULTI")
-        self.assertError(c("EXEC"), "EXECABORT")
+        self.assertEqual(c("KEYWAY", "OPS"), b"QUEUED")
+        self.assertEqual(c("EXEC"), [[]])
 
     def test_replies_keep_their_order(self):
         c = self.client()

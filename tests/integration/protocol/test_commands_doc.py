@@ -86,9 +86,9 @@ class RowsBeforeValkey(Rows, harness.ProxyTest):
 
 
 class Differences(harness.ProxyTest):
-    """Checks the general differences that docs/reference/limitations.md lists."""
+    """Checks the general differences that docs/reference/limitations.md lists for 'cross-slot no'."""
 
-    DIRECTIVES = {"workers": 2}
+    DIRECTIVES = {"workers": 2, "cross-slot": "no"}
 
     def test_databases(self):
         """The rest is in test_databases.py."""

@@ -53,7 +53,7 @@ class Rules(unittest.TestCase):
         self.compare(3)
 
 
-# Forms of served commands that Keyway refuses by design: the call, how the error begins, why.
+# Forms of served commands that are rejected with 'cross-slot' off: the call, how the error begins, why.
 REFUSED_FORMS = [
     (["SORT", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["SORT", "{t}a", "GET", "{t}w_*"], "ERR GET option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
@@ -132,9 +132,10 @@ class EveryCommand(harness.ProxyTest):
             argv = words + ["x"] * (abs(spec.arity) - len(words))
             with self.subTest(argv=argv):
                 self.assertError(c(*argv), "ERR '%s' is not supported through Keyway" % name)
+        single_slot = self.single_slot_client()
         for argv, error, why in REFUSED_FORMS:
             with self.subTest(argv=argv, why=why):
-                self.assertError(c(*argv), error)
+                self.assertError(single_slot(*argv), error)
         self.assertEqual(c("PING"), b"PONG")
 
     def test_whole_scans_find_the_same(self):

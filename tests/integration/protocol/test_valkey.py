@@ -33,7 +33,7 @@ class Valkey(harness.ProxyTest):
         self.assertEqual(c("DBSIZE"), 0)
 
     def test_reads_over_slots(self):
-        with self.start_proxy({"cross-slot": "yes"}).client() as c:
+        with self.proxy.client() as c:
             self.assertEqual([c("SADD", "a", 1, 2), c("SADD", "b", 2, 3), c("SINTER", "a", "b")], [2, 2, [b"2"]])
             self.assertError(c("SMOVE", "a", "b", 1), "CROSSSLOT")
             self.assertEqual(c("DEL", "a", "b"), 2)

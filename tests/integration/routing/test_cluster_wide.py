@@ -479,14 +479,14 @@ class Keyspace(Wide):
         payload = self.c[2].ok("DUMP", "{t}a")
         self.same(["RESTORE", "r", "0", payload], ["RESTORE", "r", "0", payload], ["RESTORE", "r", "0", payload, "REPLACE"])
         self.same(["RESTORE", "s", "0", "x" * 20], ["RESTORE", "s", "-1", payload], ["GET", "r"], ["RESTORE", "s", "0", payload, "NOSUCH"])
-        self.assertError(self.c[2]("COPY", "{t}a", "{u}a"), "CROSSSLOT")
+        self.assertError(self.single_slot_client()("COPY", "{t}a", "{u}a"), "CROSSSLOT")
 
     def test_hyperloglogs(self):
         for side in (self.c, self.j):
             side[2].ok("PFADD", "{h}a", "1", "2", "3")
             side[2].ok("PFADD", "{h}b", "3", "4")
         self.same(["PFCOUNT", "{h}a", "{h}b"], ["PFMERGE", "{h}c", "{h}a", "{h}b"], ["PFCOUNT", "{h}c"], ["PFMERGE", "{h}d"])
-        self.assertError(self.c[2]("PFCOUNT", "{h}a", "{i}b"), "CROSSSLOT")
+        self.same(["PFCOUNT", "{h}a", "{i}b"])
 
     def test_sort(self):
         for side in (self.c, self.j):
@@ -495,19 +495,21 @@ class Keyspace(Wide):
         self.same(["SORT", "{s}l"], ["SORT", "{s}l", "DESC", "LIMIT", "0", "2"], ["SORT", "{s}w", "ALPHA"], ["SORT", "{s}w"])
         self.same(["SORT", "{s}l", "STORE", "{s}to"], ["LRANGE", "{s}to", "0", "-1"], ["SORT", "{s}l", "BY", "nosort"])
         self.same(["SORT_RO", "{s}l"], ["SORT", "{s}l", "NOSUCH"], ["SORT", "nosuch"])
-        self.assertError(self.c[2]("SORT", "{s}l", "STORE", "{u}to"), "CROSSSLOT")
+        self.assertError(self.single_slot_client()("SORT", "{s}l", "STORE", "{u}to"), "CROSSSLOT")
 
     def test_sort_with_patterns_is_refused_by_the_nodes(self):
-        """Keys named by patterns may live anywhere: a node in cluster mode says so in words of its own."""
+        """Keys named by patterns may live anywhere. With 'cross-slot' off, the client gets the node's own error."""
+        c = self.single_slot_client()
         self.c[2].ok("RPUSH", "{s}l", "3", "1")
         for resp in (2, 3):
-            self.assertError(self.c[resp]("SORT", "{s}l", "BY", "weight_*"), "ERR BY option of SORT denied in Cluster mode")
-            self.assertError(self.c[resp]("SORT", "{s}l", "GET", "name_*"), "ERR GET option of SORT denied in Cluster mode")
+            c.ok("HELLO", resp)
+            self.assertError(c("SORT", "{s}l", "BY", "weight_*"), "ERR BY option of SORT denied in Cluster mode")
+            self.assertError(c("SORT", "{s}l", "GET", "name_*"), "ERR GET option of SORT denied in Cluster mode")
             if harness.server_release() != "redis-7.0":
                 continue  # newer servers allow patterns that stay within the key's slot
-            self.assertError(self.c[resp]("SORT", "{s}l", "BY", "{s}weight_*"), "ERR BY option of SORT denied in Cluster mode")
-            self.assertError(self.c[resp]("SORT", "{s}l", "GET", "{s}name_*"), "ERR GET option of SORT denied in Cluster mode")
-            self.assertError(self.c[resp]("SORT", "{s}l", "GET", "#"), "ERR GET option of SORT denied in Cluster mode")
+            self.assertError(c("SORT", "{s}l", "BY", "{s}weight_*"), "ERR BY option of SORT denied in Cluster mode")
+            self.assertError(c("SORT", "{s}l", "GET", "{s}name_*"), "ERR GET option of SORT denied in Cluster mode")
+            self.assertError(c("SORT", "{s}l", "GET", "#"), "ERR GET option of SORT denied in Cluster mode")
 
 
 class FailedShard(harness.ProxyTest):
@@ -782,10 +784,11 @@ class Command(Wide):
 
 class InTransactions(Wide):
     def test_what_cannot_be_queued_says_so(self):
+        c = self.single_slot_client()
         for command in (["LATENCY", "LATEST"], ["ROLE"], ["ACL", "WHOAMI"], ["MEMORY", "STATS"], ["SCRIPT", "EXISTS", "x"]):
-            self.c[2].ok("MULTI")
-            self.assertIsInstance(self.c[2](*command), ReplyError)
-            self.assertError(self.c[2]("EXEC"), "EXECABORT")
+            c.ok("MULTI")
+            self.assertIsInstance(c(*command), ReplyError)
+            self.assertError(c("EXEC"), "EXECABORT")
 
     def test_order_in_a_pipeline(self):
         for key in [self.cluster.key(shard) for shard in range(3)] * 3:

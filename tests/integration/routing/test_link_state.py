@@ -52,7 +52,9 @@ class LinkState(harness.ProxyTest):
         with self.node.client() as direct:
             self.assertEqual(direct("GET", "witness"), str(what).encode(), what)
         for addr, link in self.links().items():
-            self.assertEqual((link["db"], link["name"], link["flags"].strip("N")), ("0", self.before[addr]["name"], ""), what)
+            name = self.before.get(addr, link)["name"]  # the proxy may have opened another connection
+            self.assertEqual((link["db"], link["name"], link["flags"].strip("N")), ("0", name, ""), what)
+            self.assertNotEqual(link["name"], "mine", what)
 
     def check(self, make):
         other = self.client()
@@ -65,6 +67,11 @@ class LinkState(harness.ProxyTest):
             c.close()
 
     def test_by_a_transaction(self):
+        """With 'cross-slot' on, the proxy runs these commands itself, outside the transaction."""
+        admin = self.client()
+        admin.ok("CONFIG", "SET", "cross-slot", "no")
+        self.addCleanup(admin.ok, "CONFIG", "SET", "cross-slot", "yes")
+
         def transaction(c, change):
             self.assertEqual(c("MULTI"), b"OK")
             c(*change)

@@ -111,7 +111,8 @@ class Library(harness.ProxyTest):
 
     def test_keys_of_one_call_share_a_slot(self):
         one, two, _ = self.tags()
-        self.assertError(self.c("FCALL", "kw_stock_count", 2, "{%s}stock" % one, "{%s}holds" % two), "CROSSSLOT")
+        c = self.single_slot_client()
+        self.assertError(c("FCALL", "kw_stock_count", 2, "{%s}stock" % one, "{%s}holds" % two), "CROSSSLOT")
 
     # ---- leaderboards
 

@@ -49,7 +49,7 @@ class Transactions(harness.JudgedTest):
         self.same(["MULTI"], ["SET", "{a}big", value], ["STRLEN", "{a}big"], ["APPEND", "{a}big", "w" * 100000], ["EXEC"])
 
     def test_over_slots_is_refused_as_a_whole(self):
-        c = self.client()
+        c = self.single_slot_client()
         self.assertEqual(c("MULTI"), b"OK")
         self.assertEqual(c("SET", "one", "1"), b"QUEUED")
         self.assertError(c("SET", "two", "2"), "CROSSSLOT")

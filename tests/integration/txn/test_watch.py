@@ -98,7 +98,7 @@ class Watch(harness.JudgedTest):
         self.assertLess(after - before, 10)
 
     def test_keys_of_two_slots(self):
-        c = self.client()
+        c = self.single_slot_client()
         a, b = self.cluster.key(0), self.cluster.key(1)
         self.assertError(c("WATCH", a, b), "CROSSSLOT")
         self.assertEqual(c("WATCH", a), b"OK")
