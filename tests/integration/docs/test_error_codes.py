@@ -33,4 +33,5 @@ def test_every_code_is_documented():
 
 
 def test_every_documented_code_exists():
-    assert codes_on_page() - codes_in_sources() == set()
+    # LOCKED comes from the server module, and the proxy passes it on.
+    assert codes_on_page() - codes_in_sources() == {"LOCKED"}
