@@ -96,12 +96,11 @@ CHARTS = [
     ),
     Chart(
         "cross-slot",
-        "CPU microseconds per two-key request (lower is better)",
+        "CPU microseconds per two-key script, 64 clients (lower is better)",
         {
-            "Write script, one slot": {"Workload": "Transfer, one hash tag"},
-            "Write script, two shards": {"Workload": "Transfer, two shards"},
-            "MGET, two shards": {"Workload": "MGET, two shards"},
-            "Read-only script, two shards": {"Workload": "Read-only script, two shards"},
+            "One slot": {"Workload": "Transfer, random hash tag", "Server": "Keyway"},
+            "Two slots, one shard": {"Workload": "Transfer, hot slot pair on one shard", "Server": "Keyway"},
+            "Two shards": {"Workload": "Transfer, hot slot pair on two shards", "Server": "Keyway"},
         },
         {"Proxy": "Proxy CPU, µs", "Redis nodes": "Redis CPU, µs"},
     ),

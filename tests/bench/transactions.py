@@ -124,8 +124,8 @@ class System:
 
     def fill(self, key, kind, count):
         with self.endpoint.client() as client:
-            for first in range(1, count + 1, 20000):
-                client.ok("EVALSHA", self.digests["fill"], 1, key, first, min(count, first + 19999), kind)
+            for first in range(1, count + 1, 5000):
+                client.ok("EVALSHA", self.digests["fill"], 1, key, first, min(count, first + 4999), kind)
 
     def restore(self, dumps):
         with self.endpoint.client() as client:
@@ -178,10 +178,11 @@ class Run:
         self.verdicts.append([title, target, number(value, digits), "met" if met else "**missed**"])
 
     def check_speedup(self, title, case, metric, at_least):
-        """Compares a rate with the baseline's. Any rate beats a baseline that fails."""
+        """Compares a rate with the baseline's. Any rate beats a baseline that rejects the work, but a timeout proves nothing."""
         new = self.median(case, KEYWAY, metric)
         if new and (case, BASELINE) in self.failures:
-            self.verdicts.append([title, "≥ %d" % at_least, "%s %s" % (BASELINE, self.failures[case, BASELINE]), "met"])
+            failure = self.failures[case, BASELINE]
+            self.verdicts.append([title, "≥ %d" % at_least, "%s %s" % (BASELINE, failure), "met" if failure == "rejected" else "unknown"])
         elif BASELINE in self.names:
             self.check(title, ratio(new, self.median(case, BASELINE, metric)), at_least=at_least)
 
