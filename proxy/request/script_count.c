@@ -27,6 +27,14 @@ static void tell_slow(const struct kw_script_use *use, const struct kw_node *nod
                    node ? node->addr : "(unknown)");
 }
 
+static void log_slow_cross_slot(const struct kw_script_use *use, uint64_t us) {
+    static struct kw_log_limit limit;
+    kw_log_limited(&limit, KW_LOG_WARNING,
+                   "Slow cross-slot %s %s took %llums, including the time that it waited for locks and replicas. Run "
+                   "KEYWAY SCRIPTS for statistics and KEYWAY ADVICE for suggestions, or raise 'script-slow-ms'.",
+                   use->function ? "function" : "script", use->name, (unsigned long long)us / 1000);
+}
+
 /* The first key that a script was given, as the application calls it. Its data is NULL: there is none, or no frame. */
 static struct kw_arg first_key(const struct kw_request *req, char *room, size_t size) {
     struct kw_request_parse parse;
@@ -72,5 +80,9 @@ void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
     if (families) judge_by_family(worker, req, use, us);
     if (!slow) return;
     use->slow++;
-    tell_slow(use, node, us);
+    if (req->flags & KW_REQF_LOCAL) {
+        log_slow_cross_slot(use, us);
+    } else {
+        tell_slow(use, node, us);
+    }
 }
