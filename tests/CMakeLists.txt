@@ -39,7 +39,8 @@ if(KEYWAY_TESTS)
   add_test(NAME sim.raft_mutations COMMAND sim_raft --mutations)
   set_tests_properties(sim.raft sim.raft_mutations PROPERTIES LABELS sim COST 100)
   add_test(NAME sim.raft_long COMMAND sim_raft --seeds 4000)
-  set_tests_properties(sim.raft_long PROPERTIES LABELS slow TIMEOUT 3600)
+  add_test(NAME sim.txn_long COMMAND test_txn_sim 1 3000 WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
+  set_tests_properties(sim.raft_long sim.txn_long PROPERTIES LABELS slow TIMEOUT 3600)
 endif()
 
 # Preloaded by tests: disks that fail or stall, clocks that jump, names that are not resolved.

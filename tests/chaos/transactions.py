@@ -161,6 +161,8 @@ class SingleSlotClient(Client):
 
 
 class Run(failover.Run):
+    META_DIRECTIVES = {"move-together-for": 0}  # or the accounts would end up on one shard
+
     def __init__(self, *args):
         super().__init__(*args)
         with self.proxies[0].client() as c:

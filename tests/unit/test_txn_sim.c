@@ -229,6 +229,7 @@ static void start_client(struct client *client) {
         add_append(&program, client->first, entry);
         add_append(&program, client->second, entry);
         add_append(&program, client->first, entry);
+        add_append(&program, keys[random_below(KEYS)], ""); /* a third key, which can be the only remote one */
     } else {
         add_script(&program, client, entry);
     }
@@ -415,7 +416,7 @@ static void advance_message(struct message *message) {
         deliver(message);
     }
     if (fault_occurs(2)) fail_over(random_below(SHARDS));
-    if (fault_occurs(1)) migrate(slot_of(keys[random_below(KEYS)]), random_below(SHARDS));
+    if (fault_occurs(5)) migrate(slot_of(keys[random_below(KEYS)]), random_below(SHARDS));
 }
 
 /* ---- Simulation */
@@ -456,6 +457,11 @@ static void create_world(unsigned seed) {
         unsigned first = random_below(KEYS), second = (first + 1 + random_below(KEYS - 1)) % KEYS;
         *client = (struct client){(enum workload)random_below(WORKLOAD_COUNT), keys[first], keys[second],
                                   .start_us = after(random_below(2) ? 5 * MS : 1500 * MS)};
+    }
+    /* Some worlds start with scripts that are likely to deadlock. */
+    for (size_t i = 0; i < 3 && seed % 4 == 0; i++) {
+        world.clients[i] =
+            (struct client){UNDECLARED, keys[2 + i % 3], keys[2 + (i + 1) % 3], .start_us = after(2 * MS)};
     }
     call_model("reset", "");
 }
