@@ -20,6 +20,7 @@ enum {
     CONFLICTS_BEFORE_RESERVING = 2,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases what is left */
     MAX_WAIT_CHAIN = 32,
+    WATCHED_DEADLINE_MS = 4000,
     MAX_DEADLINE_MS = 16000,
     MAX_BACKOFF_US = 4000,
     MAX_RETRY_DELAY_US = 20000,
@@ -815,6 +816,8 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->wants_token = options->takes_token;
+    /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
+    if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;
     return txn;
 }
 
