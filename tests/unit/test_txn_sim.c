@@ -371,7 +371,7 @@ static void deliver(struct message *message) {
     struct kw_txn_time time = now();
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
         run->crashed = fault_occurs(2);
-        if (fault_occurs(4)) run->stalled_until_us = after(2000 * MS);
+        if (fault_occurs(message->reply.len ? 3 : 30)) run->stalled_until_us = after(2000 * MS);
     }
     if (world.now_us < run->stalled_until_us) {
         message->due_us = run->stalled_until_us;
