@@ -3,17 +3,6 @@
 -- A reply for the client is either a string of raw RESP, or a list with one Lua value that the server converts. An
 -- empty list stands for a null.
 
-local function parse_frame(frame)
-  local _, position, count = find(frame, '^%*(%d+)\r\n')
-  local args = {}
-  for i = 1, tonumber(count) do
-    local _, header_end, length = find(frame, '^%$(%d+)\r\n', position + 1)
-    args[i] = sub(frame, header_end + 1, header_end + length)
-    position = header_end + length + 2
-  end
-  return args
-end
-
 local function build_frame(args)
   local parts = { '*' .. #args .. '\r\n' }
   for i, arg in ipairs(args) do

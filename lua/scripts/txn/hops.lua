@@ -9,17 +9,6 @@ local declared = {} -- the keys that the commands in this hop have declared
 
 -- Programs --------------------------------------------------------------------------------------------------------
 
-local function split_script_call(args, first)
-  local key_count, keys, script_args = tonumber(args[first + 2]), {}, {}
-  for i = 1, key_count do
-    keys[i] = args[first + 2 + i]
-  end
-  for i = 1, #args - first - 2 - key_count do
-    script_args[i] = args[first + 2 + key_count + i]
-  end
-  return keys, script_args, args[first] == 'EVALSHA_RO'
-end
-
 local function declare(keys)
   for _, key in ipairs(keys) do
     declared[key] = true
@@ -97,7 +86,7 @@ local function run_program(program, segments)
 end
 
 local function read_program()
-  local program = { kinds = next_arg(), frames = next_list(), scripts = {} }
+  local program = { kinds = request.kinds, frames = request.frames, scripts = {} }
   local scripts = next_list()
   for i = 1, #scripts, 2 do
     local sha1 = scripts[i]
@@ -124,7 +113,7 @@ local function list_of(set)
   return list
 end
 
--- cluster/txn/coordinator.c reads these fields in order.
+-- cluster/txn/coordinator.c reads these fields in order. direct.lua builds the same list.
 local function hop_result(replies, locked_slots, released_slots)
   return {
     'OK',
@@ -176,11 +165,11 @@ end
 
 -- The first hop. A program that finishes here leaves nothing behind, unless other shards hold locks for it.
 function steps.begin(program)
-  local status = request.can_lock and enter(request.slots) or 'NOMODULE'
+  local status = direct.status
   if status == 'PAUSED' or status == 'RESERVED' or request.distributed and status ~= 'OK' then
     return { status }
   end
-  request.entry_slot, hop.can_lock = request.home_slot, status == 'OK'
+  request.entry_slot, hop.can_lock, hop.wrote = request.home_slot, status == 'OK', direct.wrote
   local refusal = not probe(request.home_slot) and { 'MOVED' }
     or check_keys()
     or request.distributed and check_deadline()
@@ -310,8 +299,6 @@ end
 if KEYS[1] then
   return run_forwarded()
 end
-read_request()
-request.max_bytes = tonumber(next_arg())
 for i, key in ipairs(request.keys) do
   slot_by_tag[key] = request.key_slots[i]
 end

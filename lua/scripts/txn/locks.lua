@@ -54,6 +54,18 @@ local function read_request()
   request.slots = next_list()
 end
 
+-- Returns the arguments of a command in RESP.
+local function parse_frame(frame)
+  local _, position, count = find(frame, '^%*(%d+)\r\n')
+  local args = {}
+  for i = 1, tonumber(count) do
+    local _, header_end, length = find(frame, '^%$(%d+)\r\n', position + 1)
+    args[i] = sub(frame, header_end + 1, header_end + length)
+    position = header_end + length + 2
+  end
+  return args
+end
+
 local function is_error(reply)
   return type(reply) == 'table' and reply.err ~= nil
 end

@@ -1,4 +1,4 @@
-"""A forwarded script that leaves the fast path of lua/scripts/txn/direct.lua must still make each call exactly once."""
+"""A script that leaves the fast path of lua/scripts/txn/direct.lua must still make each call exactly once."""
 
 import harness
 import meta_harness
@@ -9,6 +9,7 @@ local list = KEYS[1] .. ':list'
 rcall('RPUSH', list, rcall('INCR', KEYS[1]))
 local items = rcall('LRANGE', list, 0, -1)
 table.insert(items, rcall('EXISTS', list, KEYS[1]))
+table.insert(items, rcall('INCR', KEYS[#KEYS]))
 local mode = ARGV[1]
 if mode == 'failed call' then
   rcall('INCR', list)
@@ -39,13 +40,20 @@ class ForwardedScripts(harness.JudgedTest):
         super().setUpClass()
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
 
-    def test_leaving_the_fast_path(self):
-        key, remote = self.cluster.key(0), self.cluster.key(1)
+    def test_with_one_key(self):
+        self.leave_the_fast_path(self.cluster.key(0))
+
+    def test_with_two_slots_of_one_shard(self):
+        self.leave_the_fast_path(self.cluster.key(0, "a"), self.cluster.key(0, "b", 1))
+
+    def leave_the_fast_path(self, *keys):
+        key, remote = keys[0], self.cluster.key(1, "remote%d" % len(keys))
         c = self.client()
         harness.wait_until(lambda: c("SMOVE", key, remote, "x") == 0, what="cross-slot writes to be enabled")
         # The proxy forwards a script after eight calls on one shard, and stops when it uses another one.
         modes = ["plain"] * 10 + ["failed call", "caught call", "pcall", "random", "many calls", "plain", "other shard", "plain"]
         with self.judge.client() as judge:
             for mode in modes:
-                self.assertEqual(c("EVAL", SCRIPT, 1, key, mode, remote), judge("EVAL", SCRIPT, 1, key, mode, remote), mode)
-            self.assertEqual(c("MGET", key, remote), judge("MGET", key, remote))
+                call = ("EVAL", SCRIPT, len(keys), *keys, mode, remote)
+                self.assertEqual(c(*call), judge(*call), mode)
+            self.assertEqual(c("MGET", *keys, remote), judge("MGET", *keys, remote))
