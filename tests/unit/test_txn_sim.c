@@ -261,7 +261,7 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
         send_late(message, 1500 * MS);
         kw_str_append_text(&message->reply, "*1\r\n$2\r\nOK\r\n");
         message->stage = TO_PROXY;
-    } else if (call->kind == KW_TXN_CALL_SCRIPT && fault_occurs(6)) {
+    } else if (call->kind == KW_TXN_CALL_SCRIPT && fault_occurs(4)) {
         /* The connection breaks. The node may still get the step, even after its retry. */
         if (random_below(3)) send_late(message, random_below(2) ? 5 * MS : 1500 * MS);
         message->stage = TO_PROXY;
@@ -360,6 +360,10 @@ static void execute(struct message *message) {
             trace("=>", message->reply.data);
             printf("\n");
         }
+    }
+    if (fault_occurs(5)) {
+        kw_str_clear(&message->reply); /* the connection breaks after the step has run */
+        waits = false;
     }
     message->stage = waits ? REPLICATING : TO_PROXY;
     message->due_us = after(2 * MS);
