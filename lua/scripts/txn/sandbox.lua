@@ -5,6 +5,12 @@ local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,
 
 -- Calls -----------------------------------------------------------------------------------------------------------
 
+local function has_valid_arity(args)
+  local name = specs[args[1]] == 'container' and args[1] .. '|' .. args[2] or args[1]
+  local arity = call('COMMAND', 'INFO', name)[1][2]
+  return #args == arity or arity < 0 and #args >= -arity
+end
+
 local function dispatch_slowly(...)
   local args = { ... }
   for i = 1, select('#', ...) do
@@ -23,7 +29,7 @@ local function dispatch_slowly(...)
   end
   local keys, writes = keys_of(spec, args), sub(spec, 1, 1) == 'w'
   if writes and hop.read_only then
-    return { err = 'ERR Write commands are not allowed from read-only scripts.' }
+    return has_valid_arity(args) and { err = 'ERR Write commands are not allowed from read-only scripts.' } or try(...)
   end
   for _, key in ipairs(keys) do
     if is_internal(key) then
