@@ -87,8 +87,9 @@ static bool has_text(struct kw_worker *worker, const struct kw_script_use *use) 
     return use->known == kw_scripts_changes(scripts) || kw_scripts_touch(scripts, use->name);
 }
 
-bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                                  size_t argc, const struct kw_plan *plan) {
+__attribute__((noinline)) static bool may_leave_slot(struct kw_session *session, const struct kw_command *cmd,
+                                                     const struct kw_arg *argv, size_t argc,
+                                                     const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
     const struct kw_space *space = session->pipeline.space ? kw_space_of(session->pipeline.space) : NULL;
     if (!kw_cross_slot_is_on(session) || (space && kw_space_is_whole(space))) return false;
@@ -112,6 +113,18 @@ bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_co
         return false; /* one of Keyway's own scripts, one that only the node may have, or an invalid call */
     }
     return reach & KW_REACH_ROAMS && kw_script_takes_text(&argv[2], argc);
+}
+
+/* Most calls are of a script that is already known to use only its declared keys. */
+bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                                  size_t argc, const struct kw_plan *plan) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_script_use *use =
+        worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+    if (use && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && !use->function && use->reach &&
+        !(use->reach & KW_REACH_ROAMS))
+        return false;
+    return may_leave_slot(session, cmd, argv, argc, plan);
 }
 
 /* Returns NULL if there is no such script or function. */
