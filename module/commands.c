@@ -203,15 +203,22 @@ static void reply_with_raw_result(rm_context *context, const char *format, rm_st
         return;
     }
     running = true;
+    size_t length = 0, surplus = 0;
     rm_reply *reply = rm.Call(context, name.bytes, format, argv + 1, argc - 1);
+    if (reply) (void)rm.CallReplyProto(reply, &length);
+    if (reply && length == 0) {
+        /* Valkey 9.1 holds back some errors, such as GETDEL's WRONGTYPE, and puts them in front of the next reply. */
+        rm.FreeCallReply(reply);
+        reply = rm.Call(context, "PING", "");
+        surplus = sizeof "+PONG\r\n" - 1;
+    }
     running = false;
     if (!reply) {
         rm.ReplyWithError(context, "ERR the server could not run the command");
         return;
     }
-    size_t length;
     const char *raw = rm.CallReplyProto(reply, &length);
-    rm.ReplyWithStringBuffer(context, raw, length);
+    rm.ReplyWithStringBuffer(context, raw, length > surplus ? length - surplus : 0);
     rm.FreeCallReply(reply);
 }
 

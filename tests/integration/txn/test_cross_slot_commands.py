@@ -48,6 +48,10 @@ class Commands(ComparisonTest):
             "GET none", "LPOP none 2", "INCRBY c 9223372036854775807",
         ))  # fmt: skip
 
+    @pytest.mark.core
+    def test_errors_inside_exec(self):
+        self.assertSameReplies("RPUSH b 1", *multi("INCR a", "GETSET b x", "LLEN b", "GETDEL b", "SET b x GET", "INCR b", "INCR a"))
+
     def test_any_command_inside_multi(self):
         self.assertSameReplies(
             "MULTI", "RPUSH b 1 2 3 4", "BLPOP a b 0", "BRPOP a c 0", "BLMOVE b c LEFT RIGHT 0", "BRPOPLPUSH a b 0", "BLMPOP 0 2 a c LEFT", "BLPOP a x",

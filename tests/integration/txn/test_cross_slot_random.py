@@ -75,10 +75,13 @@ class Generator(random_commands.Generator):
             ["RPUSH", k, *many], ["ZADD", k, *[word for i in many for word in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 1000], ["DEL", k], ["DEL", k],
         )  # fmt: skip
 
+    def declared_keys(self):
+        return self.keys(0, 2)
+
     def scripts(self):
         k, other = self.key(), self.key()
         calls = [self.scriptable() for _ in range(self.r.randint(1, 5))]
-        declared = self.keys(0, 2)
+        declared = self.declared_keys()
         run_all = [RUN_ALL, len(declared), *declared, *[word for call in calls for word in (len(call), *call)]]
         return self.pick(
             super().scripts(), ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", COUNT, 2, k, other],
@@ -113,8 +116,15 @@ class Generator(random_commands.Generator):
         return self.queue.pop(0)
 
 
+class OneShardGenerator(Generator):
+    def declared_keys(self):
+        """A script with one slot would be forwarded, and pipelined commands on its undeclared keys could overtake it."""
+        return self.r.sample(self.names, 2)
+
+
 class RandomTest(ComparisonTest, random_commands.DifferentialTest):
     TEST_TIMEOUT = 600
+    GENERATOR = Generator
     state = threading.local()
 
     def keys_for(self, client):
@@ -139,7 +149,7 @@ class RandomTest(ComparisonTest, random_commands.DifferentialTest):
         super().mismatch(command, got, want, history)
 
     def one_client(self, number, count):
-        generator, history = Generator(harness.SEED, number, self.keys_for(number)), []
+        generator, history = self.GENERATOR(harness.SEED, number, self.keys_for(number)), []
         with self.proxy.client() as proxy, self.judge.client() as plain:
             for c in (proxy, plain):
                 c("HELLO", 2 + number % 2)
@@ -193,6 +203,7 @@ class WithoutModule(RandomTest):
 
     MODULE = False
     ATTACHED = False
+    GENERATOR = OneShardGenerator
 
     def keys_for(self, client):
         tags = [b"{%d-%d}" % (client, i) for i in range(200)]
