@@ -198,7 +198,8 @@ class Commands(ComparisonTest):
                 ):  # fmt: skip
                     for body in (["INCR a", "INCR b"], ["GET a", "GET b"], ["INCR c"], [transfer], []):
                         differences = self.compare(*writers, ["SET b 0 EX 50"]) + self.compare(*watchers, watches)
-                        differences += self.compare(*writers, between) + self.compare(*watchers, multi(*body))
+                        differences += self.compare(*writers, [*between, "EXISTS b {b}other"])  # waits until the locks are released
+                        differences += self.compare(*watchers, multi(*body))
                         self.assertEqual(differences, [], (watches, between, body))
 
     def test_unwatch_and_discard(self):
