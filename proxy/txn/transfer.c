@@ -17,7 +17,7 @@
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/upstream.h"
 
-enum { WAIT_MS = 200 };
+enum { WAIT_MS = 200, RESYNC_PROBE_VALID_US = 500 * 1000 };
 
 /* The steps that share one WAIT. */
 struct kw_txn_replication {
@@ -53,17 +53,51 @@ static void on_watch_set(void *ctx, bool unchanged) {
 
 /* ---- Replication */
 
+struct resync_probe {
+    struct kw_own_call own;
+    struct kw_node *replica; /* borrowed; outlives its links */
+};
+
+static void on_resync_probe(struct kw_own_call *own, char *text, size_t len) {
+    /* The last one matches a replica that has not synchronized since it started or was demoted. */
+    static const char *const signs[] = {"\nloading:1\r", "\nmaster_sync_in_progress:1\r",
+                                        "\nmaster_link_down_since_seconds:-1\r"};
+    struct resync_probe *probe = KW_CONTAINER_OF(own, struct resync_probe, own);
+    struct kw_node *replica = probe->replica;
+    replica->resync_probe_pending = false;
+    replica->resync_until_us = 0;
+    for (size_t i = 0; text && i < KW_ARRAY_LEN(signs); i++) {
+        if (memmem(text, len, signs[i], strlen(signs[i])))
+            replica->resync_until_us = kw_worker_now_us(replica->worker) + RESYNC_PROBE_VALID_US;
+    }
+    kw_free(text);
+    kw_free(probe);
+}
+
+/* Updates replica->failures and replica->resync_until_us in the background. */
+static void probe_replica(struct kw_node *replica) {
+    static const char info[] = "*3\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n";
+    struct kw_link *link = kw_link_pick(replica, KW_LINK_SHARED, 0);
+    if (!link || replica->resync_probe_pending) return;
+    struct resync_probe *probe = kw_malloc(sizeof(*probe));
+    *probe = (struct resync_probe){{on_resync_probe}, replica};
+    replica->resync_probe_pending = kw_link_send_call(link, info, sizeof(info) - 1, &probe->own) == 0;
+    if (!replica->resync_probe_pending) kw_free(probe);
+}
+
 /*
- * The cluster declares a crashed replica failed only after its node timeout. Until then, it counts as down while it
- * does not accept connections. With `probes`, this tries to connect to each replica, so that a later call knows.
+ * Returns true if a replica is worth waiting for. That excludes one that refuses connections, which the cluster
+ * declares failed only after its node timeout, and one in a full resynchronization, which can take minutes. Probes the
+ * excluded replicas, or with `probes`, all of them.
  */
 static bool has_live_replica(const struct kw_node *node, bool probes) {
     bool found = false;
     for (unsigned i = 0; i < node->replica_count; i++) {
         struct kw_node *replica = node->replicas[i];
         if (replica->failed) continue;
-        if (probes || replica->failures) (void)kw_link_pick(replica, KW_LINK_SHARED, 0);
-        found |= replica->failures == 0;
+        bool resyncing = kw_worker_now_us(node->worker) < replica->resync_until_us;
+        if (probes || replica->failures || resyncing) probe_replica(replica);
+        found |= replica->failures == 0 && !resyncing;
     }
     return found;
 }

@@ -86,7 +86,9 @@ struct kw_node {
     uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
     uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
     uint64_t rejection_rtt_us; /* the round trip time of that request */
-    unsigned failures;         /* failed connects in a row */
+    uint64_t resync_until_us;  /* a replica counts as resynchronizing until then: see txn/transfer.c */
+    bool resync_probe_pending;
+    unsigned failures; /* failed connects in a row */
     enum kw_client_user client_user;
     unsigned credentials; /* of struct kw_limits, when client_user was learned */
     uint64_t connect_not_before_us;

@@ -366,13 +366,17 @@ class Failovers(FaultTest):
         self.addCleanup(self.rejoin, primary)
         wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the replica to be promoted")
 
-    def rejoin(self, node):
+    def wait_for_replicas(self):
         def healthy():
             nodes = [pairs(fields) for fields in self.meta.leader().keyway("NODES")]
             return sum(n["role"] == "replica" and n["reachable"] and not n["failed"] for n in nodes) == 3
 
+        wait_until(healthy, 60, "all replicas to be reachable")
+
+    def rejoin(self, node):
         node.start()
-        wait_until(lambda: node.info("replication").get("master_link_status") == "up" and healthy(), 60, "the node to rejoin")
+        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 60, "the node to rejoin")
+        self.wait_for_replicas()
 
     def test_lagging_replica_is_promoted(self):
         reply = self.hold_after_commit(self.transfers["script"])
@@ -399,6 +403,21 @@ class Failovers(FaultTest):
         self.replicas[self.participant].kill()
         self.addCleanup(self.rejoin, self.replicas[self.participant])
         self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
+
+    def test_resynchronizing_replica_does_not_hold_up_transactions(self):
+        primary, replica = self.participant, self.replicas[self.participant]
+        delay = primary("CONFIG", "GET", "repl-diskless-sync-delay")[1]
+        primary("CONFIG", "SET", "repl-diskless-sync", "yes", "repl-diskless-sync-delay", 600)
+        primary("DEBUG", "CHANGE-REPL-ID")
+        replica.kill()
+        replica.start()
+        try:
+            wait_until(lambda: "wait_bgsave" in primary.info("replication").get("slave0", ""), 30, "the resynchronization")
+            self.wait_for_replicas()
+            self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
+        finally:
+            primary("CONFIG", "SET", "repl-diskless-sync-delay", delay)
+            wait_until(lambda: replica.info("replication")["master_link_status"] == "up", 60, "the replica to catch up")
 
     def test_home_shard_loses_the_commit(self):
         self.cut_replication(self.home)
