@@ -322,6 +322,10 @@ static enum kw_script_turn turn_of_flush(struct kw_session *session) {
         kw_str_deinit(&error);
         return KW_TURN_REFUSED;
     }
+    if (session->pipeline.queue_head) { /* earlier calls may still have to load their scripts on a node */
+        session->pipeline.wait_idle = true;
+        return KW_TURN_WAITS;
+    }
     if (!kw_worker_leader(session->worker)) return KW_TURN_RUNS;
     return wait_for(session, ask(session->worker, FLUSH, "", argv, KW_ARRAY_LEN(argv), FLUSH_MS, on_flushed));
 }

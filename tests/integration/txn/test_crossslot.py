@@ -247,3 +247,10 @@ class Scripts(harness.ProxyTest):
     def test_a_script_that_only_the_node_has(self):
         digest = self.cluster.primary_of(0)("SCRIPT", "LOAD", "return 'only on the node'")
         self.assertEqual(self.client()("EVALSHA", digest, 1, self.cluster.key(0)), b"only on the node")
+
+    def test_script_flush_does_not_overtake_earlier_calls(self):
+        c, text = self.client(), "return redis.call('STRLEN', KEYS[1] .. ARGV[1])"
+        for _ in range(20):
+            call = ("EVALSHA", c.ok("SCRIPT", "LOAD", text), 1, "{flush}", ":a")
+            replies = c.pipeline([("MULTI",), ("GET", "{flush}"), ("EXEC",), call, call, ("SCRIPT", "FLUSH")])
+            self.assertEqual(replies[3:], [0, 0, b"OK"])
