@@ -5,9 +5,16 @@ local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,
 
 -- Calls -----------------------------------------------------------------------------------------------------------
 
-local function has_valid_arity(args)
+-- Returns whether the command passes the checks that the server makes before it rejects a write.
+local function is_callable(args)
   local name = specs[args[1]] == 'container' and args[1] .. '|' .. args[2] or args[1]
-  local arity = call('COMMAND', 'INFO', name)[1][2]
+  local info = call('COMMAND', 'INFO', name)[1]
+  local arity = info[2]
+  for _, flag in ipairs(info[3]) do
+    if flag.ok == 'noscript' then
+      return false
+    end
+  end
   return #args == arity or arity < 0 and #args >= -arity
 end
 
@@ -29,7 +36,7 @@ local function dispatch_slowly(...)
   end
   local keys, writes = keys_of(spec, args), sub(spec, 1, 1) == 'w'
   if writes and hop.read_only then
-    return has_valid_arity(args) and { err = 'ERR Write commands are not allowed from read-only scripts.' } or try(...)
+    return is_callable(args) and { err = 'ERR Write commands are not allowed from read-only scripts.' } or try(...)
   end
   for _, key in ipairs(keys) do
     if is_internal(key) then
