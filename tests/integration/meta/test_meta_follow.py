@@ -159,7 +159,9 @@ class NoService(harness.ProxyTest):
         c = self.client()
         self.assertEqual(c.ok("COMMAND", "INFO", "keyway")[0][:2], [b"keyway", -2])
         self.assertNotIn(b"keyway", c.ok("COMMAND", "LIST"))
-        self.assertEqual(c.ok("COMMAND", "COUNT"), self.cluster.nodes[0]("COMMAND", "COUNT"))
+        node = self.cluster.nodes[0]
+        hidden = node("COMMAND", "LIST", "FILTERBY", "MODULE", "keyway")
+        self.assertEqual(c.ok("COMMAND", "COUNT"), node("COMMAND", "COUNT") - len(hidden))
 
     def test_bad_settings(self):
         for words, word in ((["--meta-nodes", "nocolon"], "meta-nodes"), (["--meta-nodes", "a:1 b:x"], "meta-nodes")):
