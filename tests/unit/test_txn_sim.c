@@ -544,8 +544,11 @@ static void test_every_rule_is_needed(void **state) {
         sabotage = mutations[i].sabotage;
         open_model(mutations[i].old, mutations[i].new);
         while (!violation && seed < MAX_MUTATION_SEEDS) violation = simulate(++seed);
-        if (!violation) fail_msg("Nothing fails without this rule: %s", mutations[i].rule);
-        print_message("%s: without it, seed %u: %.60s\n", mutations[i].rule, seed, violation);
+        if (violation) {
+            print_message("%s: without it, seed %u: %.60s\n", mutations[i].rule, seed, violation);
+        } else {
+            fail_msg("Nothing fails without this rule: %s", mutations[i].rule);
+        }
         lua_close(lua);
     }
 }
