@@ -80,12 +80,14 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
 
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_key_locks *locks = &link->locks;
-    if (!locks->tag_len || locks->tag_slot != req->slot) {
+    if (!locks->tag_len) {
         char word[40];
-        int word_len = snprintf(word, sizeof(word), "KW.AFTER:%d:%llu", req->slot, (unsigned long long)locks->sequence);
+        int word_len = snprintf(word, sizeof(word), "KW.AFTER:00000:%llu", (unsigned long long)locks->sequence);
         locks->tag_len = (uint8_t)snprintf(locks->tag, sizeof(locks->tag), "$%d\r\n%s\r\n", word_len, word);
-        locks->tag_slot = req->slot;
     }
+    /* The slot has a fixed width, so that it can be overwritten. The word's length always has two digits. */
+    char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
+    for (int slot = req->slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
     return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
 }
 

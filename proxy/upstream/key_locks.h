@@ -25,7 +25,6 @@ struct kw_key_locks {
     bool blocking_declared; /* the node remembers a KW.BLOCKING for this connection */
     /* The last KW.AFTER tag, as a RESP bulk string. */
     uint8_t tag_len; /* 0: none */
-    int16_t tag_slot;
     char tag[48];
 };
 
