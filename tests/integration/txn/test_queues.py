@@ -24,10 +24,12 @@ class Queues(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1)
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 2, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        harness.wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
 
     def passes(self, *argv):
         """Answers the advice."""
