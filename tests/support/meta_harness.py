@@ -318,6 +318,15 @@ class MetaCluster:
 
         wait_until(level, timeout, "all nodes to have applied the same")
 
+    def wait_caught_up(self, timeout=20):
+        """Waits until every running node has applied what any node has now. Unlike wait_applied(), works during writes."""
+        target = max(status["applied_index"] for status in self._statuses().values())
+
+        def caught_up():
+            return sum(status["applied_index"] >= target for status in self._statuses().values()) == len(self.running())
+
+        wait_until(caught_up, timeout, "all nodes to have applied index %d" % target)
+
     def client(self, node=None, **kw):
         """A redis-py connection to a node, the leader unless it is said."""
         return (node or self.leader()).client(**kw)

@@ -502,7 +502,7 @@ class Failures(LockProxyTest):
             at = [t for t in shared["at"] if t >= began - 0.1]
             gaps.append(max(b - a for a, b in zip(at, at[1:])))
             back(old)
-            self.meta.wait_applied()
+            self.meta.wait_caught_up()
         stop.set()
         for worker in workers:
             worker.finish()
