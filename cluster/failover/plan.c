@@ -492,7 +492,8 @@ static bool has_heard(struct kw_failover_next *next, const struct kw_failover_wo
                       unsigned to) {
     const struct kw_failover_progress *progress = &world->progress;
     if (progress->highest_epoch >= highest_epoch(world)) return true;
-    if (world->now_ms - progress->since_ms >= HEAR_MS) return true;
+    /* A replica that was stalled has not processed the cluster bus either, so count from its first answer. */
+    if (world->now_ms - progress->first_view_ms >= HEAR_MS) return true;
     if (world->now_ms - progress->view_ms < HEAR_AGAIN_MS) {
         wait_for(next, HEAR_AGAIN_MS);
         return false;

@@ -44,12 +44,13 @@ enum {
 
 /* How far the committed failover has come, as far as this leader knows. All 0 for a new leader, or a new step. */
 struct kw_failover_progress {
-    uint64_t since_ms;  /* when this leader saw the step committed */
-    uint64_t paused_ms; /* when the PAUSE was sent that `from` has confirmed; 0: it holds nothing */
-    uint64_t held_ms;   /* when the confirmation came: from then on it did hold the writes */
-    bool resumed;       /* it was told to go on */
-    uint64_t tried_ms;  /* when TAKEOVER was sent to `to` last; 0: never */
-    uint64_t view_ms;   /* when `to` was asked for what follows; 0: not since the last TAKEOVER or BUMP */
+    uint64_t since_ms;      /* when this leader saw the step committed */
+    uint64_t paused_ms;     /* when the PAUSE was sent that `from` has confirmed; 0: it holds nothing */
+    uint64_t held_ms;       /* when the confirmation came: from then on it did hold the writes */
+    bool resumed;           /* it was told to go on */
+    uint64_t tried_ms;      /* when TAKEOVER was sent to `to` last; 0: never */
+    uint64_t view_ms;       /* when `to` was asked for what follows; 0: not since the last TAKEOVER or BUMP */
+    uint64_t first_view_ms; /* when `to` first answered */
     bool primary;
     unsigned slots;
     uint64_t epoch, highest_epoch; /* its own, and the highest that it knows of */

@@ -96,6 +96,7 @@ static void take_view(struct kw_failover *failover, const redisReply *reply) {
     kw_topo_view_self_claims(view, &failover->progress.slots, &failover->progress.epoch);
     failover->progress.highest_epoch = kw_topo_view_highest_epoch(view);
     failover->progress.view_ms = failover->doing_ms;
+    if (!failover->progress.first_view_ms) failover->progress.first_view_ms = kw_clock_ms();
     kw_topo_view_free(view);
 }
 
