@@ -32,7 +32,6 @@ class Transactions(harness.JudgedTest):
         self.same(["MULTI"], ["SET", "{a}1", "q"], ["RESET"], ["EXEC"])
         self.same(["MULTI"], ["MGET", "{a}1", "{a}2"], ["DEL", "{a}1", "{a}2"], ["EXEC"])
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy rejects READONLY before EXEC")
     def test_readonly_inside_multi(self):
         self.same(["MULTI"], ["READONLY"], ["EXEC"], ["PING"])
 
