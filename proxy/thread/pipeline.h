@@ -43,7 +43,7 @@ struct kw_pipeline_rare {
     bool watch_lost;            /* the link that watched them was lost, or EXEC has to answer nil for another reason */
     struct kw_watch_set *watch_set; /* own; replaces watch_link once the watched keys are in several slots */
     struct kw_str watched;          /* own; the names of the watched keys in RESP, if cross-slot is on */
-    struct kw_outq *gathers;        /* borrowed; gets the replies in place of the client: see commands/aside.h */
+    struct kw_outq *gathers;        /* borrowed; receives the replies instead of the client. See commands/aside.h. */
     bool restricted_scripts;        /* the client has run some: see commands/acl/scripts.h */
 };
 
