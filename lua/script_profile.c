@@ -15,6 +15,10 @@
 
 enum { MAX_BYTES = 32 * 1024 * 1024, PROBATION_RUNS = 8 };
 
+/* A wrong guess costs one step, and a right one saves at least two. So guessing pays if a third of the guesses are
+ * right. */
+enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
+
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
 /* SHADOWED_GLOBALS in scripts/txn/sandbox.lua. */
@@ -160,4 +164,13 @@ bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint
 void kw_script_profile_note_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us) {
     if (completed && profile->runs < PROBATION_RUNS) profile->runs++;
     if (used_remote) profile->remote_us = now_us;
+}
+
+bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
+    return profile->home_score >= HOME_THRESHOLD;
+}
+
+void kw_script_profile_note_home(struct kw_script_profile *profile, bool read_at_home) {
+    if (read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
+    if (!read_at_home && profile->home_score > 0) profile->home_score--;
 }

@@ -6,6 +6,9 @@
  * compile once. After several runs on one shard, it is forwarded without a coordinator. A script that does need
  * another shard takes the token until it has not done so for a while.
  *
+ * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
+ * finishes after reading on that key's shard.
+ *
  * One thread.
  */
 #ifndef KW_LUA_SCRIPT_PROFILE_H
@@ -30,6 +33,8 @@ struct kw_script_profile {
     uint64_t runtime_known;       /* likewise for the runtime */
     uint64_t remote_us;           /* when it last needed an undeclared key on another shard; 0: never */
     unsigned runs;                /* completed ones, up to a small limit */
+    unsigned home_key;            /* the index of the declared key that it is expected to use first */
+    unsigned home_score;          /* rises with calls that only read on the home shard, and falls with others */
     unsigned reach;               /* see reach.h */
     bool mentions_writes;         /* it contains the name of a write command */
 };
@@ -66,5 +71,11 @@ bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint
 
 /* Records a call. `completed` is true if the script compiled and ran to its end or to an error of its own. */
 void kw_script_profile_note_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us);
+
+/* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
+bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
+
+/* Records whether a completed call with keys on several shards only read on its home shard. */
+void kw_script_profile_note_home(struct kw_script_profile *profile, bool read_at_home);
 
 #endif

@@ -148,6 +148,7 @@ static void reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
 
 static void reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.ran = true;
+    txn->summary.read_at_home = txn->hop == 1 && !txn->has_written;
     for (size_t i = 0; i < txn->program.command_count; i++) {
         const struct kw_txn_reply *result = &txn->replies[i];
         if (result->len == 0) {
@@ -166,7 +167,8 @@ static void reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 static void reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
-    bool began = (txn->phase == KW_PHASE_BEGINNING && txn->planned) || txn->phase == KW_PHASE_RESOLVING;
+    bool began =
+        (txn->phase == KW_PHASE_BEGINNING && txn->planned && !txn->tries_home) || txn->phase == KW_PHASE_RESOLVING;
     bool committed = txn->committed && !txn->retry_after_release, may_write = kw_txn_program_may_write(&txn->program);
     if (may_write && committed && is_irrevocable(txn)) {
         reply_error(txn, time, "INDOUBT ",
@@ -198,7 +200,7 @@ static bool spans_shards(const struct kw_txn *txn) {
 /* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
 static bool has_unlocked_remote_key(const struct kw_txn *txn) {
     unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count; i++) {
+    for (size_t i = 0; i < txn->program.key_count && !txn->tries_home; i++) {
         unsigned slot = txn->program.keys[i]->slot;
         if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(&txn->locked, slot)) return true;
     }
@@ -223,7 +225,7 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hop = 0;
     txn->at_home = true;
     txn->committed = txn->retry_after_release = txn->distributed = txn->locks_home = txn->has_token = false;
-    txn->has_written = txn->locked_on_demand = txn->deadlocked = false;
+    txn->has_written = txn->locked_on_demand = txn->deadlocked = txn->hop_takes_lock = txn->hop_was_lost = false;
     txn->nonce[0] = '\0';
     kw_str_clear(&txn->segments);
     kw_str_clear(&txn->reply_bytes);
@@ -248,6 +250,7 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct k
 }
 
 static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
+    if (txn->tries_home) return KW_PHASE_BEGINNING;
     if (prefers_reading(txn))
         return txn->summary.distributed || txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     txn->tries_reads = false;
@@ -274,6 +277,7 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
     reset_attempt(txn, time);
     txn->can_lock = locking == KW_TXN_LOCKING_AVAILABLE;
+    txn->tries_home &= txn->can_lock && txn->summary.distributed;
     advance(txn, txn->can_lock ? choose_with_locks(txn) : choose_without_locks(txn, time, reason));
     snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u", time->wall_ms + txn->skew_ms + txn->deadline_ms,
              txn->home_slot, txn->has_token ? 'T' : 'N', txn->options.name, txn->summary.attempts);
@@ -376,6 +380,14 @@ static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bo
     }
 }
 
+/* The first hop has made no call. Starting at the key that it wants would have saved it. */
+static void note_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
+    const struct kw_txn_key *key = kw_txn_program_find_key(&txn->program, wanted);
+    for (size_t i = 0; key && key->declared && i < txn->program.key_count; i++) {
+        if (txn->program.keys[i] == key) txn->summary.better_home = i;
+    }
+}
+
 /* Reads the fields of hop_result() in lua/scripts/txn/hops.lua. */
 static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     txn->has_written = kw_resp_take_integer(reader) != 0;
@@ -396,6 +408,7 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     for (size_t i = 0; i < wanted; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->entry_key, &key);
+        if (i == 0 && txn->hop == 0 && txn->cursor == 0 && segment.len == 0) note_better_home(txn, &key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
     }
     txn->acquired = kw_resp_take_integer(reader) != 0;
@@ -403,7 +416,7 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     take_slot_list(txn, reader, false);
     txn->hop++;
     txn->nonce[0] = '\0';
-    txn->deadlocked = false;
+    txn->deadlocked = txn->hop_takes_lock = txn->hop_was_lost = false;
 }
 
 static void take_id(char id[KW_TXN_ID_SIZE], const struct kw_arg *text) {
@@ -489,7 +502,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         take_id(txn->waits_for, &word);
     } else if (status == KW_STATUS_LATE) {
         txn->skew_ms = kw_resp_take_integer(&reader) - time->wall_ms;
-    } else if (status == KW_STATUS_RESTART) {
+    } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
         take_restart(txn, &reader);
     } else if (status == KW_STATUS_COMMITTED) {
         long long heartbeat = kw_resp_take_integer(&reader);
@@ -595,7 +608,15 @@ static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *ti
     }
 }
 
-/* Chooses what follows a hop. All coordinators of a transaction must make the same choice. */
+/*
+ * A hop that locks its own key must not arrive after the transaction has finished. So only the original coordinator
+ * sends one, and never repeats one that was lost. Whoever continues in its place leaves a tombstone in the key's slot.
+ */
+static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *time) {
+    return !txn->recovering && time->now_us - txn->attempt_us < txn->deadline_ms * 1000ULL;
+}
+
+/* Chooses what follows a hop. All coordinators of a transaction must start the next hop at the same key. */
 static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->progress_us = time->now_us;
     if (txn->cursor == txn->program.command_count) {
@@ -612,7 +633,9 @@ static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.used_remote |= !is_locked && !(key && txn->has_moved);
     txn->summary.distributed = true;
     txn->blocked_us = time->now_us;
-    advance(txn, is_locked ? KW_PHASE_HOPPING : KW_PHASE_ACQUIRING);
+    txn->hop_takes_lock = !is_locked && may_lock_in_hop(txn, time);
+    if (txn->hop_takes_lock) kw_slot_set_add(&txn->locked, kw_slot_of_key(txn->entry_key.data, txn->entry_key.len));
+    advance(txn, is_locked || txn->hop_takes_lock ? KW_PHASE_HOPPING : KW_PHASE_ACQUIRING);
 }
 
 /* Continues from the transaction record alone, without the reply to BEGIN. */
@@ -631,7 +654,10 @@ static void continue_from_record(struct kw_txn *txn, const struct kw_txn_time *t
 }
 
 static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (txn->status == KW_STATUS_LOST && !txn->distributed && !(txn->can_lock && txn->program.needs_hops)) {
+    if (txn->tries_home && txn->status != KW_STATUS_OK) {
+        txn->tries_home = txn->status != KW_STATUS_RESTART && txn->status != KW_STATUS_WRITE;
+        abort_attempt(txn, time); /* even a lost step has changed nothing */
+    } else if (txn->status == KW_STATUS_LOST && !txn->distributed && !(txn->can_lock && txn->program.needs_hops)) {
         reply_unless_repeatable(txn, time);
         retry(txn);
     } else if (txn->status == KW_STATUS_LOST) {
@@ -687,7 +713,10 @@ static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
 /* A tentative lock is not replicated, so a failover can lose it. Its confirmation tells that from a finished
  * transaction. */
 static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (txn->status == KW_STATUS_GONE && txn->locked_on_demand && !txn->at_home) {
+    bool is_lost = txn->status == KW_STATUS_LOST && txn->hop_takes_lock;
+    if (is_lost || (txn->status == KW_STATUS_GONE && txn->locked_on_demand && !txn->at_home)) {
+        txn->hop_was_lost |= is_lost;
+        txn->hop_takes_lock = false;
         advance(txn, KW_PHASE_ACQUIRING);
     } else if (succeeded(txn, time)) {
         continue_hops(txn, time);
@@ -803,6 +832,7 @@ static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn
     txn->renew_us = time->now_us + RENEW_US;
     txn->deadline_ms = KW_TXN_DEADLINE_MS;
     txn->heartbeat = -1;
+    txn->summary.better_home = SIZE_MAX;
     txn->replies = kw_calloc(txn->program.command_count + 1, sizeof(*txn->replies));
     txn->random = time->now_us | 1;
     for (const char *at = options->name; *at; at++) txn->random = (txn->random * 31 + (unsigned char)*at) | 1;
@@ -815,6 +845,7 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     program = &txn->program;
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
+    txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
     txn->wants_token = options->takes_token;
     /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
     if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;

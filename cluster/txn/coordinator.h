@@ -6,7 +6,8 @@
  *
  * Before the commit point, any obstacle releases the locks and starts a new attempt with a new ID. After it, the
  * transaction only moves forward, and every step can be repeated, even by several coordinators at once. A transaction
- * that stays on one shard consists of BEGIN alone. One that only reads runs under WATCH instead of locks.
+ * that stays on one shard consists of BEGIN alone. So does one that only reads on its home shard, if that is
+ * expected. One that reads on several shards runs under WATCH instead of locks.
  *
  * One thread.
  */
@@ -51,6 +52,7 @@ struct kw_txn_options {
     uint16_t default_slot; /* the home of a program without keys */
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
+    bool expects_home;     /* its script is expected to only read, and only on the home shard */
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
 };
@@ -88,6 +90,8 @@ struct kw_txn_summary {
     unsigned attempts;
     bool distributed;    /* it involved several shards */
     bool used_remote;    /* it needed an undeclared key on another shard */
+    bool read_at_home;   /* it finished in its first hop, without writing */
+    size_t better_home;  /* the index of a key that it needed before any on the home shard; SIZE_MAX: none */
     bool ran;            /* all commands ran, and all scripts compiled */
     bool recovered;      /* it finished another coordinator's transaction */
     bool stale_topology; /* a node did not have a slot that was sent to it */

@@ -37,7 +37,7 @@ enum kw_txn_status {
     KW_STATUS_ABORTED,
     KW_STATUS_GONE, /* another coordinator has finished the transaction */
     KW_STATUS_RESTART,
-    KW_STATUS_WRITE, /* a read without locks tried to write */
+    KW_STATUS_WRITE, /* an attempt without locks tried to write */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
     KW_STATUS_PAUSED,
@@ -86,6 +86,7 @@ struct kw_txn {
     long long skew_ms;        /* the home node's clock minus ours */
     const char *lock_failure; /* why a node has refused to take locks; static */
     struct kw_str last_error; /* own; of an unavailable node */
+    bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
     bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
 
     /* The current attempt. */
@@ -108,6 +109,8 @@ struct kw_txn {
     char nonce[KW_TXN_ID_SIZE];
     bool at_home, has_written, acquired, deadlocked;
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
+    bool hop_takes_lock;   /* on `entry_key`, without ACQUIRING and CONFIRMING */
+    bool hop_was_lost;     /* such a hop may still reach its node */
 
     /* Deadlock detection. */
     uint64_t blocked_us;

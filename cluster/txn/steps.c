@@ -312,6 +312,7 @@ static void plan_begin(struct kw_txn *txn) {
     header.reserve_ms = txn->reserve_ms;
     add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->locks_home);
     set_flag(&header, "distributed", txn->distributed);
+    set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
     set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
@@ -366,6 +367,7 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "has_more", txn->window_end < txn->program.command_count);
     set_flag(&header, "releases", !txn->locked_on_demand);
     set_flag(&header, "deadlocked", txn->deadlocked);
+    set_flag(&header, "takes_lock", txn->hop_takes_lock);
     put_header(step, &header, txn->program.resp);
     put_hop_program(txn, step);
     put_hop_state(txn, step);
@@ -379,6 +381,8 @@ static void plan_acquire(struct kw_txn *txn) {
     struct header header = new_header(txn, "acquire");
     header.since_ms = 0;
     header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
+    step->call.replicate = txn->recovering || txn->hop_was_lost;
+    set_flag(&header, "leaves_tombstone", step->call.replicate);
     add_key(&header, txn->entry_key.data, txn->entry_key.len, entry_slot(txn));
     add_slot(step, entry_slot(txn));
     put_header(step, &header, txn->program.resp);

@@ -188,6 +188,12 @@ static void remove_run(struct kw_txn_run *run) {
     kw_free(run);
 }
 
+/* Returns the profile of a program that consists of one script call, if it is cached. */
+static struct kw_script_profile *lone_script(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
+    bool is_lone = !program->is_multi && program->source_count == 1;
+    return is_lone ? kw_script_profile_find(&engine->profiles, program->sources[0].sha1) : NULL;
+}
+
 static void learn_about_scripts(struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
@@ -197,6 +203,10 @@ static void learn_about_scripts(struct kw_txn_run *run) {
             kw_script_profile_note_run(profile, summary->ran, summary->used_remote,
                                        kw_worker_now_us(run->engine->worker));
     }
+    struct kw_script_profile *lone = summary->ran && summary->distributed ? lone_script(run->engine, program) : NULL;
+    if (!lone) return;
+    kw_script_profile_note_home(lone, summary->read_at_home);
+    if (summary->better_home != SIZE_MAX) lone->home_key = (unsigned)summary->better_home;
 }
 
 /* Redis 7.0 tracks only a script's declared keys, and a step has none. So the client must not cache what it has read.
@@ -258,6 +268,9 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
     options.expects_reads = job->expects_reads;
+    const struct kw_script_profile *profile = lone_script(engine, &job->program);
+    if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
+    options.expects_home = profile && kw_script_profile_expects_home(profile);
     options.client_watches = job->watches != NULL;
     options.durable = job->client->replicas || kw_server_limits(worker->server)->durable;
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)

@@ -36,9 +36,11 @@ static const char *const keys[KEYS] = {"{a}1", "{a}2", "{b}1", "{c}1", "{d}1"};
     "redis.call('APPEND', KEYS[1], ARGV[1]) "                                                                          \
     "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
     "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
-#define READ_SCRIPT "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
+/* Finishes on its home shard. */
+#define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
+#define READ_SCRIPT      "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
 
-enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, WORKLOAD_COUNT };
+enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, HOME_READ, WORKLOAD_COUNT };
 
 struct client {
     enum workload workload;
@@ -210,8 +212,10 @@ static void add_append(struct kw_txn_program *program, const char *key, const ch
 }
 
 static void add_script(struct kw_txn_program *program, const struct client *client, const char *entry) {
-    bool declares = client->workload == DECLARED || client->workload == READ;
-    const struct kw_arg source = arg_of(client->workload == READ ? READ_SCRIPT : WRITE_SCRIPT);
+    bool declares = client->workload == DECLARED || client->workload >= READ;
+    const struct kw_arg source = arg_of(client->workload == READ        ? READ_SCRIPT
+                                        : client->workload == HOME_READ ? HOME_READ_SCRIPT
+                                                                        : WRITE_SCRIPT);
     const struct kw_arg args[] = {arg_of(declares ? "2" : "1"), arg_of(client->first),
                                   arg_of(declares ? client->second : entry), arg_of(declares ? entry : client->second)};
     char sha1[KW_SHA1_HEX + 1];
@@ -234,6 +238,8 @@ static void start_client(struct client *client) {
         add_script(&program, client, entry);
     }
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
+    options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
+    program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
     client->start_us = UINT64_MAX;
     add_run(kw_txn_new(&program, &options, &time), client, random_below(PROXIES));
 }
@@ -260,6 +266,9 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
         send_late(message, 1500 * MS);
         kw_str_append_text(&message->reply, "*1\r\n$2\r\nOK\r\n");
+        message->stage = TO_PROXY;
+    } else if (strstr(message->args.data, "takes_lock") && fault_occurs(10)) {
+        send_late(message, 200 * MS); /* before the deadline, so that only a tombstone can stop it */
         message->stage = TO_PROXY;
     } else if (call->kind == KW_TXN_CALL_SCRIPT && fault_occurs(4)) {
         /* The connection breaks. The node may still get the step, even after its retry. */
@@ -296,6 +305,8 @@ static bool is_running(unsigned proxy, const char *id) {
 static bool sweep(void) {
     struct kw_txn_time time = now();
     bool found = false;
+    /* Proxies also learn the slot map without a redirect, which a purge of the wrong node does not cause. */
+    if (world.now_us > FAULTS_END_US) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     for (unsigned i = 0; i <= KEYS; i++) {
         unsigned slot = slot_of(i < KEYS ? keys[i] : "{@@@@}token"), proxy = random_below(PROXIES);
         const char *id = lock_holder(slot);
@@ -477,7 +488,7 @@ static void destroy_world(void) {
 static const char *check_world(void) {
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         call_model("add_result", "sssuu", client->first, client->second, client->reply.len ? client->reply.data : "",
-                   (unsigned)(client->workload != READ), (unsigned)client->is_replicated);
+                   (unsigned)(client->workload < READ), (unsigned)client->is_replicated);
     }
     call_model("check", "");
     return lua_tostring(lua, RESULT);
@@ -525,7 +536,10 @@ static void test_every_rule_is_needed(void **state) {
         {"locks are respected", "if owner and owner ~= request.id then", "if false then", NONE},
         {"locks on undeclared keys are respected", "available = not owner or owner == request.id", "", NONE},
         {"a hop returns its stored result", "if stored then", "if false then", NONE},
-        {"a hop needs its lock", "if owner ~= request.id or sub(", "if detail and sub(", NONE},
+        {"a hop needs its lock", "or not request.takes_lock or check_deadline(slot)", "", NONE},
+        {"a hop locks only a free key", "(owner or not request.takes_lock", "(not request.takes_lock", NONE},
+        {"a tombstone stops a hop that locks its own key", "if request.leaves_tombstone then", "if false then", NONE},
+        {"an attempt without locks stops before it writes", "hop.watched or request.tries_home", "hop.watched", NONE},
         {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true", NONE},
         {"an aborted transaction never commits", "return { 'LATE', now }", "", NONE},
         {"a tombstone stops a commit before the deadline", "request.deadline_ms or call(",

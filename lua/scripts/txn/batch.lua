@@ -29,7 +29,7 @@ function steps.begin(commands)
   end
   local refusal = not probe(request.home_slot) and { 'MOVED' }
     or check_keys()
-    or request.distributed and check_deadline()
+    or request.distributed and check_deadline(request.home_slot)
     or (request.writes or request.distributed) and start_writing(request.home_slot, request.needs_memory)
   if refusal then
     return refusal

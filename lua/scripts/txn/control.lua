@@ -4,6 +4,11 @@ local TOMBSTONE_MS = 30000
 
 local steps = {}
 
+-- Returns the name of the slot's tombstone, and how long it must last in milliseconds.
+local function tombstone_of(slot)
+  return internal_key(slot, 'ended:' .. request.id), format('%.0f', math.max(request.deadline_ms - now_ms(), 0) + TOMBSTONE_MS)
+end
+
 -- Before the commit point: locks all of the request's keys or none.
 function steps.lock()
   local status = enter(request.slots)
@@ -18,15 +23,21 @@ function steps.lock()
 end
 
 -- After the commit point: locks an undeclared key and returns the lock's nonce. The lock is tentative, because the
--- transaction may have finished by now. The coordinator checks that with a renew step before it runs a hop.
+-- transaction may have finished by now. The coordinator checks that with a renew step before it runs a hop. The
+-- flag `leaves_tombstone` stops a delayed hop that would lock the key itself.
 function steps.acquire()
   local slot, key, nonce = request.key_slots[1], request.keys[1], next_arg()
-  local refusal = enter(request.slots) == 'PAUSED' and { 'PAUSED' } or check_keys() or start_writing(slot)
+  local refusal = enter(request.slots) == 'PAUSED' and { 'PAUSED' } or not probe(slot) and { 'MOVED' } or start_writing(slot)
   if refusal then
     return refusal
+  elseif request.leaves_tombstone then
+    local tombstone, lifetime_ms = tombstone_of(slot)
+    call('SET', tombstone, 'GONE', 'PX', lifetime_ms)
   end
   local owner, detail = lock_of(slot, key)
-  if owner then
+  if owner and owner ~= request.id then
+    return { 'CONFLICT', owner }
+  elseif owner then
     return { 'OK', match(detail, '^%?(.*)') or '' }
   end
   take_lock(slot, key, '?' .. nonce)
@@ -91,8 +102,7 @@ function steps.resolve()
   if not record then
     return refusal
   end
-  local tombstone = internal_key(request.home_slot, 'ended:' .. request.id)
-  local lifetime_ms = format('%.0f', math.max(request.deadline_ms - now_ms(), 0) + TOMBSTONE_MS)
+  local tombstone, lifetime_ms = tombstone_of(request.home_slot)
   if call('HEXISTS', record, 'program') == 0 then
     call('SET', tombstone, 'ABORTED', 'NX', 'PX', lifetime_ms)
     return { call('GET', tombstone) }

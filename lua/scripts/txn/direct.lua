@@ -26,7 +26,7 @@ end
 
 -- Returns true and the script's result, or false if the script needs the full runtime. `key_slots` maps the keys that
 -- are known to be available to their slots.
-local function run_directly(key_slots, keys, args)
+local function run_directly(key_slots, keys, args, stops_at_write)
   local MAX_CALLS = 10000
   local specs, names, replies = EMBEDDED.specs, direct.names, direct.replies
   local count, stopped = 0, false
@@ -69,7 +69,7 @@ local function run_directly(key_slots, keys, args)
   local function run_call(...)
     local name, key = ...
     local spec = specs[name]
-    if stopped or not spec or count == MAX_CALLS then
+    if stopped or not spec or count == MAX_CALLS or stops_at_write and sub(spec, 1, 1) == 'w' then
       stop()
     elseif #spec > 1 then
       check_all_keys(spec, { ... })
@@ -87,9 +87,9 @@ local function run_directly(key_slots, keys, args)
     return reply
   end
 
-  local restricted = { __index = stop, __newindex = stop }
+  local restricted = { __index = stop, __newindex = stop, __metatable = false }
   local function view(fields)
-    return setmetatable({}, { __index = fields, __newindex = stop })
+    return setmetatable({}, { __index = fields, __newindex = stop, __metatable = false })
   end
   local api = view(setmetatable({
     call = run_call,
@@ -139,7 +139,8 @@ else
     for i, key in ipairs(request.keys) do
       key_slots[key] = request.key_slots[i]
     end
-    local finished, result = run_directly(key_slots, split_script_call(words, 1))
+    local keys, args = split_script_call(words, 1)
+    local finished, result = run_directly(key_slots, keys, args, request.tries_home)
     if finished then
       return { 'OK', direct.wrote and 1 or 0, { { result } }, '', {}, 0, {}, {} }
     end

@@ -119,7 +119,7 @@ local function hop_result(replies, locked_slots, released_slots)
     'OK',
     hop.wrote and 1 or 0,
     replies,
-    hop.suspended and packed_log() or '',
+    hop.suspended and log_length > 0 and packed_log() or '',
     hop.wanted or {},
     hop.wanted_is_held and 1 or 0,
     list_of(locked_slots or {}),
@@ -155,10 +155,12 @@ end
 local steps = {}
 
 -- Returns whether a first hop that was suspended should give up, so that the coordinator can start over. It can then
--- choose a better home, take the token before it locks an undeclared key, or read without locks.
+-- lock the other shards, choose a better home, take the token before it locks an undeclared key, or read without locks.
 local function should_restart()
   if hop.wrote then
     return false
+  elseif request.tries_home then
+    return true
   end
   return not hop.can_lock or request.may_move and not touched[1] or request.may_restart and not declared[hop.wanted[1]]
 end
@@ -172,7 +174,7 @@ function steps.begin(program)
   request.entry_slot, hop.can_lock, hop.wrote = request.home_slot, status == 'OK', direct.wrote
   local refusal = not probe(request.home_slot) and { 'MOVED' }
     or check_keys()
-    or request.distributed and check_deadline()
+    or request.distributed and check_deadline(request.home_slot)
     or request.needs_memory and program.kinds ~= 's' and start_writing(request.home_slot, true)
   if refusal then
     return refusal
@@ -188,7 +190,8 @@ function steps.begin(program)
   return start_writing(request.home_slot, request.needs_memory) or commit(program, replies)
 end
 
--- A later hop. It starts at a key that the transaction has locked, which is the request's only key.
+-- A later hop. It starts at a key that the transaction has locked, which is the request's only key. With the flag
+-- `takes_lock`, it can lock that key itself, unless the slot has a tombstone or the deadline has passed.
 function steps.hop(program)
   local number, nonce, deadlocked_key, segments = next_arg(), next_arg(), next_arg(), next_list()
   local slot, key = request.key_slots[1], request.at_home and record_key(request.home_slot) or request.keys[1]
@@ -202,7 +205,8 @@ function steps.hop(program)
     return cmsgpack.unpack(stored)
   end
   local owner, detail = lock_of(slot, key)
-  if owner ~= request.id or sub(detail, 1, 1) == '?' and sub(detail, 2) ~= nonce then
+  local is_held = owner == request.id and (sub(detail, 1, 1) ~= '?' or sub(detail, 2) == nonce)
+  if not is_held and (owner or not request.takes_lock or check_deadline(slot)) then
     return { 'GONE' }
   end
   local refusal = request.has_written and start_writing(slot)
@@ -215,6 +219,9 @@ function steps.hop(program)
   refusal = hop.refusal or start_writing(slot)
   if refusal then
     return refusal
+  end
+  if not (is_held or availability[key]) then
+    take_lock(slot, key, '')
   end
   local continues = hop.suspended or request.has_more
   if continues or not request.releases then

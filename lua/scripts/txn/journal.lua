@@ -256,7 +256,7 @@ local function error_for_unavailable(key)
 end
 
 local function prepare_write(key, other_keys)
-  if hop.watched then
+  if hop.watched or request.tries_home then
     suspend({ 'WRITE' })
   elseif not writing and (request.step == 'hop' or request.needs_memory) then
     require_writing(request.entry_slot)

@@ -6,7 +6,7 @@
 --   keyway:{TAG}locks      Hash from each locked key to "ID DETAIL". The server module enforces these locks.
 --   keyway:{TAG}txn:ID     Hash with the results of the hops that started in this slot, by hop number. In the home
 --                          slot, it is also the transaction record: program, heartbeat and waits_for.
---   keyway:{TAG}ended:ID   Tombstone that a recovery leaves in the home slot. It expires.
+--   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
 --   keyway:{TAG}tmp:N      Exists only during one step.
 --
 -- An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE". DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
@@ -194,10 +194,10 @@ end
 
 -- Transaction records ---------------------------------------------------------------------------------------------
 
--- Returns the step's reply if it is too late to commit, because a recovery may have released the other shards' locks.
-local function check_deadline()
+-- Returns the step's reply if it is too late to take locks in the slot, because the transaction may have ended.
+local function check_deadline(slot)
   local now = now_ms()
-  if now > request.deadline_ms or call('MEMORY', 'USAGE', internal_key(request.home_slot, 'ended:' .. request.id)) then
+  if now > request.deadline_ms or call('MEMORY', 'USAGE', internal_key(slot, 'ended:' .. request.id)) then
     return { 'LATE', now }
   end
 end

@@ -1,5 +1,7 @@
 """A script that leaves the fast path of lua/scripts/txn/direct.lua must still make each call exactly once."""
 
+import re
+
 import harness
 import meta_harness
 
@@ -45,6 +47,37 @@ class ForwardedScripts(harness.JudgedTest):
 
     def test_with_two_slots_of_one_shard(self):
         self.leave_the_fast_path(self.cluster.key(0, "a"), self.cluster.key(0, "b", 1))
+
+    def count_steps(self, c, *call):
+        """Returns how many scripts the nodes run for the call. A background step can only add to that, so it takes the minimum."""
+
+        def total():
+            stats = b"".join(node("INFO", "commandstats") for node in self.cluster.nodes[:3])
+            return sum(map(int, re.findall(rb"cmdstat_evalsha:calls=(\d+)", stats)))
+
+        def count():
+            before = total()
+            c.ok(*call)
+            return total() - before
+
+        return min(count() for _ in range(20))
+
+    def test_a_script_that_usually_reads_one_key_takes_one_step(self):
+        script = "local job = redis.call('GET', KEYS[2]) if job then redis.call('DEL', KEYS[2]) return redis.call('RPUSH', KEYS[1], job) end"
+        queue, due = self.cluster.key(0, "queue"), self.cluster.key(1, "due")
+        c, call = self.client(), ("EVAL", script, 2, queue, due)
+        harness.wait_until(lambda: c("SMOVE", queue, due, "x") == 0, what="cross-slot writes to be enabled")
+        self.assertEqual(self.count_steps(c, *call), 1)
+        c.ok("SET", due, "job")
+        self.assertEqual([c(*call), c(*call), c("LRANGE", queue, 0, -1)], [1, None, [b"job"]])
+
+    def test_a_hop_locks_an_undeclared_key_itself(self):
+        script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
+        first, second = self.cluster.key(2, "declared"), self.cluster.key(1, "undeclared")  # the token is on shard 2
+        c = self.client()
+        harness.wait_until(lambda: c("SMOVE", first, second, "x") == 0, what="cross-slot writes to be enabled")
+        self.assertEqual(self.count_steps(c, "EVAL", script, 1, first, second), 4)  # BEGIN, a hop and two releases
+        self.assertEqual(c("GET", first), c("GET", second))
 
     def leave_the_fast_path(self, *keys):
         key, remote = keys[0], self.cluster.key(1, "remote%d" % len(keys))

@@ -332,8 +332,12 @@ end
 
 local function check_read(read)
   local first, second = string.match(read.reply, '^%*2\r\n%$%d+\r\n(.-)\r\n%$%d+\r\n(.-)\r\n$')
+  first = first or string.match(read.reply, '^%$%d+\r\n(.-)\r\n$')
   local values = { [read.first] = first, [read.second] = second }
   for number, txn in ipairs(txns) do
+    if txn.writes and values[txn.first] and count(values[txn.first], number) + count(values[txn.first], -number) == 1 then
+      return 'a read saw only the first write of transaction ' .. number
+    end
     if txn.writes and values[txn.first] and values[txn.second] and has_run(values, number, txn) == nil then
       return 'a read saw part of transaction ' .. number
     end
