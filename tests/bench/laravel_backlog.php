@@ -1,6 +1,7 @@
 <?php
 /*
- * The Laravel workload of transactions.py: the default Redis queue, with jobs of about 1 KB.
+ * The Laravel workload of transactions.py: the default Redis queue, with jobs of about 1 KB. As in a Laravel application,
+ * the environment variable REDIS_PREFIX sets a prefix for all keys.
  *
  *   PORT fill JOBS      Adds that many jobs.
  *   PORT delay JOBS     Adds that many jobs that are due in a day.
@@ -15,7 +16,10 @@ require_once 'Illuminate/Redis/autoload.php';
 
 [, $port, $action, $amount] = $argv;
 $app = new Illuminate\Container\Container();
-$redis = new Illuminate\Redis\RedisManager($app, 'phpredis', ['default' => ['host' => '127.0.0.1', 'port' => (int) $port]]);
+$redis = new Illuminate\Redis\RedisManager($app, 'phpredis', [
+    'options' => ['prefix' => getenv('REDIS_PREFIX') ?: ''],
+    'default' => ['host' => '127.0.0.1', 'port' => (int) $port],
+]);
 $queue = new Illuminate\Queue\RedisQueue($redis, 'default', null, 90);
 $queue->setContainer($app);
 $data = ['text' => bin2hex(random_bytes(400))];

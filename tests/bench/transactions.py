@@ -83,6 +83,9 @@ class QueueRow(NamedTuple):
 
 BULLMQ = ["node", os.path.join(HERE, "bullmq_backlog.js")]
 LARAVEL = ["php", os.path.join(HERE, "laravel_backlog.php")]
+# Without a prefix, the queue and its delayed jobs happen to share a shard. With Laravel's default one, they do not, like two
+# thirds of all key pairs. The baseline rejects a script with two values above cross-slot-max-bytes on different shards.
+LARAVEL_PREFIX = ["env", "REDIS_PREFIX=laravel-database-", *LARAVEL]
 QUEUE_ROWS = {
     "bullmq-empty": QueueRow("BullMQ, no backlog", BULLMQ, {}),
     "bullmq-backlog": QueueRow("BullMQ, backlog of {fill:,}", BULLMQ, {"fill": 50000}),
@@ -90,6 +93,9 @@ QUEUE_ROWS = {
     "laravel-backlog": QueueRow("Laravel, backlog of {fill:,}", LARAVEL, {"fill": 50000}),
     "laravel-delayed": QueueRow("Laravel, {fill:,} due and {delay:,} delayed", LARAVEL, {"fill": 12000, "delay": 12000}),
     "laravel-burst": QueueRow("Laravel, {overdue:,} delayed jobs become due at once", LARAVEL, {"overdue": 12000}, "pop"),
+    "laravel-prefix-empty": QueueRow("Laravel with a key prefix, no backlog", LARAVEL_PREFIX, {}),
+    "laravel-prefix-delayed": QueueRow("Laravel with a key prefix, {fill:,} due and {delay:,} delayed", LARAVEL_PREFIX,
+                                       {"fill": 12000, "delay": 12000}),
 }
 
 
@@ -341,7 +347,7 @@ def run_queues(run, rows):
         table.append([titles[row], unit, *(run.cell(row, name, "result") for name in run.names)])
         if QUEUE_ROWS[row].action != "work" or not jobs[row]:
             continue
-        empty = row.split("-")[0] + "-empty"
+        empty = row.rsplit("-", 1)[0] + "-empty"
         if empty in rows:
             slowdown = ratio(run.median(empty, KEYWAY, "result"), run.median(row, KEYWAY, "result"))
             run.check("%s: time per job relative to no backlog" % titles[row], slowdown, at_most=1.2)
