@@ -66,6 +66,9 @@ static uint64_t next_random(struct kw_txn *txn) {
 /* ---- Phases */
 
 static void enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us) {
+    /* Each renewal publishes `waits_for`. A stale value could close a cycle that is not a deadlock. */
+    bool may_wait = phase == KW_PHASE_ACQUIRING || phase == KW_PHASE_CONFIRMING || phase == KW_PHASE_INSPECTING;
+    if (!may_wait) txn->waits_for[0] = '\0';
     txn->retries = phase == txn->phase ? txn->retries : 0;
     txn->phase = phase;
     txn->planned = false;
@@ -725,6 +728,7 @@ static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
 
 static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->acquired = txn->status == KW_STATUS_OK;
+    if (txn->acquired) txn->waits_for[0] = '\0';
     if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->blocked_us > DEADLOCK_CHECK_US) {
         txn->blocked_us = time->now_us;
         advance(txn, KW_PHASE_CONFIRMING);
@@ -755,6 +759,7 @@ static void break_deadlock(struct kw_txn *txn) {
         return;
     }
     txn->deadlocked = txn->at_home = true;
+    txn->renew_us = 0; /* withdraws the wait from the record now */
     advance(txn, KW_PHASE_HOPPING);
 }
 

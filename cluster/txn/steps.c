@@ -390,16 +390,16 @@ static void plan_acquire(struct kw_txn *txn) {
     put_text(step, txn->nonce);
 }
 
-static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step, const char *waits_for) {
+static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
     struct header header = new_header(txn, "renew");
     put_header(step, &header, txn->program.resp);
     put_number(step, txn->hop);
-    put_text(step, waits_for);
+    put_text(step, txn->waits_for);
 }
 
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
     struct kw_txn_step *step = new_step(txn, txn->home_slot);
-    put_renewal(txn, step, "");
+    put_renewal(txn, step);
     return step;
 }
 
@@ -455,9 +455,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_APPLYING: plan_apply(txn); break;
     case KW_PHASE_HOPPING: plan_hop(txn); break;
     case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
-    case KW_PHASE_CONFIRMING:
-        put_renewal(txn, step_for(txn, txn->home_slot), txn->acquired ? "" : txn->waits_for);
-        break;
+    case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
     case KW_PHASE_INSPECTING: plan_inspect(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING:

@@ -74,8 +74,8 @@ local function open_home()
   return not refusal and record_key(request.home_slot), refusal
 end
 
--- Shows that the coordinator is alive, and records which transaction it is waiting for. Also reports whether the given
--- hop has already run in the home slot, which happens when another coordinator has broken a deadlock.
+-- Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether the
+-- given hop has already run in the home slot, which happens when another coordinator has broken a deadlock.
 function steps.renew()
   local hop, waits_for = next_arg(), next_arg()
   local record, refusal = open_home()
@@ -85,6 +85,8 @@ function steps.renew()
   call('HINCRBY', record, 'heartbeat', 1)
   if waits_for ~= '' then
     call('HSET', record, 'waits_for', waits_for)
+  else
+    call('HDEL', record, 'waits_for')
   end
   return { 'OK', call('HEXISTS', record, hop) }
 end
