@@ -55,19 +55,31 @@ static const char *const scripts[KW_SCRIPTS] = {
                                 "return redis.call('HGETALL', ARGV[2])",
     /* The reservation keeps new transactions out of the window, so that a busy slot cannot starve the migration. */
     [KW_SCRIPT_MARK] =
-        ON_TIME "local slots, locked = {}, {}\n"
+        ON_TIME "local slots, locked, stuck, marked = {}, {}, {}, {}\n"
                 "for i = 3, #ARGV, 2 do slots[#slots + 1] = ARGV[i] end\n"
                 "redis.pcall('KW.ENTER', 1, 100, unpack(slots))\n"
                 "for i = 3, #ARGV, 2 do\n"
                 "  local found = redis.pcall('EXISTS', 'keyway:{' .. ARGV[i + 1] .. '}locks')\n"
                 "  if found == 1 or type(found) == 'table' and found.err:find('LOCKED') then\n"
                 "    locked[#locked + 1] = tonumber(ARGV[i])\n"
+                "    local missing = redis.pcall('EXISTS', 'keyway:{' .. ARGV[i + 1] .. '}tmp:0')\n"
+                "    if type(missing) == 'table' and not missing.err:find('LOCKED') then\n"
+                "      stuck[#stuck + 1] = tonumber(ARGV[i])\n"
+                "    end\n"
+                "  elseif type(found) == 'table' then\n"
+                "    marked[#marked + 1] = tonumber(ARGV[i])\n"
                 "  end\n"
                 "end\n"
                 "if #locked == 0 and ARGV[2] ~= '' then\n"
                 "  for _, slot in ipairs(slots) do redis.call('CLUSTER', 'SETSLOT', slot, 'MIGRATING', ARGV[2]) end\n"
                 "end\n"
-                "return locked",
+                "return {locked, stuck, marked}",
+    [KW_SCRIPT_EMPTY] = ON_TIME "local empty = {}\n"
+                                "for i = 2, #ARGV do\n"
+                                "  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i])\n"
+                                "  if count == 0 then empty[#empty + 1] = tonumber(ARGV[i]) end\n"
+                                "end\n"
+                                "return empty",
     [KW_SCRIPT_SEND] = ON_TIME
     "local spare, run, most, room = ARGV[2], ARGV[3], tonumber(ARGV[7]), tonumber(ARGV[8])\n"
     "local head = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"

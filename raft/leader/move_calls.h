@@ -36,7 +36,8 @@ int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, k
 enum kw_move_script {
     KW_SCRIPT_MEASURE, /* keys, of one slot, slots: slot, its keys, largest, its name, one of a database, ... */
     KW_SCRIPT_BEGIN,   /* spare, run id of the target: what of the spare it may lack */
-    KW_SCRIPT_MARK,    /* target ID or "", then slot, tag, ...: the slots that have locks; if none, marks all */
+    KW_SCRIPT_MARK,    /* target ID or "", then slot, tag, ...: see move_steps.c; marks all if none has locks */
+    KW_SCRIPT_EMPTY,   /* on the target: slots; returns those that have no keys there */
     KW_SCRIPT_SEND,    /* spare, run id, host, port, ms, keys, bytes, login, slots: see move_send.c */
     KW_SCRIPT_EXACT,   /* at the target: by how many ms they may be wrong, key, its expiry, ... */
     KW_SCRIPT_TOUCH,   /* at the target: spare; a write that leaves nothing behind */

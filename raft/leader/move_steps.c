@@ -20,6 +20,7 @@ enum {
     AGAIN_MS = 20,
     SOON_MS = 5,
     LOCKED_MS = 2,     /* a transaction holds its locks for about this long */
+    UNMARK_MS = 500,   /* of waiting for locks, before the rest of the window is unmarked */
     ERROR_SHOWN = 200, /* bytes of an error reply */
     HEARD_MS = 5000    /* replicas that have not heard by then who owns a slot do not keep the others waiting */
 };
@@ -268,32 +269,61 @@ static void send_mark_script(struct kw_moves *moves, const char *target, kw_cont
     kw_moves_say(moves, &moves->from, &call, fn);
 }
 
-/* Returns false if the script failed. Clears `heard`, so that the step is repeated, if it found locks. */
+/* The reply of KW_SCRIPT_MARK has three lists of slots: with locks, with locks and marked, and only marked. */
+enum { MARK_LOCKED, MARK_STUCK, MARK_MARKED, MARK_FIELDS };
+
+static bool can_continue(const struct kw_moves *moves, const struct kw_move_end *end) {
+    return !moves->closing && end->link && kw_moves_probe(moves, end);
+}
+
+static void unmark(struct kw_moves *moves, const redisReply *slots) {
+    for (size_t i = 0; i < slots->elements; i++)
+        set_slot(moves, &moves->from, (unsigned)slots->element[i]->integer, "STABLE", NULL, on_answer);
+}
+
+static void on_empty_slots(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && can_continue(moves, &moves->from);
+    if (good) unmark(moves, reply);
+    kw_moves_answered(moves, good);
+}
+
+/* Unmarking a slot hides the keys that clients have created on the target, so slots with such keys stay marked. */
+static void unmark_if_empty(struct kw_moves *moves, const redisReply *slots) {
+    struct kw_move_call call = {0};
+    if (slots->elements == 0 || !can_continue(moves, &moves->to)) return;
+    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EMPTY);
+    for (size_t i = 0; i < slots->elements; i++) kw_move_call_number(&call, slots->element[i]->integer);
+    kw_moves_say(moves, &moves->to, &call, on_empty_slots);
+}
+
+/*
+ * Returns false if the script failed. Clears `heard`, so that the step is repeated, if it found locks.
+ *
+ * A transaction can run only in stable slots, so a marked slot with locks is unmarked. If the locks stay, their holder
+ * may be waiting for another slot of the window. No key has been sent yet, because that requires a window without
+ * locks.
+ */
 static bool read_locked_slots(struct kw_moves *moves, const redisReply *reply) {
-    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && !moves->closing &&
-                moves->from.link && kw_moves_probe(moves, &moves->from);
-    if (good && reply->elements > 0) moves->heard = false;
-    return good;
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == MARK_FIELDS &&
+                can_continue(moves, &moves->from);
+    if (!good || reply->element[MARK_LOCKED]->elements == 0) return good;
+    moves->heard = false;
+    unmark(moves, reply->element[MARK_STUCK]);
+    if (moves->stall.first_ms && moves->stall.last_ms - moves->stall.first_ms >= UNMARK_MS)
+        unmark_if_empty(moves, reply->element[MARK_MARKED]);
+    return true;
 }
 
 static void on_marked(void *ctx, const redisReply *reply) {
     kw_moves_answered(ctx, read_locked_slots(ctx, reply));
 }
 
-/* The lock was taken while SETSLOT waited for the replicas. Its transaction can finish only in a stable slot. */
-static void on_rechecked(void *ctx, const redisReply *reply) {
-    struct kw_moves *moves = ctx;
-    bool good = read_locked_slots(moves, reply);
-    for (size_t i = 0; good && i < reply->elements; i++)
-        set_slot(moves, &moves->from, (unsigned)reply->element[i]->integer, "STABLE", NULL, on_answer);
-    kw_moves_answered(moves, good);
-}
-
 /* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
 static void on_slots_set(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = reply && !moves->closing && moves->from.link && kw_moves_probe(moves, &moves->from);
-    if (good) send_mark_script(moves, NULL, on_rechecked);
+    bool good = reply && can_continue(moves, &moves->from);
+    if (good) send_mark_script(moves, NULL, on_marked);
     kw_moves_answered(moves, good);
 }
 

@@ -46,8 +46,13 @@ static const char script[] = KW_EXPIRY_CHECK
     "    if not redis.pcall('CLUSTER', 'ADDSLOTS', slot).err then added = added + 1 end\n"
     "  end)\n"
     "end\n"
+    /* With a lock in the window, this node still has all of its keys, and the holder may need any of its slots. */
+    "local locked = false\n"
     "for slot in string.gmatch(step == 'open' and window or '', '%d+') do\n"
-    "  redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target)\n"
+    "  local refusal = redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target).err\n"
+    "  locked = locked or refusal and refusal:find('LOCKED')\n"
+    "end\n"
+    "for slot in string.gmatch(locked and window or '', '%d+') do redis.pcall('CLUSTER', 'SETSLOT', slot, 'STABLE') "
     "end\n"
     "return added > 0 and added or done";
 

@@ -116,6 +116,10 @@ local function probe(slot)
       enter()
       size = try('MEMORY', 'USAGE', hash)
     end
+    -- Only Valkey can start to migrate a slot that has a lock hash.
+    if redis.VALKEY_VERSION_NUM and type(size) == 'number' then
+      size = try('MEMORY', 'USAGE', internal_key(slot, 'tmp:0')) or size
+    end
     hash = not is_error(size) and hash
     lock_hashes[slot], has_locks[slot] = hash, type(size) == 'number'
   end
