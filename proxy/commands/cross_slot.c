@@ -195,7 +195,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
         kw_script_profile_runtime(kw_txn_engine_profiles(worker), profile, worker->server->scripts);
     bool read_only = is_read_only_call(cmd, profile);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
-    if (!read_only && kw_txn_engine_can_lock(worker)) kw_txn_engine_new_name(worker, name);
+    if (!read_only && kw_txn_engine_can_lock(worker)) kw_txn_engine_new_name(worker, worker->names_durable, name);
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + argc);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);
@@ -209,6 +209,14 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     kw_str_resp_bulk(frame, profile->sha1, KW_SHA1_HEX);
     for (size_t i = 2; i < argc; i++) kw_str_resp_bulk(frame, argv[i].data, argv[i].len);
     return true;
+}
+
+/* The runtime repeats the script's digest and the transaction's name, which tells its error from the script's own. */
+static bool is_restart(const struct kw_arg *line, const struct kw_arg *sha1, const struct kw_arg *name) {
+    char expected[sizeof("-KWRESTART ") + KW_SHA1_HEX + KW_TXN_NAME_SIZE];
+    int len = snprintf(expected, sizeof(expected), "-KWRESTART %.*s%.*s", (int)sha1->len, sha1->data, (int)name->len,
+                       name->data);
+    return line->len == (size_t)len && memcmp(line->data, expected, line->len) == 0;
 }
 
 /* A script can return any error. If it guesses its own transaction's name, the coordinator finds no record. */
@@ -238,7 +246,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     size_t argc = kw_next_words(&frame, &argv);
     const struct kw_arg *call = argv + KW_WRAPPED_CALL_ARG;
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
-    bool restarts = kw_arg_is(&line, "-KWRESTART");
+    bool restarts = is_restart(&line, &call[1], &argv[WRAPPED_NAME_ARG]);
     bool suspended = !restarts && parse_suspension(&line, &argv[WRAPPED_NAME_ARG], &job.resumed_id);
     struct kw_script_profile *profile = kw_script_profile_find(kw_txn_engine_profiles(worker), call[1].data);
     if (!profile)

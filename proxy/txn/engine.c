@@ -9,7 +9,9 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/catalog/command.h"
+#include "cluster/failover/witness.h"
 #include "proxy/request/dispatch.h"
+#include "proxy/request/durable.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch_set.h"
 #include "proxy/thread/pipeline.h"
@@ -88,17 +90,30 @@ bool kw_txn_engine_can_lock(struct kw_worker *worker) {
     return worker->server->may_lock;
 }
 
-void kw_txn_engine_new_name(struct kw_worker *worker, char name[KW_TXN_NAME_SIZE]) {
-    snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx", worker->server->facts.run_id, worker->index,
-             (unsigned long long)++kw_txn_engine_of(worker)->names);
+static unsigned required_replicas(const struct kw_worker *worker, unsigned replicas) {
+    unsigned durable = kw_server_limits(worker->server)->durable;
+    return replicas > durable ? replicas : durable;
 }
 
-static struct kw_txn_options default_options(struct kw_worker *worker) {
+void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]) {
+    snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx/%c", worker->server->facts.run_id, worker->index,
+             (unsigned long long)++kw_txn_engine_of(worker)->names, (char)('0' + required_replicas(worker, replicas)));
+}
+
+/* Returns the durability in the name that is part of a transaction's ID. */
+static unsigned replicas_of_id(const struct kw_arg *id) {
+    const char *slash = memchr(id->data, '/', id->len);
+    size_t replicas = slash ? kw_digits(slash + 1, id->data + id->len) : 0;
+    return replicas <= KW_DURABLE_MAX ? (unsigned)replicas : 0;
+}
+
+static struct kw_txn_options default_options(struct kw_worker *worker, unsigned replicas) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
                                      .timeout_us = limits->request_timeout_us,
-                                     .max_bytes = limits->cross_slot_max_bytes};
-    kw_txn_engine_new_name(worker, options.name);
+                                     .max_bytes = limits->cross_slot_max_bytes,
+                                     .durable = required_replicas(worker, replicas) > 0};
+    kw_txn_engine_new_name(worker, replicas, options.name);
     return options;
 }
 
@@ -152,10 +167,9 @@ void kw_txn_run_wake(struct kw_txn_run *run) {
 }
 
 static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *txn, unsigned replicas) {
-    unsigned durable = kw_server_limits(engine->worker->server)->durable;
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
     *run = (struct kw_txn_run){
-        .next = engine->runs, .engine = engine, .txn = txn, .replicas = replicas > durable ? replicas : durable};
+        .next = engine->runs, .engine = engine, .txn = txn, .replicas = required_replicas(engine->worker, replicas)};
     if (engine->runs) engine->runs->prev = run;
     engine->runs = run;
     engine->worker->async_requests++;
@@ -263,7 +277,7 @@ static void drive(struct kw_txn_run *run) {
 
 void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
-    struct kw_txn_options options = default_options(worker);
+    struct kw_txn_options options = default_options(worker, job->client->replicas);
     struct kw_txn_time time = kw_txn_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
@@ -272,7 +286,6 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
     options.expects_home = profile && kw_script_profile_expects_home(profile);
     options.client_watches = job->watches != NULL;
-    options.durable = job->client->replicas || kw_server_limits(worker->server)->durable;
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
@@ -291,10 +304,13 @@ void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id
     for (const struct kw_txn_run *run = engine->runs; run; run = run->next) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
-    struct kw_txn_options options = default_options(engine->worker);
+    unsigned replicas = replicas_of_id(id);
+    /* A proxy that has no durable writes of its own would never send a durable step. */
+    if (engine->worker->server->may_lock_known && !kw_durable_is_recorded(engine->worker, replicas)) replicas = 0;
+    struct kw_txn_options options = default_options(engine->worker, replicas);
     struct kw_txn_time time = kw_txn_now(engine->worker);
     struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
-    if (txn) kw_txn_run_wake(add_run(engine, txn, 0));
+    if (txn) kw_txn_run_wake(add_run(engine, txn, replicas));
 }
 
 /* ---- The loop */

@@ -33,8 +33,11 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job);
 /* Returns true if this proxy may take locks now. */
 bool kw_txn_engine_can_lock(struct kw_worker *worker);
 
-/* Writes a name that no other transaction of any proxy has. */
-void kw_txn_engine_new_name(struct kw_worker *worker, char name[KW_TXN_NAME_SIZE]);
+/*
+ * Writes a name that no other transaction of any proxy has. `replicas` is the durability that the transaction's key
+ * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
+ */
+void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
 
 /* Returns the worker's cache, which it keeps until it stops. */
 struct kw_script_profiles *kw_txn_engine_profiles(struct kw_worker *worker);

@@ -300,7 +300,8 @@ local function run_forwarded()
   if module_loaded then
     try('KW.REJECT', slot) -- keeps the client's pipelined commands in order
   end
-  return { err = hop.wrote and 'KWSUSPENDED ' .. escalate((split_script_call(ARGV, 5)), unique) or 'KWRESTART' }
+  local restart = 'KWRESTART ' .. EMBEDDED.sha1 .. unique
+  return { err = hop.wrote and 'KWSUSPENDED ' .. escalate((split_script_call(ARGV, 5)), unique) or restart }
 end
 
 if KEYS[1] then
