@@ -403,6 +403,13 @@ def slot_of(key):
     return binascii.crc_hqx(key, 0) % SLOTS
 
 
+def lock_hash(key):
+    """Returns the name of the lock hash in the key's slot. The tags are those of kw_slot_tag()."""
+    tags = (bytes(0x40 | number >> shift & 0xF for shift in (12, 8, 4, 0)) for number in range(16384))
+    slot = slot_of(key)
+    return b"keyway:{%s}locks" % next(tag for tag in tags if slot_of(tag) == slot)
+
+
 # -------------------------------------------------------------------------------------------------------- servers
 
 

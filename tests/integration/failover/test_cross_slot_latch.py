@@ -1,23 +1,17 @@
 """The metadata service enables cross-slot writes once every node has the module, and its tools cope with locks."""
 
 import os
+import re
 
 import pytest
 
 import harness
 import web
 from cli_harness import DEGRADED, FAILED, CliTest
-from harness import Cluster, Proxy, Server, free_port, slot_of, temp_dir, wait_until
+from harness import Cluster, Proxy, Server, free_port, lock_hash, slot_of, temp_dir, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 FIX = "loadmodule"
-
-
-def lock_hash(key):
-    """Returns the name of the lock hash in the key's slot. The tags are those of kw_slot_tag()."""
-    tags = (bytes(0x40 | number >> shift & 0xF for shift in (12, 8, 4, 0)) for number in range(16384))
-    slot = slot_of(key)
-    return b"keyway:{%s}locks" % next(tag for tag in tags if slot_of(tag) == slot)
 
 
 def change_lock(node, *words):
@@ -31,6 +25,14 @@ def lock(node, key):
 
 def unlock(node, key):
     change_lock(node, "HDEL", lock_hash(key), key)
+
+
+def is_valkey():
+    return "valkey" in os.path.basename(harness.redis_server())
+
+
+def marked_slots(node):
+    return {int(slot) for slot in re.findall(rb"\[(\d+)->-", node("CLUSTER", "NODES"))}
 
 
 def is_primary(node):
@@ -152,7 +154,7 @@ class Locks(LatchTest):
         self.migrate_locked_slot(*self.start(2, 1)[:2])
 
     def test_valkey_waits_for_locks_without_atomic_migration(self):
-        if "valkey" not in os.path.basename(harness.redis_server()):
+        if not is_valkey():
             self.skipTest("only Valkey marks slots outside a script")
         source, target = self.start(2, 1)[:2]
         source("ACL", "SETUSER", "default", "-cluster|migrateslots")
@@ -189,6 +191,65 @@ class Locks(LatchTest):
         self.assertEqual([target("GET", key) for key in keys], [b"value"] * 2)
         self.assertEqual((source("DBSIZE"), target("DBSIZE")), (0, 2))
         return waited
+
+    def start_with_window(self):
+        """Returns the primaries of a migration that goes key by key, and a key in each of three slots of the source."""
+        source, target = self.start(2, 1)[:2]
+        self.wait_enabled()
+        if is_valkey():
+            for node in (source, *self.cluster.replicas_of(source)):
+                node("ACL", "SETUSER", "default", "-cluster|migrateslots")
+        keys = [self.cluster.key(0, "k", n) for n in range(3)]
+        for key in keys:
+            source("SET", key, "value")
+        return source, target, keys
+
+    def finish_window(self, source, target, keys):
+        unlock(source, keys[0])
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), 30, "the migration to finish")
+        self.assertEqual([target("GET", key) for key in keys], [b"value"] * len(keys))
+        self.assertEqual(source("DBSIZE"), 0)
+
+    def test_a_migration_unmarks_the_slots_that_a_lock_holder_may_need(self):
+        """Valkey leaves a window in this state if a lock is taken while SETSLOT waits for the replicas."""
+        source, target, keys = self.start_with_window()
+        slots, target_id = [slot_of(key) for key in keys], target("CLUSTER", "MYID")
+        for slot in slots[1:]:
+            source("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
+        created = keys[2] + "created"
+        with target.client() as client:
+            client.ok("CLUSTER", "SETSLOT", slots[2], "IMPORTING", source("CLUSTER", "MYID"))
+            client.ok("ASKING")
+            client.ok("SET", created, "value")
+        if is_valkey():
+            replica = self.cluster.replicas_of(source)[0]
+            replica.freeze()
+            with source.client() as client:
+                client.cmd("CLUSTER", "SETSLOT", slots[0], "MIGRATING", target_id, "TIMEOUT", 60000)
+                wait_until(lambda: int(source.info("clients")["blocked_clients"]), what="SETSLOT to wait for the replica")
+                lock(source, keys[0])
+                replica.thaw()
+                client.read()
+        else:
+            lock(source, keys[0])
+            source("EVAL", "redis.call('KW.ENTER') return redis.call('CLUSTER', 'SETSLOT', ARGV[1], 'MIGRATING', ARGV[2])", 0, slots[0], target_id)
+        self.assertEqual(marked_slots(source), set(slots))
+
+        self.assertEqual(self.reshard(",".join(map(str, sorted(slots))), source, target), b"OK")
+        wait_until(lambda: marked_slots(source) == {slots[2]}, 30, "the slots without keys on the target to be unmarked")
+        self.finish_window(source, target, [*keys, created])
+
+    def test_a_promoted_source_with_a_lock_leaves_the_window_unmarked(self):
+        source, target, keys = self.start_with_window()
+        replica = self.cluster.replicas_of(source)[0]
+        lock(source, keys[0])
+        wait_until(lambda: replica("DBSIZE") == len(keys) + 1, 30, "the lock to be replicated")
+        self.assertEqual(self.reshard(",".join(map(str, sorted(map(slot_of, keys)))), source, target), b"OK")
+        wait_until(lambda: any("holds a lock" in pairs(op)["detail"] for op in self.meta.leader().keyway("OPS")), 30, "the migration to wait")
+        source.kill()
+        wait_until(lambda: is_primary(replica), 30, "the replica to be promoted")
+        self.assertEqual(marked_slots(replica), set())
+        self.finish_window(replica, target, keys)
 
     def test_tools_tolerate_locked_keys(self):
         (node,) = self.start(1, 0)

@@ -18,7 +18,7 @@ import unittest
 import pytest
 
 import harness
-from harness import ReplyError, encode, wait_until
+from harness import ReplyError, encode, lock_hash, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 NEVER_MS = 600000
@@ -27,6 +27,7 @@ TRANSFER = "redis.call('DECRBY', KEYS[1], 30) return redis.call('INCRBY', KEYS[2
 # The last call makes a third hop, back on the home shard.
 UNDECLARED_TRANSFER = "redis.call('DECRBY', KEYS[1], 10) redis.call('INCRBY', ARGV[1], 30) return redis.call('DECRBY', KEYS[1], 20)"
 PEEK = "redis.call('KW.ENTER') return redis.call('GET', ARGV[1])"
+ENTER_AND_CALL = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
 
 
 def multi(*commands):
@@ -49,6 +50,12 @@ def blocked_clients(node):
 
 def has_record(node):
     return bool(node("KEYS", "keyway:{*}txn:*"))
+
+
+def record_field(node, field):
+    """Returns a field of the node's only transaction record, or None."""
+    names = node("KEYS", "keyway:{*}txn:*")
+    return node("EVAL", ENTER_AND_CALL, 0, "HGET", names[0], field) if names else None
 
 
 def has_locks(node):
@@ -161,6 +168,18 @@ class FaultTest(harness.ProxyTest):
             return self.participant("EVAL", PEEK, 0, self.b) == b"130"
 
         wait_until(credited, what="the participant to run its part")
+
+    def wait_for_replicas(self):
+        def healthy():
+            nodes = [pairs(fields) for fields in self.meta.leader().keyway("NODES")]
+            return sum(n["role"] == "replica" and n["reachable"] and not n["failed"] for n in nodes) == 3
+
+        wait_until(healthy, 60, "all replicas to be reachable")
+
+    def rejoin(self, node):
+        node.start()
+        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 60, "the node to rejoin")
+        self.wait_for_replicas()
 
     def balances(self):
         """Waits until no transaction is left, and returns the balances."""
@@ -319,6 +338,40 @@ class HeldTransactions(FaultTest):
         self.assertEqual(winner, 102)
         self.assertEqual(sorted(self.balances()), [101, 102])
 
+    def test_a_wait_that_has_ended_is_not_part_of_a_deadlock(self):
+        lock = (lock_hash(self.b), self.b)
+        self.participant("EVAL", ENTER_AND_CALL, 0, "HSET", *lock, "holder")
+        self.addCleanup(self.participant, "EVAL", ENTER_AND_CALL, 0, "HDEL", *lock)
+        reply = send(self.c, self.transfers["undeclared key"])
+        wait_until(lambda: record_field(self.home, "waits_for") == b"holder", what="the script to record its wait")
+        self.freeze(self.participant)
+        self.participant("EVAL", ENTER_AND_CALL, 0, "HDEL", *lock)
+        self.wait_for_credit()
+        wait_until(lambda: record_field(self.home, "waits_for") is None, what="the script to withdraw its wait")
+        self.thaw(self.participant)
+        self.assertEqual(reply(), 70)
+
+    def test_lock_in_a_slot_that_valkey_starts_to_migrate(self):
+        if "valkey" not in os.path.basename(harness.redis_server()):
+            self.skipTest("only Valkey delays SETSLOT")
+        new_key, admin = self.cluster.key(PARTICIPANT, "new", 1), self.participant.client()
+        self.addCleanup(admin.close)
+        slot = harness.slot_of(new_key)
+        self.freeze(self.participant)
+        self.participant("SET", self.b, 100)  # gives the replica something to acknowledge
+        admin.cmd("CLUSTER", "SETSLOT", slot, "MIGRATING", self.home("CLUSTER", "MYID"), "TIMEOUT", NEVER_MS)
+        wait_until(lambda: blocked_clients(self.participant), what="SETSLOT to wait for the replica")
+        reply = send(self.c, multi(("DECRBY", self.a, 30), ("INCRBY", self.b, 30), ("INCR", new_key)))
+        wait_until(lambda: has_locks(self.participant), what="the participant's locks")
+        self.home("CLIENT", "PAUSE", NEVER_MS, "WRITE")
+        self.thaw(self.participant)
+        marked, errors = admin.read(), error_replies(self.participant)
+        self.home("CLIENT", "UNPAUSE")
+        wait_until(lambda: error_replies(self.participant) > errors, what="a step to reach the migrating slot")
+        self.participant("CLUSTER", "SETSLOT", slot, "STABLE")
+        self.assertEqual((marked, reply()), (b"OK", [70, 130, 1]))
+        self.assertEqual(self.balances(), [70, 130])
+
     def test_reads_do_not_starve_behind_writers_on_one_hash_tag(self):
         keys, stop = [self.cluster.key(PARTICIPANT, "hot%d" % i) for i in range(8)], threading.Event()
 
@@ -365,18 +418,6 @@ class Failovers(FaultTest):
         replica("CONFIG", "SET", "masterauth", "")
         self.addCleanup(self.rejoin, primary)
         wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the replica to be promoted")
-
-    def wait_for_replicas(self):
-        def healthy():
-            nodes = [pairs(fields) for fields in self.meta.leader().keyway("NODES")]
-            return sum(n["role"] == "replica" and n["reachable"] and not n["failed"] for n in nodes) == 3
-
-        wait_until(healthy, 60, "all replicas to be reachable")
-
-    def rejoin(self, node):
-        node.start()
-        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 60, "the node to rejoin")
-        self.wait_for_replicas()
 
     def test_lagging_replica_is_promoted(self):
         reply = self.hold_after_commit(self.transfers["script"])
@@ -425,6 +466,36 @@ class Failovers(FaultTest):
         wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
         self.fail_over(self.home)
         self.assertEqual(reply(), [70, 130])
+        self.assertEqual(self.balances(), [70, 130])
+
+
+class DurableFamily(FaultTest):
+    """Has its own metadata service, because families cannot change after a proxy has been killed."""
+
+    def test_recovery_of_a_durable_transaction_waits_for_a_replica_that_is_down(self):
+        """Only a key family makes this transaction durable, which the recovering proxy cannot see."""
+        replica = self.replicas[self.participant]
+        self.c.ok("KEYWAY", "FAMILY", "SET", "order", "order:{*}:*", "durable", 1)
+        order = ("INCR", "order:%s:count" % self.cluster.tag(HOME, 0))
+        client = self.coordinator_client()
+        for c in (self.c, client):
+            c.ok(*order)  # waits until the proxy has recorded the durability
+        self.hold_after_commit(multi(("DECRBY", self.a, 30), order, ("INCRBY", self.b, 30)), client)
+        self.freeze(self.participant)
+        self.thaw(self.home)
+        self.wait_for_credit()
+        replica.kill()
+        try:
+            self.kill_coordinator()
+            heartbeat = int(record_field(self.home, "heartbeat") or 0)
+
+            def waited_or_finished():
+                return int(record_field(self.home, "heartbeat") or 0) > heartbeat + 8 or not has_record(self.home)
+
+            wait_until(waited_or_finished, 30, "the recovery to wait for the replica")
+            self.assertTrue(has_record(self.home))
+        finally:
+            self.rejoin(replica)
         self.assertEqual(self.balances(), [70, 130])
 
 

@@ -107,6 +107,18 @@ class Scripts(ComparisonTest):
             return redis.call('INCR', ARGV[1])"""
         self.assertSameReplies(*[("EVAL", script, 1, "a", key) for key in ["{a}x"] * WARM_UP_CALLS + ["b", "c"]], "MGET a b c")
 
+    def test_a_dispatcher_script_whose_only_declared_key_is_a_prefix(self):
+        """Dramatiq's broker works this way. It calls KEYS only for occasional maintenance, after it has written."""
+        script = """
+            local action, job = ARGV[1], ARGV[2]
+            redis.call('incr', KEYS[1] .. ':calls')
+            if action == 'inspect' then return #redis.call('keys', KEYS[1] .. ':*') end
+            if action == 'put' then redis.call('hset', KEYS[1] .. ':bodies', job, 'x') return redis.call('rpush', KEYS[1] .. ':ready', job) end
+            job = redis.call('lpop', KEYS[1] .. ':ready')
+            return {job, redis.call('sadd', KEYS[1] .. ':taken', job), redis.call('hget', KEYS[1] .. ':bodies', job)}"""
+        actions = ["put"] * WARM_UP_CALLS + ["take", "inspect", "take"]
+        self.assertSameReplies(*[("EVAL", script, 1, "jobs", action, job) for job, action in enumerate(actions)], "GET jobs:calls")
+
     @pytest.mark.core
     def test_a_script_that_calls_database_commands(self):
         self.assertSameInEveryStage(["MSET a 1 b 1 c 1 d 1"], [
@@ -184,6 +196,7 @@ class Scripts(ComparisonTest):
         for script in (
             "return {true, false}", "redis.setresp(3) return {true, false}", "\nreturn call('HGET', KEYS[1], 'f')", "\n\ncall('HGET', KEYS[1], 'f')", "error('x')",
             "return {KEYS, ARGV}", "return {err='KWSUSPENDED x'}", "return {err='NOSCRIPT x'}", "return {err='TRYAGAIN x'}",
+            "return {err='KWRESTART'}", "return {err='KWRESTART x'}",
         ):  # fmt: skip
             self.assertSameReplies(("EVAL", self.forwarded(prefix + script), 1, "a", "x"), "GET a")
 
