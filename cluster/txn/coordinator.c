@@ -27,7 +27,6 @@ enum {
     DEADLOCK_CHECK_US = 50 * 1000,
     RENEW_US = 100 * 1000,
     SILENCE_US = 400 * 1000,         /* without a heartbeat, before a recovery takes over */
-    RELEASE_WAIT_US = 100 * 1000,    /* that the client's reply waits for the release */
     TOKEN_WAIT_US = 200 * 1000,      /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,    /* after the timeout, before the rest is left to a recovery */
     TOMBSTONE_US = 20 * 1000 * 1000, /* less than TOMBSTONE_MS in control.lua */
@@ -38,15 +37,11 @@ static const char no_module[] =
 static const char may_evict[] = "A node is close to 'maxmemory' and could evict the locks. Add memory, choose a "
                                 "volatile-* eviction policy, or give the keys a common hash tag.";
 
-static bool starts_with(const char *text, size_t len, const char *prefix) {
-    return len >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
-}
-
 bool kw_txn_is_transient_error(const char *reply, size_t len) {
     static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
                                            "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
     for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
-        if (starts_with(reply, len, prefixes[i])) return true;
+        if (kw_txn_starts_with(reply, len, prefixes[i])) return true;
     }
     return false;
 }
@@ -93,101 +88,6 @@ static void repeat(struct kw_txn *txn, const struct kw_txn_time *time, uint64_t 
 static void release(struct kw_txn *txn, bool home_first) {
     bool holds_record = txn->committed && kw_slot_set_has(&txn->locked, txn->home_slot);
     advance(txn, home_first && holds_record ? KW_PHASE_RELEASING_HOME : KW_PHASE_RELEASING);
-}
-
-/* ---- The client's reply */
-
-/* Returns the buffer for the reply, or NULL if the client already has one. */
-static struct kw_str *open_reply(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (txn->reply.len || txn->replied) return NULL;
-    txn->reply_us = time->now_us + RELEASE_WAIT_US;
-    return &txn->reply;
-}
-
-static void reply_error(struct kw_txn *txn, const struct kw_txn_time *time, const char *prefix, const char *text) {
-    struct kw_str *reply = open_reply(txn, time);
-    if (reply) kw_str_resp_error(reply, "%s%s", prefix, text);
-}
-
-/* For a transaction that may have run. */
-static void reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (!kw_txn_program_may_write(&txn->program)) return;
-    reply_error(txn, time, "INDOUBT ",
-                "A node failed, or its replicas did not confirm in time. The transaction may or may not have run.");
-}
-
-/*
- * Whether a committed transaction is sure to take effect. A failover can lose a first hop that was not expected to
- * commit, and a transaction that has not written can be dropped to break a deadlock.
- */
-static bool is_irrevocable(const struct kw_txn *txn) {
-    return !txn->program.needs_hops || (txn->hop > 0 && txn->has_written);
-}
-
-/* The caller must release the locks next. */
-static void reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (!kw_txn_program_may_write(&txn->program)) {
-        txn->retry_after_release = true;
-    } else if (is_irrevocable(txn)) {
-        reply_error(
-            txn, time, "INDOUBT ",
-            "The transaction was committed, but its reply was lost in a failover or recovery. Do not repeat it.");
-    } else {
-        reply_unless_repeatable(txn, time);
-    }
-}
-
-/* Replies with the node's error in txn->detail. Redis rejects a transaction above maxmemory before it starts. */
-static void reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->detail.data[strcspn(txn->detail.data, "\r")] = '\0';
-    bool discarded = txn->program.is_multi && starts_with(txn->detail.data, txn->detail.len, "-OOM ");
-    reply_error(txn, time, discarded ? "EXECABORT Transaction discarded because of: " : "", txn->detail.data + 1);
-}
-
-static void reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *time) {
-    struct kw_str *reply = open_reply(txn, time);
-    if (reply) kw_str_resp_null_array(reply, txn->program.resp);
-}
-
-static void reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->summary.ran = true;
-    txn->summary.read_at_home = txn->hop == 1 && !txn->has_written;
-    for (size_t i = 0; i < txn->program.command_count; i++) {
-        const struct kw_txn_reply *result = &txn->replies[i];
-        if (result->len == 0) {
-            reply_lost(txn, time);
-            return;
-        }
-        if (starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling"))
-            txn->summary.ran = false;
-    }
-    struct kw_str *reply = open_reply(txn, time);
-    if (!reply) return;
-    if (txn->program.is_multi) kw_str_resp_array(reply, txn->program.command_count);
-    for (size_t i = 0; i < txn->program.command_count; i++) {
-        kw_str_append(reply, txn->reply_bytes.data + txn->replies[i].offset, txn->replies[i].len);
-    }
-}
-
-static void reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
-    bool began =
-        (txn->phase == KW_PHASE_BEGINNING && txn->planned && !txn->tries_home) || txn->phase == KW_PHASE_RESOLVING;
-    bool committed = txn->committed && !txn->retry_after_release, may_write = kw_txn_program_may_write(&txn->program);
-    if (may_write && committed && is_irrevocable(txn)) {
-        reply_error(txn, time, "INDOUBT ",
-                    "The transaction was committed, but did not finish within 'request-timeout'. It will finish when "
-                    "its shards are available. Do not repeat it.");
-    } else if (may_write && (began || committed)) {
-        reply_error(txn, time, "INDOUBT ",
-                    "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
-    } else if (txn->last_error.len) {
-        set_text(&txn->detail, &(struct kw_arg){txn->last_error.data, txn->last_error.len});
-        reply_node_error(txn, time);
-    } else {
-        reply_error(txn, time, "TIMEOUT ",
-                    "The keys were locked or unavailable for longer than 'request-timeout'. Nothing was changed.");
-    }
-    txn->reply_us = 0;
 }
 
 /* ---- Attempts */
@@ -241,14 +141,15 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
 static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct kw_txn_time *time, const char *reason) {
     bool only_reads = !kw_txn_program_may_write(&txn->program);
     if (txn->program.max_argc > MAX_ARGS_WITHOUT_MODULE) {
-        reply_error(txn, time,
-                    "ERR A cross-slot transaction needs the module for a command with over 7,000 arguments. ", reason);
+        kw_txn_reply_error(txn, time,
+                           "ERR A cross-slot transaction needs the module for a command with over 7,000 arguments. ",
+                           reason);
         return KW_PHASE_FINISHED;
     }
     if (!txn->summary.distributed)
         return only_reads && txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     if (!txn->program.writes) return KW_PHASE_READING; /* it stops before any write */
-    reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
+    kw_txn_reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
     return KW_PHASE_FINISHED;
 }
 
@@ -266,7 +167,7 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
 static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     const char *reason = "";
     enum kw_txn_locking locking = check_locking(txn, &reason);
-    if (txn->watches_consumed) reply_watch_failed(txn, time);
+    if (txn->watches_consumed) kw_txn_reply_watch_failed(txn, time);
     if (txn->reply.len || txn->replied) {
         advance(txn, KW_PHASE_FINISHED);
         return;
@@ -306,8 +207,8 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < MAX_DEADLINE_MS ? 2 : 1; break;
     case KW_STATUS_NOMODULE: txn->lock_failure = no_module; break;
     case KW_STATUS_EVICTING: txn->lock_failure = may_evict; break;
-    case KW_STATUS_CHANGED: reply_watch_failed(txn, time); break;
-    case KW_STATUS_ERROR: reply_node_error(txn, time); break;
+    case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn, time); break;
+    case KW_STATUS_ERROR: kw_txn_reply_node_error(txn, time); break;
     default: break;
     }
     retry(txn);
@@ -494,7 +395,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
     struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
     if (kw_resp_peek(&reader) == '-') return take_error(txn, reply);
-    if (kw_resp_peek(&reader) == '_' || starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
+    if (kw_resp_peek(&reader) == '_' || kw_txn_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
     (void)kw_resp_take_array(&reader);
     struct kw_arg word = kw_resp_take_string(&reader);
     enum kw_txn_status status = parse_status(&word);
@@ -533,7 +434,7 @@ static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step) {
 
 /* The transaction cannot continue after its commit point. Holding its locks forever would be worse than ending it. */
 static void end_with_error(struct kw_txn *txn, const struct kw_txn_time *time) {
-    reply_node_error(txn, time);
+    kw_txn_reply_node_error(txn, time);
     if (txn->has_written || !txn->program.needs_hops) txn->summary.fault = txn->detail.data + 1;
     release(txn, true);
 }
@@ -542,7 +443,7 @@ static void end_with_error(struct kw_txn *txn, const struct kw_txn_time *time) {
 static bool succeeded(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->status == KW_STATUS_OK) return true;
     if (txn->status == KW_STATUS_GONE) {
-        reply_lost(txn, time);
+        kw_txn_reply_lost(txn, time);
         release(txn, true);
     } else if (txn->status == KW_STATUS_ERROR) {
         end_with_error(txn, time);
@@ -562,7 +463,7 @@ static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->status == KW_STATUS_WRITE) {
         txn->tries_reads = false;
         if (check_locking(txn, &reason) == KW_TXN_LOCKING_UNAVAILABLE)
-            reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
+            kw_txn_reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
     }
     txn->failed_reads += txn->status == KW_STATUS_CONFLICT;
     abort_attempt(txn, time);
@@ -576,7 +477,7 @@ static void end_checking_reads(struct kw_txn *txn, const struct kw_txn_time *tim
     } else if (txn->options.client_watches) {
         advance(txn, KW_PHASE_CHECKING_CLIENT);
     } else {
-        reply_results(txn, time);
+        kw_txn_reply_results(txn, time);
         advance(txn, KW_PHASE_FINISHED);
     }
 }
@@ -606,7 +507,7 @@ static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *ti
     } else if (txn->locks_home) {
         advance(txn, KW_PHASE_BEGINNING);
     } else {
-        reply_results(txn, time);
+        kw_txn_reply_results(txn, time);
         advance(txn, KW_PHASE_FINISHED);
     }
 }
@@ -623,7 +524,7 @@ static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *
 static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->progress_us = time->now_us;
     if (txn->cursor == txn->program.command_count) {
-        reply_results(txn, time);
+        kw_txn_reply_results(txn, time);
         release(txn, txn->locked_on_demand);
         return;
     }
@@ -661,7 +562,7 @@ static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
         txn->tries_home = txn->status != KW_STATUS_RESTART && txn->status != KW_STATUS_WRITE;
         abort_attempt(txn, time); /* even a lost step has changed nothing */
     } else if (txn->status == KW_STATUS_LOST && !txn->distributed && !(txn->can_lock && txn->program.needs_hops)) {
-        reply_unless_repeatable(txn, time);
+        kw_txn_reply_unless_repeatable(txn, time);
         retry(txn);
     } else if (txn->status == KW_STATUS_LOST) {
         advance(txn, KW_PHASE_RESOLVING);
@@ -703,10 +604,10 @@ static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
     } else if (txn->status == KW_STATUS_COMMITTED) {
         continue_from_record(txn, time);
     } else if (txn->status == KW_STATUS_GONE) {
-        reply_lost(txn, time);
+        kw_txn_reply_lost(txn, time);
         release(txn, false);
     } else if (txn->status == KW_STATUS_ABORTED) {
-        if (!never_ran) reply_unless_repeatable(txn, time);
+        if (!never_ran) kw_txn_reply_unless_repeatable(txn, time);
         retry(txn);
     } else {
         repeat(txn, time, MAX_RETRY_DELAY_US);
@@ -810,7 +711,7 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
     case KW_PHASE_RESOLVING: end_resolving(txn, time); break;
     case KW_PHASE_APPLYING:
         if (!succeeded(txn, time)) break;
-        reply_results(txn, time);
+        kw_txn_reply_results(txn, time);
         release(txn, false);
         break;
     case KW_PHASE_HOPPING: end_hopping(txn, time); break;
@@ -933,7 +834,7 @@ static uint64_t timeout_us(const struct kw_txn *txn) {
 }
 
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (time->now_us >= timeout_us(txn)) reply_timeout(txn, time);
+    if (time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn, time);
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
         bool timed_out = txn->reply.len || txn->replied;
         if (txn->phase == KW_PHASE_BEGINNING && (timed_out || has_unlocked_remote_key(txn))) retry(txn);
@@ -984,13 +885,6 @@ void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool u
                             const struct kw_txn_time *time) {
     finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED,
                 time);
-}
-
-struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (txn->replied || !txn->reply.len || (txn->phase != KW_PHASE_FINISHED && time->now_us < txn->reply_us))
-        return NULL;
-    txn->replied = true;
-    return &txn->reply;
 }
 
 uint64_t kw_txn_wake_us(const struct kw_txn *txn) {

@@ -1,6 +1,11 @@
-/* The coordinator's state, shared by coordinator.c, which decides, and steps.c, which writes the requests. */
+/*
+ * The coordinator's state, shared by coordinator.c, which decides, steps.c, which writes the requests, and reply.c,
+ * which writes the client's reply.
+ */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
+
+#include <string.h>
 
 #include "cluster/moves/slot_set.h"
 #include "cluster/txn/coordinator.h"
@@ -134,6 +139,10 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
 
+static inline bool kw_txn_starts_with(const char *text, size_t len, const char *prefix) {
+    return len >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
+}
+
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
 void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
 
@@ -144,5 +153,29 @@ void kw_txn_step_free(struct kw_txn_step *step);
 
 /* Reads the fields of an ID. Returns false if it is malformed. */
 bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token);
+
+/* The following functions set the client's reply, unless it already has one. */
+
+/* Replies with the commands' results, or like kw_txn_reply_lost() if one of them is missing. */
+void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Replies with an error that consists of `prefix` and `text`. */
+void kw_txn_reply_error(struct kw_txn *txn, const struct kw_txn_time *time, const char *prefix, const char *text);
+
+/* Replies with the node's error in txn->detail. */
+void kw_txn_reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Replies with EXEC's null. */
+void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Replies with INDOUBT for a transaction that may have run. One that only reads gets no reply, so it can be repeated.
+ */
+void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */
+void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
+void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time);
 
 #endif
