@@ -8,9 +8,14 @@ foreach(file ${page})
   kw_embed(kw_cluster kw_page_${name} cluster/status/page.h ${file})
 endforeach()
 
-# Embed each part of the scripts for cross-slot transactions as a string (see txn/scripts.h).
-file(GLOB_RECURSE scripts CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/lua/scripts/*.lua)
-foreach(file ${scripts})
-  get_filename_component(name ${file} NAME_WE)
-  kw_embed(kw_cluster kw_lua_${name} cluster/txn/scripts.h ${file})
+# Assemble and embed the scripts for cross-slot transactions (see txn/scripts.h).
+file(GLOB_RECURSE parts CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/lua/scripts/*.lua)
+set(assembler ${PROJECT_SOURCE_DIR}/cmake/assemble_lua.cmake)
+foreach(path resp3 txn/control txn/batch txn/hops)
+  get_filename_component(name ${path} NAME)
+  set(script ${CMAKE_CURRENT_BINARY_DIR}/${name}.lua)
+  add_custom_command(OUTPUT ${script}
+    COMMAND ${CMAKE_COMMAND} -DIN=${PROJECT_SOURCE_DIR}/lua/scripts/${path}.lua -DOUT=${script} -DMINIFY=ON -P ${assembler}
+    DEPENDS ${parts} ${assembler} VERBATIM)
+  kw_embed(kw_cluster kw_lua_${name} cluster/txn/scripts.h ${script})
 endforeach()

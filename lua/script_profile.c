@@ -21,7 +21,7 @@ enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
-/* SHADOWED_GLOBALS in scripts/txn/sandbox.lua. */
+/* SHADOWED_GLOBALS in scripts/txn/guards.lua. */
 static const char parameters[] = "redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv";
 
 void kw_script_profiles_deinit(struct kw_script_profiles *profiles) {
@@ -124,6 +124,31 @@ static void append_key_spec(struct kw_str *out, const struct kw_command *cmd, co
     kw_str_append_text(out, "',");
 }
 
+static bool is_name_byte(char byte) {
+    return isalnum((unsigned char)byte) || byte == '_';
+}
+
+/* Returns true if the name at `at` is only the field `redis.pcall`, or a deterministic function of `math`. */
+static bool is_harmless_use(const char *text, const char *at, const char *name) {
+    if (strcmp(name, "pcall") == 0) return at - text >= 6 && memcmp(at - 6, "redis.", 6) == 0;
+    return strcmp(name, "math") == 0 && at[4] == '.' && islower((unsigned char)at[5]) &&
+           strncmp(at + 5, "random", 6) != 0;
+}
+
+/* Returns false if the script cannot use a global that scripts/txn/guards.lua replaces. Comments count as code. */
+static bool needs_guards(const struct kw_str *source) {
+    static const char *const names[] = {"pcall", "xpcall", "math", "coroutine", "_G", "loadstring", "load", "getfenv"};
+    const char *text = source->data, *end = text + source->len;
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        size_t len = strlen(names[i]);
+        for (const char *at = text; (at = memmem(at, (size_t)(end - at), names[i], len)); at += len) {
+            bool is_whole_name = (at == text || !is_name_byte(at[-1])) && !is_name_byte(at[len]);
+            if (is_whole_name && !is_harmless_use(text, at, names[i])) return true;
+        }
+    }
+    return false;
+}
+
 /* The script comes first, so that it keeps its line numbers and cannot see the runtime's variables. */
 static void build_runtime(struct kw_script_profile *profile) {
     const struct kw_str *source = &profile->source;
@@ -136,7 +161,8 @@ static void build_runtime(struct kw_script_profile *profile) {
     for (const struct kw_command *cmd; (cmd = next_command(&scan, &token));) append_key_spec(&specs, cmd, &token);
     kw_str_printf(text, "local EMBEDDED={main=function(%s,...) %s", parameters, body ? "\n" : "");
     kw_str_append(text, source->data + body, source->len - body);
-    kw_str_printf(text, "\nend,sha1='%s',specs=%s},source=", profile->sha1, specs.data);
+    kw_str_printf(text, "\nend,sha1='%s',specs=%s},needs_guards=%s,source=", profile->sha1, specs.data,
+                  needs_guards(source) ? "true" : "false");
     append_quoted(text, source->data, source->len);
     kw_str_append_text(text, "}\n");
     kw_str_append(text, runtime.data, runtime.len);

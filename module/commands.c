@@ -18,8 +18,14 @@ static bool in_script(rm_context *context) {
     return rm.GetContextFlags(context) & RM_IN_SCRIPT;
 }
 
+/* Accepts a slot number, or the prefix of a slot's internal keys. */
 static bool parse_slot(const rm_string *string, int *slot) {
     uint64_t number;
+    kw_text text = kw_text_of(string);
+    if (kw_text_skip(&text, "keyway:{")) {
+        *slot = kw_text_slot(kw_text_of(string));
+        return true;
+    }
     if (!kw_string_to_number(string, KW_SLOTS - 1, &number)) return false;
     *slot = (int)number;
     return true;

@@ -29,7 +29,7 @@ enum {
     SILENCE_US = 400 * 1000,         /* without a heartbeat, before a recovery takes over */
     TOKEN_WAIT_US = 200 * 1000,      /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,    /* after the timeout, before the rest is left to a recovery */
-    TOMBSTONE_US = 20 * 1000 * 1000, /* less than TOMBSTONE_MS in control.lua */
+    TOMBSTONE_US = 20 * 1000 * 1000, /* less than TOMBSTONE_MS in records.lua */
 };
 
 static const char no_module[] =
@@ -277,8 +277,9 @@ static void take_batch_replies(struct kw_txn *txn, const struct kw_txn_step *ste
 }
 
 static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bool locked) {
-    for (size_t count = kw_resp_take_array(reader); count > 0; count--) {
-        unsigned slot = (unsigned)kw_resp_take_integer(reader) % KW_SLOT_COUNT;
+    struct kw_arg list = kw_resp_take_string(reader);
+    for (size_t at = 0; at + KW_TXN_SLOT_LEN <= list.len; at += KW_TXN_SLOT_LEN) {
+        unsigned slot = kw_slot_of_key(list.data + at, KW_TXN_SLOT_LEN);
         (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->locked, slot);
         txn->committed |= locked;
     }
@@ -292,7 +293,7 @@ static void note_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
     }
 }
 
-/* Reads the fields of hop_result() in lua/scripts/txn/hops.lua. */
+/* Reads the fields of hop_result() in lua/scripts/txn/results.lua. */
 static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     txn->has_written = kw_resp_take_integer(reader) != 0;
     size_t finished = kw_resp_take_array(reader);
@@ -302,22 +303,21 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
         kw_str_clear(&txn->segments);
         txn->segment_count = 0;
     }
+    take_slot_list(txn, reader, true);
+    take_slot_list(txn, reader, false);
     struct kw_arg segment = kw_resp_take_string(reader);
     if (segment.len > 0) {
         kw_str_resp_bulk(&txn->segments, segment.data, segment.len);
         txn->segment_count++;
     }
-    size_t wanted = kw_resp_take_array(reader);
-    txn->at_home = wanted == 0;
-    for (size_t i = 0; i < wanted; i++) {
+    txn->acquired = kw_resp_take_integer(reader) != 0;
+    txn->at_home = kw_resp_peek(reader) != '$';
+    for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->entry_key, &key);
         if (i == 0 && txn->hop == 0 && txn->cursor == 0 && segment.len == 0) note_better_home(txn, &key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
     }
-    txn->acquired = kw_resp_take_integer(reader) != 0;
-    take_slot_list(txn, reader, true);
-    take_slot_list(txn, reader, false);
     txn->hop++;
     txn->nonce[0] = '\0';
     txn->deadlocked = txn->hop_takes_lock = txn->hop_was_lost = false;

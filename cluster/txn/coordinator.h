@@ -25,6 +25,7 @@
 enum {
     KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
     KW_TXN_ID_SIZE = 80,
+    KW_TXN_SLOT_LEN = sizeof("keyway:{@@@@}") - 1,
     KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
 };
 
@@ -148,6 +149,9 @@ bool kw_txn_will_lock(const struct kw_txn *txn);
 const char *kw_txn_id(const struct kw_txn *txn);
 const struct kw_txn_program *kw_txn_program_of(const struct kw_txn *txn);
 const struct kw_txn_summary *kw_txn_summary_of(const struct kw_txn *txn);
+
+/* Appends a bulk string with the prefix of the slot's internal keys, which represents a slot in the steps. */
+void kw_txn_append_slot(struct kw_str *out, unsigned slot);
 
 /* Appends the name of the slot's lock hash. */
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);

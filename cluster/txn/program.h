@@ -17,7 +17,7 @@
 
 struct kw_command;
 
-/* How a node runs a command. lua/scripts/txn/hops.lua uses the same letters. */
+/* How a node runs a command. lua/scripts/txn/program.lua uses the same letters. */
 enum kw_txn_kind {
     KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
     KW_TXN_WRITE = 'w',    /* likewise */

@@ -8,15 +8,14 @@
 #include "cluster/names/space.h"
 #include "cluster/slot.h"
 
-enum { TAG_TABLE_SLOTS = 128, MAX_FILES = 10 };
+enum { TAG_TABLE_SLOTS = 128 };
 
 static const char no_embedded_script[] = "local EMBEDDED = { specs = {} }\n";
 
-static const char *const files[KW_TXN_SCRIPT_COUNT][MAX_FILES] = {
-    [KW_TXN_SCRIPT_CONTROL] = {kw_lua_locks, kw_lua_control},
-    [KW_TXN_SCRIPT_BATCH] = {kw_lua_locks, kw_lua_resp3, kw_lua_frames, kw_lua_batch},
-    [KW_TXN_SCRIPT_HOPS] = {kw_lua_locks, kw_lua_direct, kw_lua_resp3, kw_lua_frames, kw_lua_journal, kw_lua_keyspecs,
-                            kw_lua_emulation, kw_lua_sandbox, kw_lua_hops},
+static const char *const bodies[KW_TXN_SCRIPT_COUNT] = {
+    [KW_TXN_SCRIPT_CONTROL] = kw_lua_control,
+    [KW_TXN_SCRIPT_BATCH] = kw_lua_batch,
+    [KW_TXN_SCRIPT_HOPS] = kw_lua_hops,
 };
 
 static struct kw_txn_script scripts[KW_TXN_SCRIPT_COUNT];
@@ -35,25 +34,12 @@ static void append_constants(struct kw_str *out) {
     kw_str_append_text(out, "'\n");
 }
 
-/* Drops indentation, blank lines and comment lines. The files have no multiline strings. */
-static void append_minified(struct kw_str *out, const char *text) {
-    while (*text) {
-        text += strspn(text, " \n");
-        size_t len = strcspn(text, "\n");
-        if (len && strncmp(text, "--", 2) != 0) {
-            kw_str_append(out, text, len);
-            kw_str_append(out, "\n", 1);
-        }
-        text += len;
-    }
-}
-
 static void build_scripts(void) {
     for (size_t kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
         struct kw_str *text = &scripts[kind].text;
         if (kind == KW_TXN_SCRIPT_HOPS) kw_str_append_text(text, no_embedded_script);
         append_constants(text);
-        for (const char *const *file = files[kind]; *file; file++) append_minified(text, *file);
+        kw_str_append_text(text, bodies[kind]);
         kw_sha1_hex(text->data, text->len, scripts[kind].sha1);
     }
 }

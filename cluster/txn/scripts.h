@@ -23,11 +23,10 @@ enum kw_txn_script_kind {
 
 const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind);
 
-/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/txn_script.c supplies. */
+/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/script_profile.c supplies. */
 struct kw_arg kw_txn_runtime(void);
 
-/* The embedded files. */
-extern const char kw_lua_resp3[], kw_lua_locks[], kw_lua_control[], kw_lua_frames[], kw_lua_batch[], kw_lua_journal[],
-    kw_lua_direct[], kw_lua_keyspecs[], kw_lua_emulation[], kw_lua_sandbox[], kw_lua_hops[];
+/* The assembled and minified files. */
+extern const char kw_lua_resp3[], kw_lua_control[], kw_lua_batch[], kw_lua_hops[];
 
 #endif

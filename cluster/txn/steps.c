@@ -18,7 +18,8 @@ enum {
 /* The arguments that all steps have. */
 struct header {
     const char *step, *id;
-    struct kw_str flags, keys;
+    struct kw_str flags, keys, key_slots;
+    uint16_t home_slot;
     size_t key_count;
     long long since_ms;
     unsigned reserve_ms;
@@ -26,8 +27,22 @@ struct header {
 
 /* ---- Building blocks */
 
+static void append_slot_prefix(struct kw_str *out, unsigned slot) {
+    char prefix[] = "keyway:{@@@@}";
+    memcpy(prefix + sizeof("keyway:{") - 1, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_str_append(out, prefix, KW_TXN_SLOT_LEN);
+}
+
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
-    kw_str_printf(out, "keyway:{%.*s}locks", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
+    append_slot_prefix(out, slot);
+    kw_str_append_text(out, "locks");
+}
+
+void kw_txn_append_slot(struct kw_str *out, unsigned slot) {
+    _Static_assert(KW_TXN_SLOT_LEN == 13, "the length in the header");
+    kw_str_append_text(out, "$13\r\n");
+    append_slot_prefix(out, slot);
+    kw_str_append_text(out, "\r\n");
 }
 
 bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token) {
@@ -84,8 +99,20 @@ static void put_number(struct kw_txn_step *step, unsigned long long number) {
     step->call.argc++;
 }
 
+static void put_slot(struct kw_txn_step *step, unsigned slot) {
+    kw_txn_append_slot(&step->call.args, slot);
+    step->call.argc++;
+}
+
+/* `items` has `count` bulk strings. */
+static void put_list(struct kw_txn_step *step, const struct kw_str *items, size_t count) {
+    put_number(step, count);
+    if (count) kw_str_append(&step->call.args, items->data, items->len);
+    step->call.argc += count;
+}
+
 static struct header new_header(const struct kw_txn *txn, const char *step) {
-    return (struct header){.step = step, .id = txn->id, .since_ms = txn->since_ms};
+    return (struct header){.step = step, .id = txn->id, .home_slot = txn->home_slot, .since_ms = txn->since_ms};
 }
 
 static void set_flag(struct header *header, const char *name, bool value) {
@@ -95,7 +122,7 @@ static void set_flag(struct header *header, const char *name, bool value) {
 }
 
 static void add_key(struct header *header, const char *name, size_t len, unsigned slot) {
-    kw_str_resp_count(&header->keys, slot);
+    kw_txn_append_slot(&header->key_slots, slot);
     kw_str_resp_bulk(&header->keys, name ? name : "", len);
     header->key_count++;
 }
@@ -109,13 +136,14 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     put_number(step, (unsigned long long)header->since_ms);
     put_number(step, header->reserve_ms);
     put_number(step, (unsigned)resp);
-    put_number(step, header->key_count);
-    if (header->key_count) kw_str_append(&step->call.args, header->keys.data, header->keys.len);
-    step->call.argc += 2 * header->key_count;
+    put_slot(step, header->home_slot);
+    put_list(step, &header->keys, header->key_count);
+    put_list(step, &header->key_slots, header->key_count);
     put_number(step, slot_count);
-    for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
+    for (size_t i = 0; i < slot_count; i++) put_slot(step, ((const uint16_t *)step->slots.data)[i]);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
+    kw_str_deinit(&header->key_slots);
 }
 
 static unsigned token_slot(void) {
@@ -181,7 +209,7 @@ static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_number(step, 2 * count);
     for (size_t i = 0; i < count; i++) {
         size_t index = ((const size_t *)step->commands.data)[i];
-        put_number(step, slot_of_command(txn, index));
+        put_slot(step, slot_of_command(txn, index));
         put_frame(step, &txn->program, index);
     }
 }
@@ -226,7 +254,7 @@ static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) 
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
     for (size_t i = txn->cursor; i < txn->window_end; i++) put_frame(step, program, i);
-    put_number(step, 2 * program->source_count);
+    put_number(step, program->source_count);
     for (size_t i = 0; i < program->source_count; i++) {
         put_text(step, program->sources[i].sha1);
         put_bytes(step, program->sources[i].text.data, embedded && i == 0 ? 0 : program->sources[i].text.len);
@@ -238,15 +266,14 @@ static void put_hop_state(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_number(step, txn->hop);
     put_text(step, txn->nonce);
     put_bytes(step, txn->entry_key.data, txn->deadlocked ? txn->entry_key.len : 0);
-    put_number(step, txn->segment_count);
-    if (txn->segment_count) kw_str_append(&step->call.args, txn->segments.data, txn->segments.len);
-    step->call.argc += txn->segment_count;
+    put_list(step, &txn->segments, txn->segment_count);
 }
 
 static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->can_lock);
+    set_flag(&header, "lone_script", txn->program.command_count == 1 && txn->program.runtime.text.len > 0);
     return header;
 }
 
@@ -410,6 +437,7 @@ static void plan_inspect(struct kw_txn *txn) {
     if (!kw_txn_parse_id(txn->inspected, &deadline_ms, &home_slot, &has_token)) return;
     struct header header = new_header(txn, "inspect");
     header.id = txn->inspected;
+    header.home_slot = home_slot;
     put_header(step_for(txn, home_slot), &header, txn->program.resp);
 }
 

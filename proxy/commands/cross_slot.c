@@ -1,4 +1,4 @@
-/* See cross_slot.h. run_forwarded() in lua/scripts/txn/hops.lua describes the call of a wrapped script. */
+/* See cross_slot.h. lua/scripts/txn/step_forwarded.lua describes the call of a wrapped script. */
 #include "proxy/commands/cross_slot.h"
 
 #include <stdio.h>
@@ -201,7 +201,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);
     kw_str_resp_count(frame, 1);
     kw_str_resp_bulk(frame, argv[3].data, argv[3].len);
-    kw_str_resp_count(frame, slot);
+    kw_txn_append_slot(frame, slot);
     kw_str_resp_count(frame, (unsigned)kw_session_resp(session));
     kw_str_resp_text(frame, name);
     kw_str_resp_count(frame, (unsigned long long)kw_server_limits(worker->server)->cross_slot_max_bytes);

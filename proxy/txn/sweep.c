@@ -30,8 +30,8 @@ static void on_holders(struct kw_own_call *own, char *text, size_t len) {
     (void)kw_resp_take_string(&reader);
     for (size_t i = 1; i + 1 < count && !sweep->engine->worker->draining; i += 2) {
         struct kw_arg id = kw_resp_take_string(&reader);
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
-        if (!reader.failed) kw_txn_engine_recover(sweep->engine, &id, slot);
+        struct kw_arg slot = kw_resp_take_string(&reader);
+        if (!reader.failed) kw_txn_engine_recover(sweep->engine, &id, kw_slot_of_key(slot.data, slot.len));
     }
     kw_free(text);
     kw_free(sweep);

@@ -23,12 +23,11 @@ case $1 in
         require luacheck
         # The files are loaded as one chunk and share the locals of base.lua.
         cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -
-        # The same goes for each script in cluster/txn/scripts.c. They use different parts of the shared files.
-        for files in 'locks control' 'locks ../resp3 frames batch' \
-            'locks direct ../resp3 frames journal keyspecs emulation sandbox hops'; do
-            for file in $files; do cat "lua/scripts/txn/$file.lua"; done |
-                luacheck - --std lua51 --max-line-length 150 --ignore 211 231 --globals EMBEDDED --read-globals redis KEYS ARGV bit \
-                    cmsgpack struct __redis__err__handler SLOT_TAGS DATABASE_PREFIXES
+        # The transaction scripts use different parts of the files that they include.
+        for script in control batch hops; do
+            cmake -DIN="lua/scripts/txn/$script.lua" -DOUT="build/lint/$script.lua" -P cmake/assemble_lua.cmake
+            luacheck "build/lint/$script.lua" --std lua51 --max-line-length 150 --ignore 211 231 43. --globals EMBEDDED \
+                --read-globals redis KEYS ARGV bit cmsgpack struct SLOT_TAGS DATABASE_PREFIXES
         done
         ;;
     shell)

@@ -24,6 +24,8 @@
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator.h"
+#include "lua/script_profile.h"
+#include "lua/scripts.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
@@ -35,6 +37,7 @@ static const char *const keys[KEYS] = {"{a}1", "{a}2", "{b}1", "{c}1", "{d}1"};
 #define WRITE_SCRIPT                                                                                                   \
     "redis.call('APPEND', KEYS[1], ARGV[1]) "                                                                          \
     "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
+    "if ARGV[1] % 3 == 0 then math.random() end " /* leaves the fast path */                                           \
     "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
 /* Finishes on its home shard. */
 #define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
@@ -65,7 +68,7 @@ struct message {
     uint64_t due_us;
     struct run *run; /* NULL if the coordinator has already been told that the step was lost */
     struct kw_txn_call *call;
-    const char *sha1;
+    char sha1[KW_SHA1_HEX + 1];
     struct kw_str args, reply; /* an empty reply is a lost one */
     unsigned shard;
 };
@@ -84,6 +87,8 @@ static struct { unsigned steps, recoveries, deadlocks; } totals;
 /* Rules that the test breaks while it carries the calls. */
 static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
 static lua_State *lua;
+static struct kw_scripts *scripts;
+static struct kw_script_profiles profiles;
 static bool tracing;
 
 static unsigned random_below(unsigned limit) {
@@ -153,6 +158,15 @@ static void call_model(const char *name, const char *types, ...) {
     if (lua_pcall(lua, (int)strlen(types), 2, 0)) fail_msg("%s", lua_tostring(lua, -1));
 }
 
+/* Returns the runtime with the script embedded, which a proxy uses once the script has run twice. */
+static const struct kw_txn_script *runtime_of(const char *source) {
+    struct kw_arg text = arg_of(source);
+    struct kw_script_profile *profile = kw_script_profile_of_text(&profiles, scripts, &text);
+    kw_script_profile_note_run(profile, true, false, 0);
+    kw_script_profile_note_run(profile, true, false, 0);
+    return kw_script_profile_runtime(&profiles, profile, scripts);
+}
+
 /* Loads the step scripts, with `old` replaced by `new`. */
 static void open_model(const char *old, const char *new) {
     bool found = false;
@@ -167,6 +181,10 @@ static void open_model(const char *old, const char *new) {
         const struct kw_txn_script *script = kw_txn_script((enum kw_txn_script_kind)kind);
         call_model("load", "ssss", script->sha1, script->text.data, old, new);
         found |= lua_toboolean(lua, RESULT);
+    }
+    static const char *const sources[] = {WRITE_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
+    for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
+        call_model("load", "ssss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data, old, new);
     }
     if (!found) fail_msg("No step script contains: %s", old);
 }
@@ -221,6 +239,11 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     char sha1[KW_SHA1_HEX + 1];
     kw_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, sha1, &source, client->workload == READ, args, KW_ARRAY_LEN(args));
+    if (random_below(2)) { /* a recovery never has the embedded script, so one transaction can use both runtimes */
+        const struct kw_txn_script *runtime = runtime_of(source.data);
+        kw_str_append(&program->runtime.text, runtime->text.data, runtime->text.len);
+        memcpy(program->runtime.sha1, runtime->sha1, sizeof(runtime->sha1));
+    }
 }
 
 static void start_client(struct client *client) {
@@ -253,14 +276,15 @@ static struct message *new_message(void) {
 /* Sends the message's step without reporting its outcome. */
 static void send_late(const struct message *message, unsigned max_delay_us) {
     struct message *late = new_message();
-    *late = (struct message){TO_NODE, after(max_delay_us), .sha1 = message->sha1, .shard = message->shard};
+    *late = (struct message){TO_NODE, after(max_delay_us), .shard = message->shard};
+    memcpy(late->sha1, message->sha1, sizeof(late->sha1));
     kw_str_append(&late->args, message->args.data, message->args.len);
 }
 
 static void send_call(struct run *run, struct kw_txn_call *call) {
     struct message *message = new_message();
-    *message =
-        (struct message){TO_NODE, after(2 * MS), run, call, call->script->sha1, .shard = world.known_owner[call->slot]};
+    *message = (struct message){TO_NODE, after(2 * MS), run, call, .shard = world.known_owner[call->slot]};
+    if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->args.data ? call->args.data : "", call->args.len);
     run->outstanding++;
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
@@ -533,17 +557,20 @@ static void test_every_rule_is_needed(void **state) {
         const char *rule, *old, *new;
         enum sabotage sabotage;
     } mutations[] = {
-        {"locks are respected", "if owner and owner ~= request.id then", "if false then", NONE},
-        {"locks on undeclared keys are respected", "available = not owner or owner == request.id", "", NONE},
+        {"locks are respected", "if owner and owner ~= request.id then\nreturn { 'CONFLICT'",
+         "if false then\nreturn { 'CONFLICT'", NONE},
+        {"locks on undeclared keys are respected", "owner, detail = lock_of(slot, key)\nend", "owner = nil end", NONE},
         {"a hop returns its stored result", "if stored then", "if false then", NONE},
-        {"a hop needs its lock", "or not request.takes_lock or check_deadline(slot)", "", NONE},
+        {"a hop needs its lock", "or not request.takes_lock or check_deadline(entry_slot)", "", NONE},
         {"a hop locks only a free key", "(owner or not request.takes_lock", "(not request.takes_lock", NONE},
         {"a tombstone stops a hop that locks its own key", "if request.leaves_tombstone then", "if false then", NONE},
         {"an attempt without locks stops before it writes", "hop.watched or request.tries_home", "hop.watched", NONE},
+        {"the fast path replays the journal", "if past[at + 1] then", "if false then", NONE},
+        {"the runtime replays the fast path's calls", "if at and direct_log[at + 1] then", "if false then", NONE},
         {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true", NONE},
         {"an aborted transaction never commits", "return { 'LATE', now }", "", NONE},
-        {"a tombstone stops a commit before the deadline", "request.deadline_ms or call(",
-         "request.deadline_ms or false and call(", NONE},
+        {"a tombstone stops a commit before the deadline", "or call('MEMORY', 'USAGE', slot .. 'ended:'",
+         "or false and call('MEMORY', 'USAGE', slot .. 'ended:'", NONE},
         {"a takeover leaves a tombstone", "if request.take_over then", "if false then", NONE},
         {"a tentative lock is confirmed", "return { 'OK', nonce }", "set_lock(slot, key, '') return { 'OK', '' }",
          NONE},
@@ -576,5 +603,9 @@ int main(int argc, char **argv) {
         tracing = seed_count == 1;
         cmocka_set_test_filter("test_transactions_*");
     }
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    scripts = kw_scripts_new();
+    int failures = cmocka_run_group_tests(tests, NULL, NULL);
+    kw_script_profiles_deinit(&profiles);
+    kw_scripts_free(scripts);
+    return failures;
 }

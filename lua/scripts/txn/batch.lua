@@ -1,5 +1,10 @@
 -- The steps of a batch, which is a transaction whose commands each use one slot. No command depends on another shard's
--- replies, so a batch needs no journal. Follows frames.lua.
+-- replies, so a batch needs no journal.
+
+--#include locks
+--#include commit
+--#include parse_frame
+--#include frames
 
 local steps = {}
 
@@ -35,7 +40,7 @@ function steps.begin(commands)
     return refusal
   end
   if request.distributed then
-    create_record({ 'batch', tostring(request.resp), next_arg() })
+    create_record('batch', next_arg(), {})
   end
   return run_all(commands)
 end
@@ -58,7 +63,7 @@ function steps.apply(commands)
   end
   local replies = {}
   for i = 2, #commands, 2 do
-    replies[i / 2] = pending[tonumber(commands[i - 1])] and run_frame(commands[i], true) or 0
+    replies[i / 2] = pending[commands[i - 1]] and run_frame(commands[i], true) or 0
   end
   for slot, is_pending in pairs(pending) do
     if is_pending then

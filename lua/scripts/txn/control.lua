@@ -1,13 +1,8 @@
--- The steps that take and release locks and maintain the transaction record. Follows locks.lua.
+-- The steps that take and release locks, and through records.lua, all other steps that run no commands.
 
-local TOMBSTONE_MS = 30000
+--#include locks
 
 local steps = {}
-
--- Returns the name of the slot's tombstone, and how long it must last in milliseconds.
-local function tombstone_of(slot)
-  return internal_key(slot, 'ended:' .. request.id), format('%.0f', math.max(request.deadline_ms - now_ms(), 0) + TOMBSTONE_MS)
-end
 
 -- Before the commit point: locks all of the request's keys or none.
 function steps.lock()
@@ -22,28 +17,6 @@ function steps.lock()
   return { 'OK' }
 end
 
--- After the commit point: locks an undeclared key and returns the lock's nonce. The lock is tentative, because the
--- transaction may have finished by now. The coordinator checks that with a renew step before it runs a hop. The
--- flag `leaves_tombstone` stops a delayed hop that would lock the key itself.
-function steps.acquire()
-  local slot, key, nonce = request.key_slots[1], request.keys[1], next_arg()
-  local refusal = enter(request.slots) == 'PAUSED' and { 'PAUSED' } or not probe(slot) and { 'MOVED' } or start_writing(slot)
-  if refusal then
-    return refusal
-  elseif request.leaves_tombstone then
-    local tombstone, lifetime_ms = tombstone_of(slot)
-    call('SET', tombstone, 'GONE', 'PX', lifetime_ms)
-  end
-  local owner, detail = lock_of(slot, key)
-  if owner and owner ~= request.id then
-    return { 'CONFLICT', owner }
-  elseif owner then
-    return { 'OK', match(detail, '^%?(.*)') or '' }
-  end
-  take_lock(slot, key, '?' .. nonce)
-  return { 'OK', nonce }
-end
-
 -- Releases the request's slots. With the flag `everywhere`, releases every slot of this node instead. With
 -- `home_first`, releases nothing unless that also deletes the transaction record.
 function steps.release()
@@ -51,88 +24,28 @@ function steps.release()
   if request.home_first and not probe(request.home_slot) then
     return { 'MOVED' }
   end
+  if request.everywhere then
+    --#include slots
+    for i, number in ipairs(try('KW.SLOTS', 0)) do
+      request.slots[i] = slot_with_number(number)
+    end
+  end
   local status = 'OK'
-  for _, slot in ipairs(request.everywhere and try('KW.SLOTS', 0) or request.slots) do
-    slot = tonumber(slot)
+  for _, slot in ipairs(request.slots) do
     if not probe(slot) then
       status = 'MOVED'
     else
-      local refusal = start_writing(slot)
+      local refusal = release_slot(slot)
       if refusal then
         return refusal
       end
-      release_slot(slot)
     end
   end
   return { status }
 end
 
--- Returns the name of the transaction record, or nil and the step's reply.
-local function open_home()
-  enter()
-  local refusal = not probe(request.home_slot) and { 'MOVED' } or start_writing(request.home_slot)
-  return not refusal and record_key(request.home_slot), refusal
-end
-
--- Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether the
--- given hop has already run in the home slot, which happens when another coordinator has broken a deadlock.
-function steps.renew()
-  local hop, waits_for = next_arg(), next_arg()
-  local record, refusal = open_home()
-  if not record or call('HEXISTS', record, 'program') == 0 then
-    return refusal or { 'GONE' }
-  end
-  call('HINCRBY', record, 'heartbeat', 1)
-  if waits_for ~= '' then
-    call('HSET', record, 'waits_for', waits_for)
-  else
-    call('HDEL', record, 'waits_for')
-  end
-  return { 'OK', call('HEXISTS', record, hop) }
-end
-
--- Returns the transaction that this one is waiting for, or an empty string.
-function steps.inspect()
-  local record, refusal = open_home()
-  return refusal or { 'OK', call('HGET', record, 'waits_for') or '' }
-end
-
--- Reports whether the transaction has committed. If it has not, it never will. With the flag `take_over`, the caller
--- is going to finish the transaction, and also gets its program.
-function steps.resolve()
-  local record, refusal = open_home()
-  if not record then
-    return refusal
-  end
-  local tombstone, lifetime_ms = tombstone_of(request.home_slot)
-  if call('HEXISTS', record, 'program') == 0 then
-    call('SET', tombstone, 'ABORTED', 'NX', 'PX', lifetime_ms)
-    return { call('GET', tombstone) }
-  end
-  if request.take_over then
-    call('SET', tombstone, 'GONE', 'PX', lifetime_ms)
-  end
-  local program = request.take_over and cmsgpack.unpack(call('HGET', record, 'program')) or {}
-  return { 'COMMITTED', tonumber(call('HGET', record, 'heartbeat')) or 0, program }
-end
-
--- Samples the locks of the request's slots, and returns the ID of each holder, followed by one of its slots.
-function steps.sample()
-  enter()
-  local reply, seen = { 'OK' }, {}
-  for _, slot in ipairs(request.slots) do
-    local hash = probe(tonumber(slot))
-    local locks = hash and call('HRANDFIELD', hash, 16, 'WITHVALUES') or {}
-    for i = 2, #locks, 2 do
-      local owner = match(locks[i], '^%S*')
-      if not seen[owner] then
-        seen[owner] = true
-        reply[#reply + 1], reply[#reply + 2] = owner, tonumber(slot)
-      end
-    end
-  end
-  return reply
-end
-
 read_request()
+if not steps[request.step] then
+  --#include records
+end
 return steps[request.step]()

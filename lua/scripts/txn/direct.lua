@@ -1,148 +1,135 @@
--- The fast path for a script that stays on one shard. Follows locks.lua.
+-- The fast path for an embedded script.
 --
--- Lua creates all functions of the following files again on every call, which costs several times as much as a short
--- script. Most scripts only make successful calls on their own shard, and need none of them. This file runs such a script
--- and returns early. If the script does anything else, it is stopped, and the full runtime runs it from the beginning.
--- The calls that have already run then return the replies that are recorded here.
+-- Most scripts only make successful calls that each use one slot, and need no sandbox. A script that does anything else
+-- is stopped, and the full runtime runs it from the beginning. The calls that have already run then return the replies in
+-- `direct_log`.
 
-local direct = {
-  status = nil, -- the result of enter(), or false if a forwarded script must not take locks
-  wrote = false,
-  names = {}, -- of the calls that have run
-  replies = {}, -- in the journal's format
-}
+local MAX_DIRECT_CALLS = 10000
+local HASH_TAG = '^[^{]*({[^}]+})'
 
--- Returns the keys and arguments of the EVALSHA that starts at args[first], and whether it is read-only.
+local direct_log = {} -- like hop.log
+local direct_wrote = false
+
+-- Returns the keys and arguments of the EVALSHA that starts at args[first], whether it is read-only, and its SHA1.
 local function split_script_call(args, first)
-  local key_count, keys, script_args = tonumber(args[first + 2]), {}, {}
-  for i = 1, key_count do
-    keys[i] = args[first + 2 + i]
+  local last_key, keys, script_args = first + 2 + args[first + 2], {}, {}
+  for i = first + 3, last_key do
+    keys[i - first - 2] = args[i]
   end
-  for i = 1, #args - first - 2 - key_count do
-    script_args[i] = args[first + 2 + key_count + i]
+  for i = last_key + 1, #args do
+    script_args[i - last_key] = args[i]
   end
-  return keys, script_args, args[first] == 'EVALSHA_RO'
+  return keys, script_args, args[first] == 'EVALSHA_RO', args[first + 1]
 end
 
--- Returns true and the script's result, or false if the script needs the full runtime. `key_slots` maps the keys that
--- are known to be available to their slots.
-local function run_directly(key_slots, keys, args, stops_at_write)
-  local MAX_CALLS = 10000
-  local specs, names, replies = EMBEDDED.specs, direct.names, direct.replies
-  local count, stopped = 0, false
+-- Returns the keys of a call with a long spec (see keyspecs.lua) if they share a hash tag, or else nil. A command without
+-- keys may concern other shards, unless it is listed here.
+local function keys_with_one_tag(spec, words)
+  local first, last, step = string.match(spec, '^%a %S+ (%d+) (%S+) (%d+)')
+  if first == '0' then
+    return (words[1]:lower() == 'time' or words[1]:lower() == 'publish') and { false } or nil
+  end
+  local keys = {}
+  for i = first + 1, last == '-1' and #words or last + 0 < 0 and #words + last + 1 or last + 1, step do
+    local key = words[i]
+    local tag = type(key) == 'string' and (not keys[1] or string.match(key, HASH_TAG))
+    if not tag or keys[1] and tag ~= string.match(keys[1], HASH_TAG) then
+      return nil
+    end
+    keys[#keys + 1] = key
+  end
+  return keys[1] and keys
+end
+
+-- Returns true and the script's result, or false if it has not finished. `past` has the journal's entries. `access` maps
+-- the keys that are known to be usable to 'r' or 'w'. For other keys, admit(name, key, writes) must return true. The key
+-- is false for a call that has none.
+local function run_directly(keys, args, past, access, admit)
+  local try, specs, log = redis.pcall, EMBEDDED.specs, direct_log
+  local position, stopped = 0, false
 
   -- The script cannot catch this error, because pcall and coroutines also stop it.
   local function stop()
     stopped = true
-    error('stopped')
+    error('stopped', 0)
   end
 
-  -- Returns the key's slot, if the key is on this node and is not locked.
-  local function check_key(key)
-    local slot = type(key) == 'string' and sub(key, 1, 7) ~= 'keyway:' and call('CLUSTER', 'KEYSLOT', key)
-    if not slot or not probe(slot) or lock_of(slot, key) then
-      stop()
-    end
-    key_slots[key] = slot
-    return slot
-  end
-
-  -- keyspecs.lua describes the specs. A command without keys may concern other shards, unless it is listed here.
-  local function check_all_keys(spec, words)
-    local first, last, step = match(spec, '^%a %S+ (%d+) (%S+) (%d+)')
-    first, last = tonumber(first), tonumber(last)
-    if first == 0 and (lower(words[1]) == 'time' or lower(words[1]) == 'publish') then
-      return
-    elseif not first or first == 0 then
-      stop()
-    end
-    local previous
-    for i = first, last < 0 and #words + last or last, tonumber(step) do
-      local slot = key_slots[words[i + 1]] or check_key(words[i + 1])
-      if previous and slot ~= previous then
-        stop()
-      end
-      previous = slot
+  local function require_access(name, key, mode)
+    if access[key] ~= 'w' and access[key] ~= mode then
+      access[key] = admit(name, key, mode == 'w') and mode or stop()
     end
   end
 
   local function run_call(...)
     local name, key = ...
-    local spec = specs[name]
-    if stopped or not spec or count == MAX_CALLS or stops_at_write and sub(spec, 1, 1) == 'w' then
+    local mode, all_keys = specs[name], nil
+    if stopped or not mode or not key and #mode == 1 or position == MAX_DIRECT_CALLS then
       stop()
-    elseif #spec > 1 then
-      check_all_keys(spec, { ... })
-    elseif not key_slots[key] then
-      check_key(key)
+    elseif #mode > 1 then
+      all_keys = keys_with_one_tag(mode, { ... }) or stop()
+      mode, key = string.sub(mode, 1, 1), all_keys[1]
     end
+    local at = 4 * position
+    position = position + 1
+    if past[at + 1] then
+      local reply = (past[at + 1] ~= position or past[at + 2] ~= name or past[at + 3] ~= key) and stop() or past[at + 4]
+      if type(reply) ~= 'table' then
+        return reply
+      end
+      reply = cmsgpack.unpack(reply[1])
+      return reply.err and stop() or reply
+    end
+    if all_keys and all_keys[2] then
+      for i = 1, 2 * #all_keys do -- nothing counts as written until all keys are available
+        require_access(name, all_keys[(i - 1) % #all_keys + 1], i <= #all_keys and 'r' or mode)
+      end
+    end
+    require_access(name, key, mode)
     local reply = try(...)
     local is_table = type(reply) == 'table'
     if is_table and reply.err then
-      stop() -- the call has changed nothing, so the full runtime repeats it
+      stop() -- the call has changed nothing, so the runtime repeats it
     end
-    count = count + 1
-    names[count], replies[count] = name, is_table and { cmsgpack.pack(reply) } or reply
-    direct.wrote = direct.wrote or sub(spec, 1, 1) == 'w'
+    at = #log
+    log[at + 1], log[at + 2], log[at + 3], log[at + 4] = position, name, key, is_table and { cmsgpack.pack(reply) } or reply
+    direct_wrote = direct_wrote or mode == 'w'
     return reply
   end
 
-  local restricted = { __index = stop, __newindex = stop, __metatable = false }
-  local function view(fields)
-    return setmetatable({}, { __index = fields, __newindex = stop, __metatable = false })
+  local function view(index)
+    return setmetatable({}, { __index = index, __newindex = stop, __metatable = false })
   end
-  local api = view(setmetatable({
-    call = run_call,
-    pcall = run_call,
-    error_reply = redis.error_reply,
-    status_reply = redis.status_reply,
-    sha1hex = redis.sha1hex,
-  }, restricted))
-  local deterministic_math = view(function(_, name)
+
+  local api = view(function(_, name)
+    if name == 'call' or name == 'pcall' then
+      return run_call
+    end
+    return (name == 'error_reply' or name == 'status_reply' or name == 'sha1hex') and redis[name] or stop()
+  end)
+  local unavailable = EMBEDDED.needs_guards and view(stop)
+  local safe_math = not EMBEDDED.needs_guards and math or view(function(_, name)
     return (name == 'random' or name == 'randomseed') and stop or math[name]
   end)
-  local unavailable = setmetatable({}, restricted)
-
-  -- The arguments are SHADOWED_GLOBALS in sandbox.lua.
-  local succeeded, result =
-    pcall(EMBEDDED.main, api, api, keys, args, stop, stop, deterministic_math, unavailable, unavailable, stop, stop, stop)
+  -- The arguments are SHADOWED_GLOBALS in guards.lua.
+  local succeeded, result = pcall(EMBEDDED.main, api, api, keys, args, stop, stop, safe_math, unavailable, unavailable, stop, stop, stop)
   return succeeded and not stopped, result
 end
 
-local has_fast_path = EMBEDDED.main and sub(EMBEDDED.source, 1, 2) ~= '#!'
+local has_fast_path = EMBEDDED.main and not string.match(EMBEDDED.source, '^#!')
 
-if KEYS[1] then
-  -- See run_forwarded() in hops.lua.
-  local slot = tonumber(ARGV[1])
-  direct.status = ARGV[3] ~= '' and enter()
-  if has_fast_path and direct.status ~= 'PAUSED' and probe(slot) and not has_locks[slot] then
-    local key_slots, keys, args = {}, split_script_call(ARGV, 5)
-    for _, key in ipairs(keys) do
-      key_slots[key] = slot
-    end
-    local finished, result = run_directly(key_slots, keys, args)
-    if finished then
-      return result
-    end
+-- A forwarded script (see step_forwarded.lua) that stays in its slot needs nothing from the other files. These two calls
+-- are those of enter() and probe(). The second one returns false if the slot is entirely here and has no locks.
+if KEYS[1] and has_fast_path and (ARGV[3] == '' or redis.pcall('KW.ENTER').ok ~= 'PAUSED')
+  and not redis.pcall('MEMORY', 'USAGE', ARGV[1] .. 'locks') then
+  local access, keys, args = {}, split_script_call(ARGV, 5)
+  for i = 1, #keys do
+    access[keys[i]] = 'w'
   end
-else
-  read_request()
-  request.max_bytes, request.kinds, request.frames = tonumber(next_arg()), next_arg(), next_list()
-  if request.step == 'begin' then
-    direct.status = request.can_lock and enter(request.slots) or 'NOMODULE'
-  end
-  -- See steps.begin() in hops.lua.
-  local may_run = direct.status and direct.status ~= 'PAUSED' and direct.status ~= 'RESERVED' and not request.distributed
-  local words = has_fast_path and may_run and request.kinds == 's' and parse_frame(request.frames[1])
-  if words and words[1] == 'EVALSHA' and words[2] == EMBEDDED.sha1 and probe(request.home_slot) and not check_keys() then
-    local key_slots = {}
-    for i, key in ipairs(request.keys) do
-      key_slots[key] = request.key_slots[i]
-    end
-    local keys, args = split_script_call(words, 1)
-    local finished, result = run_directly(key_slots, keys, args, request.tries_home)
-    if finished then
-      return { 'OK', direct.wrote and 1 or 0, { { result } }, '', {}, 0, {}, {} }
-    end
+  local finished, result = run_directly(keys, args, {}, access, function(_, key)
+    local tag = type(key) == 'string' and not string.match(key, '^keyway:') and string.match(key, HASH_TAG)
+    return key == false or tag and tag == string.match(KEYS[1], HASH_TAG)
+  end)
+  if finished then
+    return result
   end
 end

@@ -1,4 +1,4 @@
--- Commands that no single node can run, written in terms of journaled calls. Follows keyspecs.lua.
+-- Commands that no single node can run, written in terms of journaled calls.
 --
 -- A value is copied between slots only if the command itself copies or combines entire values. Handlers run in RESP2.
 -- They are created on demand, because most scripts need none of them.
@@ -331,7 +331,7 @@ local function create_emulator(top_level)
   local function with_temporary_keys(slot, replicated, action)
     local names = {}
     local function name_for(payload)
-      names[#names + 1] = internal_key(slot, 'tmp:' .. #names + 1)
+      names[#names + 1] = slot .. 'tmp:' .. #names + 1
       if payload then
         check(try('RESTORE', names[#names], 0, payload, 'REPLACE'))
       end
@@ -357,7 +357,7 @@ local function create_emulator(top_level)
   -- Returns the value as a DUMP payload, or false if the key does not exist.
   local function dump(key, name)
     local size = size_of(key)
-    if size > request.max_bytes then
+    if size > tonumber(request.max_bytes) then
       return {
         err = format("CROSSSLOT This command would copy %d bytes of '%s' to another slot, which exceeds "
           .. "'cross-slot-max-bytes'. Give the keys a common hash tag.", size, type(name) == 'string' and name or key),
@@ -660,7 +660,7 @@ local function create_emulator(top_level)
       local keys, seen = {}, {}
       for _, range in ipairs(call('CLUSTER', 'SLOTS')) do
         local node_id = range[3][3]
-        keys[#keys + 1], seen[node_id] = not seen[node_id] and internal_key(range[1], 'shard') or nil, true
+        keys[#keys + 1], seen[node_id] = not seen[node_id] and slot_with_number(range[1]) .. 'shard' or nil, true
       end
       return keys
     end)
@@ -712,7 +712,7 @@ local function create_emulator(top_level)
       return #visible(call('KEYS', '*'), '*')
     end
     for prefix in string.gmatch(DATABASE_PREFIXES, '{%w+}') do
-      size = size - call('CLUSTER', 'COUNTKEYSINSLOT', slot_of(prefix))
+      size = size - call('CLUSTER', 'COUNTKEYSINSLOT', call('CLUSTER', 'KEYSLOT', prefix))
     end
     return size
   end
@@ -760,7 +760,7 @@ local function create_emulator(top_level)
   return function(args, keys, writes)
     local succeeded, reply = pcall(handlers[lower(args[1])] or run_on_copies, args, keys, writes)
     if hop.suspended then
-      error(SUSPENDED)
+      error(SUSPENDED, 0)
     elseif succeeded then
       return reply
     end

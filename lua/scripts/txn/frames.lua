@@ -1,4 +1,4 @@
--- Runs a client's command, which arrives as a RESP frame. Follows locks.lua and resp3.lua.
+-- Runs a client's command, which arrives as a RESP frame.
 --
 -- A reply for the client is either a string of raw RESP, or a list with one Lua value that the server converts. An
 -- empty list stands for a null.
@@ -15,11 +15,16 @@ local function null_array()
   return request.resp == 3 and '_\r\n' or '*-1\r\n'
 end
 
+local function run_in_resp3(words)
+  --#include ../resp3
+  return in_resp3(words, #words)
+end
+
 -- Without the module, the reply passes through Lua, which has no null array and no 64-bit integers.
 local function run_without_module(args)
   local name = lower(args[1])
   if request.resp == 3 and sub(name, 1, 4) ~= 'incr' and sub(name, 1, 4) ~= 'decr' and name ~= 'hincrby' then
-    return { in_resp3(args, #args) }
+    return { run_in_resp3(args) }
   end
   local reply = try(unpack(args))
   if type(reply) == 'number' and math.abs(reply) >= 2 ^ 53 then

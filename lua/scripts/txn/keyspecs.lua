@@ -1,4 +1,4 @@
--- Finds the keys of a command. Follows journal.lua.
+-- Finds the keys of a command.
 --
 -- A key spec is a string. "r" and "w" describe a command that reads or writes the one key after its name. Otherwise,
 -- the letter is followed by the arity and then either "movable", or the first key, the last key and the step. A
@@ -83,8 +83,4 @@ local function share_slot(keys)
     end
   end
   return true
-end
-
-local function is_internal(key)
-  return sub(key, 1, 8) == 'keyway:{' or sub(key, 1, 14) == 'keyway:fence:{'
 end

@@ -88,7 +88,7 @@ local function locked_slots(owner)
   return slots
 end
 
-local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HSET = write_field, HDEL = write_field }
+local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HDEL = write_field }
 local keyless = {}
 
 local function try(name, ...)
@@ -130,6 +130,27 @@ end
 
 function keyed.PTTL()
   return -1
+end
+
+function keyed.HSET(key, field, value, ...)
+  write_field(key, field, value)
+  return ... and keyed.HSET(key, ...) or 1
+end
+
+function keyed.HMGET(key, ...)
+  local values = {}
+  for i, field in ipairs({ ... }) do
+    values[i] = read_field(key, field)
+  end
+  return values
+end
+
+function keyed.HKEYS(key)
+  local fields = {}
+  for field in pairs(data[key] or {}) do
+    fields[#fields + 1] = field
+  end
+  return fields
 end
 
 function keyed.HEXISTS(key, field)
@@ -187,7 +208,6 @@ end
 local globals = setmetatable({
   KEYS = {},
   redis = { call = call, pcall = try, setresp = identity, set_repl = identity },
-  __redis__err__handler = identity,
   bit = { bxor = xor4 },
   struct = { -- only for hash tags, which stay strings
     pack = function(_, tag)

@@ -1,0 +1,33 @@
+-- The end of a hop.
+
+-- take_hop_result() in cluster/txn/coordinator.c reads these fields. The lists of slots are concatenated.
+local function hop_result(replies, locked_slots, released_slots)
+  local log = hop.suspended and hop.log[1] and cmsgpack.pack(hop.log) or ''
+  local wanted = hop.wanted or {}
+  local result = { 'OK', hop.wrote and 1 or 0, replies, locked_slots, released_slots, log, hop.wanted_is_held and 1 or 0, wanted[1] }
+  for i = 2, #wanted do
+    result[#result + 1] = wanted[i]
+  end
+  return result
+end
+
+-- Ends a hop that leaves locks behind, also in `slots`. Storing its result in the same step makes the hop idempotent.
+local function store_hop(number, replies, slots, continues)
+  local result = hop_result(replies, slots .. hold_touched_keys(continues), '')
+  if overdue then
+    restore_overdue_keys()
+  end
+  call('HSET', request.entry_slot .. 'txn:' .. request.id, number, cmsgpack.pack(result))
+  return result
+end
+
+-- Ends the first hop of a transaction that continues on other shards. This is the commit point.
+local function commit(replies)
+  for i, key in ipairs(request.keys) do
+    if not availability[key] then
+      take_lock(request.key_slots[i], key, '')
+    end
+  end
+  create_record('hops', table.concat(program.frames), program.scripts)
+  return store_hop('0', replies, request.home_slot .. table.concat(request.key_slots), hop.suspended)
+end
