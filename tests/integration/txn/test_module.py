@@ -426,6 +426,9 @@ class Commands(ModuleTest):
         # A younger request does not displace the reservation, and an older one does.
         self.assertEqual(statuses("50, 1000, 1", "60, 1000, 1", "55, 0, 1", "40, 1000, 1", "50, 0, 1"), b"OK RESERVED RESERVED OK RESERVED")
         self.assertEqual(statuses("0, 0, 1", "40, 0, 1", "60, 0, 1"), b"OK OK OK")
+        # The prefix of a slot's internal keys names the same slot as its number.
+        slot = self.c("CLUSTER", "KEYSLOT", "a")
+        self.assertEqual(statuses("50, 1000, 'keyway:{a}'", "60, 0, %d" % slot, "50, 0, %d" % slot), b"OK RESERVED OK")
 
     def test_reserve_is_capped(self):
         self.assertEqual(self.reserved_after(("KW.RESERVE", 7, 50, 10**9), 51, 7), b"RESERVED")
