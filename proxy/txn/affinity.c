@@ -2,10 +2,11 @@
  * Records which keys are used together: by name for KEYWAY ADVICE, and by slot so that the metadata leader can move
  * slots to one shard (raft/leader/together.h).
  *
- * A transaction's anchor is its lowest slot. Each other slot remembers one anchor and the time that transactions with
- * it have taken. Transactions with other anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a
- * slot whose partners keep changing never qualifies. Counting time instead of transactions makes a pair that is slow
- * because of network latency qualify as soon as one that is merely frequent.
+ * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
+ * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
+ * anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a slot whose partners keep changing never
+ * qualifies. Counting time instead of transactions makes a pair that is slow because of network latency qualify as soon
+ * as one that is merely frequent.
  */
 #include <string.h>
 
@@ -34,7 +35,8 @@ static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, u
     } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
         partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
     } else {
-        *partner = (struct kw_txn_partner){anchor, cost_us};
+        partner->anchor = anchor;
+        partner->cost_us = cost_us;
     }
 }
 
@@ -46,24 +48,42 @@ static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t
     return (uint32_t)cost_us;
 }
 
+/* Counts a use of each declared key's slot. Returns the anchor, or KW_SLOT_COUNT if there is only one slot. */
+static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
+    uint32_t most_uses = 0;
+    uint16_t anchor = KW_SLOT_COUNT;
+    unsigned slot_count = 0;
+    engine->recorded++;
+    for (size_t i = 0; i < program->key_count; i++) {
+        struct kw_txn_partner *partner = &engine->partners[program->keys[i]->slot];
+        if (!program->keys[i]->declared || partner->last_use == engine->recorded) continue;
+        partner->last_use = engine->recorded;
+        slot_count++;
+        if (++partner->uses > most_uses) most_uses = partner->uses;
+    }
+    for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        bool is_frequent = engine->partners[key->slot].uses >= most_uses - most_uses / 8;
+        if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
+    }
+    return anchor;
+}
+
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us) {
     const struct kw_txn_program *program = kw_txn_program_of(txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
     struct kw_advice_sample sample = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
     uint64_t now_us = kw_worker_now_us(engine->worker);
-    uint16_t anchor = KW_SLOT_COUNT, highest = 0;
     if (now_us - engine->round_us > ROUND_US) {
         memset(engine->partners, 0, sizeof(engine->partners));
         engine->round_us = now_us;
     }
+    uint16_t anchor = choose_anchor(engine, program);
+    if (anchor == KW_SLOT_COUNT) return;
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        if (!key->declared) continue;
-        kw_advice_sample_add(&sample, &(struct kw_arg){key->name, key->len});
-        if (key->slot < anchor) anchor = key->slot;
-        if (key->slot > highest) highest = key->slot;
+        if (key->declared) kw_advice_sample_add(&sample, &(struct kw_arg){key->name, key->len});
     }
-    if (highest <= anchor) return;
     kw_advice_note(engine->worker->server->advice, &sample);
     uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
     for (size_t i = 0; i < program->key_count && summary->ran; i++) {

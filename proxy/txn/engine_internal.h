@@ -67,7 +67,9 @@ struct kw_txn_engine {
     struct kw_txn_partner {
         uint16_t anchor;
         uint32_t cost_us;
+        uint32_t uses, last_use; /* transactions in this round, and the value of `recorded` at the last one */
     } partners[KW_SLOT_COUNT];
+    uint32_t recorded;
     uint64_t round_us, distributed_us;
 };
 

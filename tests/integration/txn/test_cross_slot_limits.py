@@ -168,6 +168,27 @@ class Colocation(ComparisonTest):
         wait_until(lambda: not are_together() and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
         self.assertEqual(self.c("MGET", "a", "b"), [b"5", b"5"])
 
+    def test_scripts_whose_keys_overlap_agree_on_one_shard(self):
+        """Like a queue's scripts, these two share a key, and each has another key in a lower slot than that one."""
+        first, second, shared = sorted("abc", key=slot_of)
+        calls = [("EVAL", TRANSFER, 2, key, shared, 0) for key in (first, second)] * 20
+
+        def owners():
+            ranges = self.cluster.nodes[0]("CLUSTER", "SLOTS")
+            return {r[2][1] for r in ranges for key in "abc" if r[0] <= slot_of(key) <= r[1]}
+
+        def are_together():
+            self.assertNoErrors(self.c.pipeline(calls))
+            return len(owners()) == 1
+
+        self.c.ok("MSET", "a", 5, "b", 5, "c", 5)
+        self.assertEqual(len(owners()), 3)
+        with self.meta.leader().client() as leader:
+            leader.config_set("move-together-for", 600)
+            wait_until(are_together, 90, "all slots to be on one shard")
+            leader.config_set("move-together-for", 0)
+        wait_until(lambda: len(owners()) == 3 and self.meta.leader().keyway("OPS") == [], 30, "the slots to move back")
+
 
 class WithoutLocks:
     FIX = None  # part of the error message
