@@ -295,7 +295,11 @@ static void note_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
 
 /* Reads the fields of hop_result() in lua/scripts/txn/results.lua. */
 static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    txn->has_written = kw_resp_take_integer(reader) != 0;
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, USED_FULL_RUNTIME = 4 };
+    long long flags = kw_resp_take_integer(reader);
+    txn->has_written = flags & WROTE;
+    txn->acquired = flags & HOLDS_WANTED_KEY;
+    txn->skips_fast_path = flags & USED_FULL_RUNTIME;
     size_t finished = kw_resp_take_array(reader);
     reader->failed |= finished > txn->program.command_count - txn->cursor;
     for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->cursor++, reader);
@@ -310,7 +314,6 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
         kw_str_resp_bulk(&txn->segments, segment.data, segment.len);
         txn->segment_count++;
     }
-    txn->acquired = kw_resp_take_integer(reader) != 0;
     txn->at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);

@@ -115,6 +115,7 @@ struct kw_txn {
     bool at_home, has_written, acquired, deadlocked;
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool hop_takes_lock;   /* on `entry_key`, without ACQUIRING and CONFIRMING */
+    bool skips_fast_path;  /* a hop has needed the full runtime, so the next ones will too */
     bool hop_was_lost;     /* such a hop may still reach its node */
 
     /* Deadlock detection. */

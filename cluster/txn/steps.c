@@ -273,7 +273,8 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->can_lock);
-    set_flag(&header, "lone_script", txn->program.command_count == 1 && txn->program.runtime.text.len > 0);
+    set_flag(&header, "lone_script",
+             txn->program.command_count == 1 && txn->program.runtime.text.len && !txn->skips_fast_path);
     return header;
 }
 

@@ -4,7 +4,8 @@
 local function hop_result(replies, locked_slots, released_slots)
   local log = hop.suspended and hop.log[1] and cmsgpack.pack(hop.log) or ''
   local wanted = hop.wanted or {}
-  local result = { 'OK', hop.wrote and 1 or 0, replies, locked_slots, released_slots, log, hop.wanted_is_held and 1 or 0, wanted[1] }
+  local flags = (hop.wrote and 1 or 0) + (hop.wanted_is_held and 2 or 0) + (hop.log == direct_log and 0 or 4)
+  local result = { 'OK', flags, replies, locked_slots, released_slots, log, wanted[1] }
   for i = 2, #wanted do
     result[#result + 1] = wanted[i]
   end
