@@ -30,7 +30,7 @@ void kw_script_profiles_deinit(struct kw_script_profiles *profiles) {
         struct kw_script_profile *profile = KW_CONTAINER_OF(node, struct kw_script_profile, node);
         next = kw_table_next(&profiles->table, node);
         kw_str_deinit(&profile->source);
-        kw_str_deinit(&profile->runtime.text);
+        kw_txn_script_release(profile->runtime);
         kw_free(profile);
     }
     kw_table_deinit(&profiles->table);
@@ -152,7 +152,8 @@ static bool needs_guards(const struct kw_str *source) {
 /* The script comes first, so that it keeps its line numbers and cannot see the runtime's variables. */
 static void build_runtime(struct kw_script_profile *profile) {
     const struct kw_str *source = &profile->source;
-    struct kw_str *text = &profile->runtime.text, specs = {0};
+    profile->runtime = kw_txn_script_new();
+    struct kw_str *text = &profile->runtime->text, specs = {0};
     struct kw_lua_scan scan = {source->data, source->data + source->len};
     struct kw_lua_token token;
     struct kw_arg runtime = kw_txn_runtime();
@@ -169,18 +170,18 @@ static void build_runtime(struct kw_script_profile *profile) {
     kw_str_deinit(&specs);
 }
 
-const struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles,
-                                                      struct kw_script_profile *profile, struct kw_scripts *scripts) {
+struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles, struct kw_script_profile *profile,
+                                                struct kw_scripts *scripts) {
     uint64_t changes = kw_scripts_changes(scripts);
     if (profile->runs < 2) return NULL; /* and a script that is called only once is not worth it */
-    if (!profile->runtime.text.len) {
+    if (!profile->runtime) {
         build_runtime(profile);
-        profiles->bytes += profile->runtime.text.len;
+        profiles->bytes += profile->runtime->text.len;
     }
     if (profile->runtime_known != changes)
-        (void)kw_scripts_add(scripts, profile->runtime.text.data, profile->runtime.text.len, profile->runtime.sha1);
+        (void)kw_scripts_add(scripts, profile->runtime->text.data, profile->runtime->text.len, profile->runtime->sha1);
     profile->runtime_known = changes;
-    return &profile->runtime;
+    return profile->runtime;
 }
 
 bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint64_t now_us) {

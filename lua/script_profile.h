@@ -27,16 +27,16 @@ struct kw_scripts;
 struct kw_script_profile {
     struct kw_table_node node;
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_str source;         /* own */
-    struct kw_txn_script runtime; /* own; empty until it is first needed */
-    uint64_t source_known;        /* kw_scripts_changes() when the registry last had the source */
-    uint64_t runtime_known;       /* likewise for the runtime */
-    uint64_t remote_us;           /* when it last needed an undeclared key on another shard; 0: never */
-    unsigned runs;                /* completed ones, up to a small limit */
-    unsigned home_key;            /* the index of the declared key that it is expected to use first */
-    unsigned home_score;          /* rises with calls that only read on the home shard, and falls with others */
-    unsigned reach;               /* see reach.h */
-    bool mentions_writes;         /* it contains the name of a write command */
+    struct kw_str source;          /* own */
+    struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
+    uint64_t source_known;         /* kw_scripts_changes() when the registry last had the source */
+    uint64_t runtime_known;        /* likewise for the runtime */
+    uint64_t remote_us;            /* when it last needed an undeclared key on another shard; 0: never */
+    unsigned runs;                 /* completed ones, up to a small limit */
+    unsigned home_key;             /* the index of the declared key that it is expected to use first */
+    unsigned home_score;           /* rises with calls that only read on the home shard, and falls with others */
+    unsigned reach;                /* see reach.h */
+    bool mentions_writes;          /* it contains the name of a write command */
 };
 
 /* An empty cache is all zeros. It is emptied when it outgrows its memory limit. */
@@ -60,11 +60,11 @@ struct kw_script_profile *kw_script_profile_of_text(struct kw_script_profiles *p
 struct kw_script_profile *kw_script_profile_find(const struct kw_script_profiles *profiles, const char *sha1);
 
 /*
- * Returns the runtime with the script embedded, and makes sure that `scripts` has it. Returns NULL if the script has
- * not run yet: only a text that compiles by itself cannot break out of the function that it is embedded in.
+ * Returns the runtime with the script embedded, borrowed, and makes sure that `scripts` has it. Returns NULL if the
+ * script has not run yet: only a text that compiles by itself cannot break out of the function that it is embedded in.
  */
-const struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles,
-                                                      struct kw_script_profile *profile, struct kw_scripts *scripts);
+struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles, struct kw_script_profile *profile,
+                                                struct kw_scripts *scripts);
 
 /* Returns true if the script is on probation, or has recently needed an undeclared key on another shard. */
 bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint64_t now_us);

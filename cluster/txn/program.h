@@ -55,8 +55,8 @@ struct kw_txn_program {
     struct kw_table key_index;
     struct kw_txn_source *sources; /* own; of the scripts that the commands call */
     size_t source_count;
-    struct kw_txn_script runtime; /* own; the runtime with sources[0] embedded; its text is empty if there is none */
-    size_t home_key;              /* index of the key whose shard should run the first hop */
+    struct kw_txn_script *runtime; /* a reference to the runtime with sources[0] embedded, or NULL */
+    size_t home_key;               /* index of the key whose shard should run the first hop */
     size_t max_argc;
     int resp;
     bool is_multi;       /* the reply is an array of the commands' replies */

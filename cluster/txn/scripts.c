@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/names/space.h"
 #include "cluster/slot.h"
@@ -20,6 +21,21 @@ static const char *const bodies[KW_TXN_SCRIPT_COUNT] = {
 
 static struct kw_txn_script scripts[KW_TXN_SCRIPT_COUNT];
 static pthread_once_t once = PTHREAD_ONCE_INIT;
+
+struct kw_txn_script *kw_txn_script_new(void) {
+    return kw_txn_script_retain(kw_calloc(1, sizeof(struct kw_txn_script)));
+}
+
+struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script) {
+    if (script) script->references++;
+    return script;
+}
+
+void kw_txn_script_release(struct kw_txn_script *script) {
+    if (!script || --script->references > 0) return;
+    kw_str_deinit(&script->text);
+    kw_free(script);
+}
 
 static void append_constants(struct kw_str *out) {
     kw_str_append_text(out, "local SLOT_TAGS = '");

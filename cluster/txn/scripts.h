@@ -12,7 +12,15 @@
 struct kw_txn_script {
     struct kw_str text;
     char sha1[KW_SHA1_HEX + 1];
+    unsigned references; /* only for a script from kw_txn_script_new() */
 };
+
+/* Returns an empty script with one reference. Such a script belongs to one thread. */
+struct kw_txn_script *kw_txn_script_new(void);
+/* Adds a reference and returns the script, which may be NULL. */
+struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script);
+/* Drops a reference, and frees the script with the last one. Accepts NULL. */
+void kw_txn_script_release(struct kw_txn_script *script);
 
 enum kw_txn_script_kind {
     KW_TXN_SCRIPT_CONTROL, /* takes and releases locks, and maintains the transaction record */

@@ -244,9 +244,9 @@ static size_t window_end(const struct kw_txn *txn) {
 /* Writes the commands from txn->cursor to txn->window_end, and the scripts that they call. */
 static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
-    bool embedded = program->runtime.text.len > 0;
+    bool embedded = program->runtime != NULL;
     struct kw_str kinds = {0};
-    step->call.script = embedded ? &program->runtime : kw_txn_script(KW_TXN_SCRIPT_HOPS);
+    step->call.script = embedded ? program->runtime : kw_txn_script(KW_TXN_SCRIPT_HOPS);
     put_number(step, (unsigned long long)txn->options.max_bytes);
     for (size_t i = txn->cursor; i < txn->window_end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
@@ -273,8 +273,7 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->can_lock);
-    set_flag(&header, "lone_script",
-             txn->program.command_count == 1 && txn->program.runtime.text.len && !txn->skips_fast_path);
+    set_flag(&header, "lone_script", txn->program.command_count == 1 && txn->program.runtime && !txn->skips_fast_path);
     return header;
 }
 

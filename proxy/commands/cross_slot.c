@@ -170,13 +170,9 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     job->takes_token |= may_leave_slots && kw_script_profile_needs_token(profile, kw_worker_now_us(worker));
     program->has_undeclared |= may_leave_slots;
     program->needs_memory |= !read_only && !kw_script_has_flag(profile->source.data, profile->source.len, "allow-oom");
-    const struct kw_txn_script *runtime =
-        program->source_count == 0
-            ? kw_script_profile_runtime(kw_txn_engine_profiles(worker), profile, worker->server->scripts)
-            : NULL;
-    if (runtime) {
-        kw_str_append(&program->runtime.text, runtime->text.data, runtime->text.len);
-        memcpy(program->runtime.sha1, runtime->sha1, sizeof(runtime->sha1));
+    if (program->source_count == 0) {
+        program->runtime = kw_txn_script_retain(
+            kw_script_profile_runtime(kw_txn_engine_profiles(worker), profile, worker->server->scripts));
     }
     kw_txn_program_add_script(program, profile->sha1, &(struct kw_arg){profile->source.data, profile->source.len},
                               read_only, args, count);

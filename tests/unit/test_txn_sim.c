@@ -159,7 +159,7 @@ static void call_model(const char *name, const char *types, ...) {
 }
 
 /* Returns the runtime with the script embedded, which a proxy uses once the script has run twice. */
-static const struct kw_txn_script *runtime_of(const char *source) {
+static struct kw_txn_script *runtime_of(const char *source) {
     struct kw_arg text = arg_of(source);
     struct kw_script_profile *profile = kw_script_profile_of_text(&profiles, scripts, &text);
     kw_script_profile_note_run(profile, true, false, 0);
@@ -239,11 +239,8 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     char sha1[KW_SHA1_HEX + 1];
     kw_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, sha1, &source, client->workload == READ, args, KW_ARRAY_LEN(args));
-    if (random_below(2)) { /* a recovery never has the embedded script, so one transaction can use both runtimes */
-        const struct kw_txn_script *runtime = runtime_of(source.data);
-        kw_str_append(&program->runtime.text, runtime->text.data, runtime->text.len);
-        memcpy(program->runtime.sha1, runtime->sha1, sizeof(runtime->sha1));
-    }
+    /* A recovery never has the embedded script, so one transaction can use both runtimes. */
+    if (random_below(2)) program->runtime = kw_txn_script_retain(runtime_of(source.data));
 }
 
 static void start_client(struct client *client) {
