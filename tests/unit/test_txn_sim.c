@@ -29,6 +29,7 @@
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
+enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 
 static const char *const keys[KEYS] = {"{a}1", "{a}2", "{b}1", "{c}1", "{d}1"};
@@ -80,7 +81,7 @@ static struct world {
     struct run runs[MAX_RUNS];
     struct message messages[MAX_MESSAGES];
     unsigned run_count;
-    bool durable;
+    bool durable, hops_forever;
 } world;
 
 static struct { unsigned steps, recoveries, deadlocks; } totals;
@@ -284,6 +285,7 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->args.data ? call->args.data : "", call->args.len);
     run->outstanding++;
+    world.hops_forever |= call->args.len > MAX_STEP_BYTES;
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
         send_late(message, 1500 * MS);
         kw_str_append_text(&message->reply, "*1\r\n$2\r\nOK\r\n");
@@ -519,7 +521,7 @@ static const char *check_world(void) {
 static const char *simulate(unsigned seed) {
     create_world(seed);
     for (bool busy = true; busy;) {
-        bool is_over = world.now_us > END_US, may_have_locks = !is_over;
+        bool is_over = world.now_us > END_US || world.hops_forever, may_have_locks = !is_over;
         for (size_t i = 0; i < MAX_RUNS && is_over; i++) world.runs[i].crashed = true;
         if (world.now_us >= world.sweep_us) {
             world.sweep_us = world.now_us + SWEEP_US;
@@ -530,7 +532,8 @@ static const char *simulate(unsigned seed) {
         busy = next_us != UINT64_MAX || may_have_locks || steps != totals.steps;
         world.now_us = earlier(next_us, world.sweep_us);
     }
-    const char *violation = world.now_us > END_US ? "the transactions did not finish" : check_world();
+    const char *violation =
+        world.now_us > END_US || world.hops_forever ? "the transactions did not finish" : check_world();
     destroy_world();
     return violation;
 }
