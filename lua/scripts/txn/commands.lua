@@ -47,7 +47,8 @@ local function dispatch_slowly(...)
       -- Server versions differ in how they format fractions and large numbers.
       args[i] = args[i] % 1 == 0 and math.abs(args[i]) < 1e15 and format('%d', args[i]) or call('ECHO', args[i])
     elseif type(args[i]) ~= 'string' then
-      return try(...) -- the server's own error
+      -- The server's own error. It is journaled, because the fast path expects every call of this command to be.
+      return invoke('invalid', nil, nil, false, try, ...)
     end
   end
   local spec = args[1] and spec_of(args)

@@ -157,6 +157,13 @@ class Scripts(ComparisonTest):
         self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", "#!lua\nreturn 1", 2, "a", "b"))
         self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
 
+    def test_a_caught_call_with_an_invalid_argument(self):
+        """The fast path and the full runtime must give such a call the same position in the journal."""
+        self.assertSameInEveryStage([], [
+            "return {redis.pcall('DEL', KEYS[2], nil), redis.call('INCR', KEYS[1])}",
+            "return {redis.pcall('MSET', KEYS[1], {}), redis.call('MSET', KEYS[1], 1), redis.call('INCR', KEYS[2])}",
+        ])  # fmt: skip
+
     def test_sandbox(self):
         self.assertSameInEveryStage(["MSET a 1 b 1"], [
             "x = 1", "return x", "return request", "return EMBEDDED", "return debug", "redis.call = 1", "redis.x = 1", "math.pi = 3", "_G.x = 1", "string.x = 1",
