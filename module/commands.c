@@ -131,11 +131,12 @@ static int reject_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, (long long)kw_rejections);
 }
 
-/* KW.LOCKED, which replaces a rejected command. */
+/* KW.LOCKED, which replaces a rejected command. A script may have written by now, so it must not be retried. */
 static int locked_command(rm_context *context, rm_string **argv, int argc) {
     (void)argv, (void)argc;
     char text[96];
-    snprintf(text, sizeof text, "LOCKED %" PRIu64 " a cross-slot transaction holds a lock, try again", kw_rejections);
+    snprintf(text, sizeof text, "LOCKED %" PRIu64 " a cross-slot transaction holds a lock%s", kw_rejections,
+             in_script(context) ? " (in a script)" : ", try again");
     return rm.ReplyWithError(context, text);
 }
 

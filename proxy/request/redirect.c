@@ -53,15 +53,17 @@ static const struct refusal refusals[] = {
     {"-MOVED ", ACT_MOVED, 0},
     {"-ASK ", ACT_ASK, 0},
     {"-TRYAGAIN Multiple keys request during rehashing of slot", ACT_WAIT_OPEN, 5},
-    {"-CLUSTERDOWN ", ACT_WAIT, 20},
-    {"-LOADING ", ACT_WAIT, 20},
+    {"-CLUSTERDOWN The cluster is down", ACT_WAIT, 20},
+    {"-CLUSTERDOWN Hash slot not served", ACT_WAIT, 20},
+    {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},
+    {"-LOADING Valkey is loading the dataset in memory", ACT_WAIT, 20},
     {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h says who tries how often */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
-    {"-NOAUTH ", ACT_NOT_OURS, 0},
+    {"-NOAUTH Authentication required", ACT_NOT_OURS, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},
-    {"-ERR Function not found", ACT_SHARE_FUNCTIONS, 0},
+    {"-ERR Function not found\r", ACT_SHARE_FUNCTIONS, 0},
     {"-ERR The user executing the script can't run this command or subcommand", ACT_DENIED, 0},
     {"-ERR ACL failure in script: User ", ACT_DENIED, 0},
     {"-ERR Error compiling script (new function): user_script:", ACT_FORGET_SCRIPT, 0},
@@ -90,7 +92,9 @@ static struct kw_node *named_node(struct kw_link *link, const struct kw_request 
     line[strcspn(line, "\r\n")] = '\0';
     char *slot_text = strchr(line, ' ');
     char *addr = slot_text ? strchr(slot_text + 1, ' ') : NULL;
-    *valid = addr && (req->slot < 0 || strtol(slot_text + 1, NULL, 10) == req->slot);
+    /* A node never redirects a script without keys, so that error is the script's own. */
+    *valid = addr && strchr(addr, ':') &&
+             (req->slot < 0 ? !(req->flags & KW_REQF_SCRIPT) : strtol(slot_text + 1, NULL, 10) == req->slot);
     if (!*valid) return NULL;
     addr++;
     if (addr[0] == ':') {
@@ -184,8 +188,6 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct refusal *row = find_refusal(text, len);
     if (KW_LIKELY(!row)) return false;
-    if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
-    if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
     if (row->action == ACT_FORGET_SCRIPT) {
         if (req->frame.chunk && !req->frame.rest.bytes) {
             kw_scripts_forget_call(link->worker->server->scripts, req->frame.chunk->data + req->frame.off,
@@ -193,14 +195,18 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         }
         return false;
     }
+    if (row->action == ACT_DENIED) {
+        kw_script_noperm_explain(link->worker, req, text, len);
+        return false;
+    }
+    /* An error from within a script comes after some of its work: only errors before it runs are refusals. */
+    if ((req->flags & KW_REQF_SCRIPT) && memmem(text, len, "script: ", 8)) return false;
+    if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
+    if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
     if (row->action == ACT_NOT_OURS) {
         kw_request_reply_error(link->worker, req,
                                "ERR Node %s requires a password. Set 'cluster-password' on the proxy.",
                                link->node->addr);
-        return false;
-    }
-    if (row->action == ACT_DENIED) {
-        kw_script_noperm_explain(link->worker, req, text, len);
         return false;
     }
     if (row->action == ACT_WAIT_BUSY && tells_busy(link, req, text, len)) return false;
@@ -209,8 +215,6 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         kw_watch_reply_nil(link->worker, req);
         return false;
     }
-    /* An error from within a script comes after some of its work: only errors before it runs are refusals. */
-    if ((req->flags & KW_REQF_SCRIPT) && memmem(text, len, "script: ", 8)) return false;
     if (req->flags & KW_REQF_STREAMED) {
         kw_request_reply_error(
             link->worker, req,

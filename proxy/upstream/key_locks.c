@@ -37,8 +37,9 @@ bool kw_reply_mentions_lock(const char *text, size_t len) {
 
 bool kw_reply_is_lock_rejection(const char *text, size_t len) {
     if (!kw_reply_mentions_lock(text, len)) return false;
+    /* The module marks the rejection of a script's call, because the script can return that error after a write. */
     const char *end = memchr(text, '\r', len);
-    return !starts_with(text, len, locked) || !memmem(text, end ? (size_t)(end - text) : len, " script: ", 9);
+    return !starts_with(text, len, locked) || !memmem(text, end ? (size_t)(end - text) : len, " script", 7);
 }
 
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len) {

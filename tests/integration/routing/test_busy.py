@@ -110,6 +110,13 @@ class Busy(harness.ProxyTest):
         self.assertEqual(sorted(client.read() for client in waiting), [1, 2, 3, 4])
 
     def test_errors_of_scripts_are_theirs(self):
-        script = "redis.call('INCR', KEYS[1]) return redis.error_reply('BUSY with other things')"
-        self.assertError(self.client()("EVAL", script, 1, self.key), "BUSY with other things")
-        self.assertEqual(self.node("GET", self.key), b"1", "the proxy retried the script")
+        c, slot = self.client(), harness.slot_of(self.key)
+        codes = ("BUSY", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "NOAUTH", "NOSCRIPT", "READONLY", "MASTERDOWN", "MOVED %d" % slot, "ASK %d" % slot)
+        for runs, code in enumerate(codes, 1):
+            text = code + " other things"
+            self.assertError(c("EVAL", "redis.call('INCR', KEYS[1]) return {err=ARGV[1]}", 1, self.key, text), text)
+            self.assertEqual(self.node("GET", self.key), b"%d" % runs, "the proxy retried the script after " + code)
+        self.assertError(c("EVAL", "return {err='MOVED 1 x:1'}", 0), "MOVED 1 x:1")
+        raising = c.ok("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) error({err='NOSCRIPT No matching script.'})")
+        self.assertError(c("EVALSHA", raising, 1, self.key), "NOSCRIPT")
+        self.assertEqual(self.node("GET", self.key), b"%d" % (len(codes) + 1))

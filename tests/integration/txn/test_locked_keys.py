@@ -266,9 +266,10 @@ class Retries(LockTest):
     def test_a_script_that_meets_a_lock_halfway_is_not_repeated(self):
         other = self.cluster.key(0, "other", 1)
         self.lock(other)
-        script = "redis.call('INCR', KEYS[1]) return redis.call('GET', ARGV[1])"
-        self.assertError(self.c("EVAL", script, 1, self.a, other), "LOCKED")
-        self.assertEqual(self.c("GET", self.a), b"1")
+        for runs, call in enumerate(("call", "pcall"), 1):
+            script = "redis.call('INCR', KEYS[1]) return redis.%s('GET', ARGV[1])" % call
+            self.assertError(self.c("EVAL", script, 1, self.a, other), "LOCKED")
+            self.assertEqual(self.c("GET", self.a), b"%d" % runs)
 
     def test_a_script_with_its_own_locked_error_is_not_repeated(self):
         script = "return redis.error_reply('LOCKED ' .. redis.call('INCR', KEYS[1]) .. ' more seconds')"
