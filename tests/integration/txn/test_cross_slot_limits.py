@@ -147,10 +147,11 @@ class Colocation(ComparisonTest):
             return len(owners) == 1
 
         def slow_transfer():
-            self.node_of("a").freeze()
+            node = self.node_of("a")  # the slot can move at any time
+            node.freeze()
             self.c.cmd("EVAL", TRANSFER, 2, "a", "b", 0)
             time.sleep(0.06)
-            self.node_of("a").thaw()
+            node.thaw()
             self.assertEqual(self.c.read(), 5)
             return are_together() and self.meta.leader().keyway("OPS") == []
 
