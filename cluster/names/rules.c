@@ -1,50 +1,19 @@
 /*
- * See rules.h. Where replies have names was found in the sources of Redis 7.0, and by a search through all replies to
- * the commands of its tests.
+ * Derives the name rule of a command from the catalog, that is, from the key specs and flags that the nodes report in
+ * COMMAND. Commands of newer servers and of modules therefore need no change here.
  */
 #include "cluster/names/rules.h"
 
+#include <stdatomic.h>
 #include <string.h>
 
 #include "base/base.h"
 
+/* What COMMAND cannot describe: key names in replies, patterns, database numbers, and commands that run others. */
 static const struct {
     enum kw_name_rule rule;
-    const char *commands; /* full names with blanks between them; "client" is also for its subcommands without a row */
+    const char *commands; /* full names, separated by spaces */
 } rows[] = {
-    {KW_NAMES_NONE,
-     "acl asking auth client cluster command commandlog config echo flushall flushdb hello info keyway lastsave "
-     "latency lock lolwut memory monitor move ping publish pubsub quit readonly readwrite reset role script session "
-     "slowlog "
-     "spublish time unwatch wait object|help xgroup|help xinfo|help multi discard function|help "
-     "function|delete function|dump function|flush function|kill function|list function|load "
-     "function|restore function|stats module"},
-    {KW_NAMES_NONE, "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe"},
-    {KW_NAMES_KEYS,
-     "append bitcount bitfield bitfield_ro bitop bitpos decr decrby delifeq dump expire expireat expiretime "
-     "get getbit getdel getex getrange getset incr incrby incrbyfloat lcs mget mset msetex msetnx persist "
-     "pexpire pexpireat pexpiretime psetex pttl set setbit setex setnx setrange strlen substr ttl"},
-    {KW_NAMES_KEYS,
-     "del exists memory|usage object|encoding object|freq object|idletime object|refcount rename renamenx "
-     "restore touch type unlink watch"},
-    {KW_NAMES_KEYS, "hdel hexists hexpire hexpireat hexpiretime hget hgetall hgetdel hgetex hincrby hincrbyfloat hkeys "
-                    "hlen hmget hmset hpersist hpexpire hpexpireat hpexpiretime hpttl hrandfield hscan hset hsetex "
-                    "hsetnx hstrlen httl hvals"},
-    {KW_NAMES_KEYS, "blmove brpoplpush lindex linsert llen lmove lpop lpos lpush lpushx lrange lrem lset ltrim rpop "
-                    "rpoplpush rpush rpushx"},
-    {KW_NAMES_KEYS,
-     "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop "
-     "srandmember srem sscan sunion sunionstore"},
-    {KW_NAMES_KEYS,
-     "zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore zlexcount zmscore zpopmax "
-     "zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem zremrangebylex "
-     "zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore "
-     "zunion zunionstore"},
-    {KW_NAMES_KEYS, "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro "
-                    "geosearch geosearchstore pfadd pfcount pfmerge"},
-    {KW_NAMES_KEYS, "xack xadd xautoclaim xclaim xdel xgroup|create xgroup|createconsumer xgroup|delconsumer "
-                    "xgroup|destroy xgroup|setid xinfo|consumers xinfo|groups xinfo|stream xlen xpending xrange "
-                    "xrevrange xsetid xtrim"},
     {KW_NAMES_FIRST, "blmpop blpop brpop bzmpop bzpopmax bzpopmin lmpop zmpop"},
     {KW_NAMES_STREAMS, "xread xreadgroup"},
     {KW_NAMES_TRANSACTION, "exec"},
@@ -65,21 +34,48 @@ static bool has_word(const char *words, const char *word, size_t len) {
     return false;
 }
 
-static enum kw_name_rule find(const struct kw_command *cmd) {
+/* Whether the command is routed by an argument that is not a key, such as the cursor of CLUSTERSCAN. */
+static bool routes_by_other_argument(const struct kw_command *cmd) {
+    for (unsigned i = 0; i < cmd->key_spec_count; i++) {
+        if (cmd->key_specs[i].flags & KW_KEY_NOT_KEY) return true;
+    }
+    return false;
+}
+
+/* A container has no rule if its subcommands can have keys, because its name alone does not locate them. */
+static enum kw_name_rule container_rule(const struct kw_command *cmd) {
+    if (cmd->origin == KW_COMMAND_LEARNED) return KW_NAMES_UNKNOWN;
+    for (unsigned i = 0; i < cmd->subcommand_count; i++) {
+        if (kw_command_has_keys(&cmd->subcommands[i])) return KW_NAMES_UNKNOWN;
+    }
+    return KW_NAMES_NONE;
+}
+
+static enum kw_name_rule derive(const struct kw_command *cmd) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         if (has_word(rows[i].commands, cmd->name, cmd->name_len)) return rows[i].rule;
     }
-    return cmd->parent ? find(cmd->parent) : KW_NAMES_UNKNOWN;
-}
-
-/* The rules of the table's commands, by id. Constant after start. */
-static uint8_t by_id[1024];
-
-__attribute__((constructor)) static void fill(void) {
-    KW_ASSERT(kw_command_table_count() <= sizeof(by_id));
-    for (unsigned id = 0; id < kw_command_table_count(); id++) by_id[id] = (uint8_t)find(kw_command_by_id(id));
+    if (cmd->container) return container_rule(cmd);
+    /* The proxy's own handlers map the names that they use. */
+    if (cmd->serving->how == KW_SERVE_ANSWERED) return KW_NAMES_NONE;
+    bool learned = cmd->origin == KW_COMMAND_LEARNED;
+    bool rejected = cmd->serving->how == KW_SERVE_REFUSED;
+    if (learned && routes_by_other_argument(cmd)) return KW_NAMES_UNKNOWN;
+    /* A command whose key specs are incomplete is rejected by the catalog. */
+    if (kw_command_has_keys(cmd)) return rejected ? KW_NAMES_UNKNOWN : KW_NAMES_KEYS;
+    /* A command that accesses data without declaring keys, such as a module's search, would see all databases. */
+    bool accesses_data = cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE);
+    return accesses_data && (learned || rejected) ? KW_NAMES_UNKNOWN : KW_NAMES_NONE;
 }
 
 enum kw_name_rule kw_name_rule(const struct kw_command *cmd) {
-    return KW_LIKELY(cmd->id < kw_command_table_count()) ? (enum kw_name_rule)by_id[cmd->id] : find(cmd);
+    /* The rule plus 1, by command ID; 0 until first use. Commands never change, so racing threads store one value. */
+    static _Atomic uint8_t cache[1024 + KW_COMMAND_LEARNED_MAX];
+    KW_ASSERT(cmd->id < KW_ARRAY_LEN(cache));
+    uint8_t entry = atomic_load_explicit(&cache[cmd->id], memory_order_relaxed);
+    if (KW_UNLIKELY(entry == 0)) {
+        entry = (uint8_t)(derive(cmd) + 1);
+        atomic_store_explicit(&cache[cmd->id], entry, memory_order_relaxed);
+    }
+    return (enum kw_name_rule)(entry - 1);
 }

@@ -1,6 +1,6 @@
 /*
- * Where commands have names of keys, for clients in a numbered database: in the request, and in the reply. The table is
- * in rules.c. A command that it lacks is refused there: with names that are not mapped it would touch other keys.
+ * Where a command has key names, in the request and in the reply. Numbered databases and key families use this to map
+ * names. A command without a rule is rejected there, because it would access keys by their unmapped names.
  */
 #ifndef KW_CLUSTER_NAMES_RULES_H
 #define KW_CLUSTER_NAMES_RULES_H
@@ -28,6 +28,7 @@ enum kw_name_rule {
 
 enum { KW_FENCED_WORDS = 3 }; /* FENCED name token, in front of a command */
 
+/* Returns the rule of any command in the catalog, including learned ones. Any thread. */
 enum kw_name_rule kw_name_rule(const struct kw_command *cmd);
 
 /* Whether the reply may have names. */
