@@ -30,8 +30,9 @@ local function keys_with_one_tag(spec, words)
     return (words[1]:lower() == 'time' or words[1]:lower() == 'publish') and { false } or nil
   end
   local keys = {}
-  for i = first + 1, last == '-1' and #words or last + 0 < 0 and #words + last + 1 or last + 1, step do
-    local key = words[i]
+  last = tonumber(last)
+  for i = first, last < 0 and #words + last or last, step do
+    local key = words[i + 1]
     local tag = type(key) == 'string' and (not keys[1] or string.match(key, HASH_TAG))
     if not tag or keys[1] and tag ~= string.match(keys[1], HASH_TAG) then
       return nil
@@ -72,16 +73,21 @@ local function run_directly(keys, args, past, access, admit)
     local at = 4 * position
     position = position + 1
     if past[at + 1] then
-      local reply = (past[at + 1] ~= position or past[at + 2] ~= name or past[at + 3] ~= key) and stop() or past[at + 4]
-      if type(reply) ~= 'table' then
+      local reply = past[at + 4]
+      if past[at + 1] ~= position or past[at + 2] ~= name or past[at + 3] ~= key then
+        stop()
+      elseif type(reply) ~= 'table' then
         return reply
       end
       reply = cmsgpack.unpack(reply[1])
       return reply.err and stop() or reply
     end
     if all_keys and all_keys[2] then
-      for i = 1, 2 * #all_keys do -- nothing counts as written until all keys are available
-        require_access(name, all_keys[(i - 1) % #all_keys + 1], i <= #all_keys and 'r' or mode)
+      for _, other in ipairs(all_keys) do -- nothing counts as written until all keys are available
+        require_access(name, other, 'r')
+      end
+      for _, other in ipairs(all_keys) do
+        require_access(name, other, mode)
       end
     end
     require_access(name, key, mode)
