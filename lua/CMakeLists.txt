@@ -10,3 +10,12 @@ kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.l
 foreach(name check gate record)
   kw_embed(kw_lua kw_fence_${name}_text lua/fence.h ${CMAKE_CURRENT_SOURCE_DIR}/fence/${name}.lua)
 endforeach()
+
+# Embed the scripts that serve commands on numbered databases (see served.h).
+set(database ${CMAKE_CURRENT_SOURCE_DIR}/database)
+foreach(name dbsize flushdb keys randomkey scan)
+  kw_embed(kw_lua kw_served_${name} lua/served.h ${database}/slot.lua ${database}/${name}.lua)
+endforeach()
+foreach(name copy info)
+  kw_embed(kw_lua kw_served_${name} lua/served.h ${database}/${name}.lua)
+endforeach()

@@ -1,8 +1,4 @@
-/*
- * See served.h. A slot may also have keys of database 0 (one in 16,384), so every name is looked at. `p` is the
- * beginning of the database's names. A Redis without cluster mode has no slots: there the names are looked for among
- * all keys.
- */
+/* See served.h. The scripts for numbered databases are in lua/database/. */
 #include "lua/served.h"
 
 #include <string.h>
@@ -11,65 +7,6 @@
 #include "cluster/names/space.h"
 
 #define MARK "--keyway\n"
-
-/* slot(p) is nil without cluster mode. names(most) looks at the first so many keys of the slot. */
-#define NAMES                                                                                                          \
-    "local p=KEYS[#KEYS] local l,sub=#p,string.sub\n"                                                                  \
-    "local function slot(p) local s=redis.pcall('CLUSTER','KEYSLOT',p) return type(s)=='number' and s or nil end\n"    \
-    "local function names(most)\n"                                                                                     \
-    " local s=slot(p) if not s then return redis.call('KEYS',p..'*') end\n"                                            \
-    " local t={} for _,k in ipairs(redis.call('CLUSTER','GETKEYSINSLOT',s,most)) do\n"                                 \
-    "  if sub(k,1,l)==p then t[#t+1]=k end end return t end\n"                                                         \
-    "local ALL=2147483647\n"
-
-/* Of a large database the whole slot is counted: a few keys of database 0 may be among them. */
-static const char dbsize[] = MARK NAMES "local s=slot(p) local n=s and redis.call('CLUSTER','COUNTKEYSINSLOT',s) or 0\n"
-                                        "if n>10000 then return n end return #names(ALL)";
-
-static const char keys[] = MARK NAMES
-    "local r={} for _,k in ipairs(names(ALL)) do if redis.call('EXISTS',k)==1 then r[#r+1]=sub(k,l+1) end end return r";
-
-/* Every script begins with the same random numbers, unless it takes others. */
-#define SEED "math.randomseed(tonumber(redis.call('TIME')[2]))\n"
-
-static const char randomkey[] = MARK NAMES SEED
-    "local t=names(10000) if #t==0 then t=names(ALL) end\n"
-    "while #t>0 do local i=math.random(#t) if redis.call('EXISTS',t[i])==1 then return sub(t[i],l+1) end\n"
-    " table.remove(t,i) end return false";
-
-/*
- * A database of moderate size is listed in the order of a hash of the names, and the cursor is a hash. So no key is
- * missed, or comes twice, whatever happens to the node meanwhile. For a larger one the node scans all its keys. Its
- * cursors are good at one process only: from 2^52 on a cursor also names the process (12 bits above the 40 of the
- * node's cursor), and another one begins anew.
- */
-static const char scan[] = MARK NAMES
-    "local function bad(e) return redis.error_reply('ERR '..e) end\n"
-    "local cur,count,ty=ARGV[2],10,nil\n"
-    "if #cur>20 or not string.find(cur,'^%d*$') then return bad('invalid cursor') end\n"
-    "for i=3,#ARGV,2 do local w,v=string.upper(ARGV[i]),ARGV[i+1]\n"
-    " if not v or w~='MATCH' and w~='COUNT' and w~='TYPE' then return bad('syntax error') end\n"
-    " if w=='TYPE' then ty=string.lower(v) end\n"
-    " if w=='COUNT' then if #v>18 or not string.find(v,'^%-?%d+$') then return bad('value is not an integer or out of "
-    "range') end\n"
-    "  count=tonumber(v) if count<1 then return bad('syntax error') end end end\n"
-    "cur=tonumber(cur) or 0\n"
-    "local s,big,r,next=slot(p),2^52,{},'0'\n"
-    "local function add(k) local y=redis.call('TYPE',k).ok if y~='none' and (not ty or y==ty) then r[#r+1]=sub(k,l+1) "
-    "end end\n"
-    "if cur>=big or cur==0 and (s and redis.call('CLUSTER','COUNTKEYSINSLOT',s) or redis.call('DBSIZE'))>20000 then\n"
-    " local run=tonumber(string.match(redis.call('INFO','server'),'run_id:(%x%x%x)'),16)\n"
-    " local at=cur>=big and cur-big or 0 if math.floor(at/2^40)~=run then at=0 end\n"
-    " local a=redis.call('SCAN',string.format('%.0f',at%2^40),'MATCH',p..'*','COUNT',math.max(count,10000))\n"
-    " for _,k in ipairs(a[2]) do add(k) end\n"
-    " if a[1]~='0' then next=string.format('%.0f',big+run*2^40+tonumber(a[1])) end\n"
-    "else\n"
-    " local h={} for _,k in ipairs(names(ALL)) do local x=tonumber(sub(redis.sha1hex(k),1,12),16)+1 if x>cur then "
-    "h[#h+1]={x,k} end end\n"
-    " table.sort(h,function(a,b) return a[1]<b[1] end)\n"
-    " local e=math.min(math.max(count,1000),#h) for i=1,e do add(h[i][2]) end\n"
-    " if e<#h then next=string.format('%.0f',h[e][1]) end\n"
-    "end return {next,r}";
 
 /* The comparisons are those of sortCompare() in Redis's sort.c. */
 static const char sort[] =
@@ -115,7 +52,13 @@ static const char sort[] =
 static const struct {
     const char *command, *script;
 } scripts[] = {
-    {"dbsize", dbsize}, {"keys", keys}, {"randomkey", randomkey}, {"scan", scan}, {"sort", sort}, {"sort_ro", sort},
+    {"dbsize", kw_served_dbsize},
+    {"flushdb", kw_served_flushdb},
+    {"keys", kw_served_keys},
+    {"randomkey", kw_served_randomkey},
+    {"scan", kw_served_scan},
+    {"sort", sort},
+    {"sort_ro", sort},
 };
 
 const char *kw_served_script(const struct kw_command *cmd) {
@@ -199,9 +142,6 @@ const char kw_served_flush_0[] =
 const char kw_served_sizes_0[] =
     MARK OTHERS "local t={redis.call('DBSIZE')} for i=1,last do t[i+1]=size(i) end return t";
 
-const char kw_served_info_0[] =
-    MARK OTHERS "local t={redis.call('INFO',unpack(ARGV,last+2))} for i=1,last do t[i+1]=size(i) end return t";
-
 void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
                      size_t count) {
     bool is_spread = own && own->spread;
@@ -217,7 +157,10 @@ void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_s
     for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, more[i].data, more[i].len);
 }
 
-const char kw_served_flush[] =
-    MARK NAMES "local t=names(5000) if #t==0 then t=names(ALL) end\n"
-               "local n=math.min(#t,5000) for i=1,n,1000 do redis.call('UNLINK',unpack(t,i,math.min(i+999,n))) end\n"
-               "return n==0 and '0' or '1'";
+void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count) {
+    struct kw_str script = {0};
+    kw_str_append_text(&script, MARK OTHERS);
+    kw_str_append_text(&script, kw_served_info);
+    kw_served_put_0(frame, script.data, NULL, sections, count);
+    kw_str_deinit(&script);
+}

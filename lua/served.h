@@ -31,14 +31,16 @@ extern const char kw_served_dbsize_0[];    /* the number of keys */
 extern const char kw_served_randomkey_0[]; /* that number, and a key or nil */
 
 extern const char kw_served_sizes_0[]; /* the number of all keys, and those of database 1, 2... */
-extern const char kw_served_info_0[];  /* INFO with the other words, and the number of keys of database 1, 2... */
 
-/*
- * Deletes some keys. The first is for one shard of database 0, and takes a cursor, at first "0". The second is for a
- * numbered database. Both reply with a cursor; "0" when nothing is left.
- */
+/* Deletes some keys of one shard. Takes a cursor, at first "0", and returns the next one, or "0" at the end. */
 extern const char kw_served_flush_0[];
-extern const char kw_served_flush[];
+
+/* The scripts in lua/database/, which describe their arguments and replies. */
+extern const char kw_served_copy[], kw_served_dbsize[], kw_served_flushdb[], kw_served_info[], kw_served_keys[],
+    kw_served_randomkey[], kw_served_scan[];
+
+/* Appends a call of lua/database/info.lua for these sections of INFO. Any thread. */
+void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count);
 
 struct kw_space;
 void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,

@@ -124,7 +124,7 @@ static void rename_session(struct kw_session *session) {
     const struct kw_names_change *change = session->worker->server->names_change;
     const struct kw_str *queued = kw_transaction_frames(session);
     struct kw_link *watching = kw_watch_link(&session->pipeline);
-    if (session->pipeline.database == 0) {
+    if (session->pipeline.database == 0 || kw_transaction_spans_databases(session)) {
         if (queued && kw_names_change_concerns(change, queued->data, queued->len)) kw_transaction_spoil(session);
         if (watching) kw_link_close(watching, "key families changed");
     }

@@ -112,8 +112,8 @@ HOW("subscribe", "subscribes on the pub/sub shard, or on all shards for keyspace
 HOW("wait", "queries all shards and returns the minimum")
 
 /* ---- Keys. */
-DEVIATION("copy", "Copying to another database is not atomic and is not supported inside MULTI.")
-DEVIATION("move", "Not atomic: the key briefly exists in both databases. Writes made during the move are carried over.")
+DEVIATION("copy", "Copying to another database is atomic only where cross-slot writes are available.")
+DEVIATION("move", "Atomic only where cross-slot writes are available. Otherwise, the key briefly exists in both databases.")
 DEVIATION("del", "Not atomic across slots. After an error, only some keys may have been deleted.")
 DEVIATION("unlink", "Not atomic across slots. After an error, only some keys may have been deleted.")
 DEVIATION("exists", "Not atomic across slots.")
@@ -185,7 +185,7 @@ DEVIATION("client|no-evict", "Shown in CLIENT LIST, but has no effect.")
 DEVIATION("client|pause", "Pauses only the clients of this proxy. Keys continue to expire. FCALL always counts as a write.")
 DEVIATION("client|tracking", "Tracking clients always read from primaries. BCAST waits for every primary to confirm. The REDIRECT target must be on the same proxy.")
 DEVIATION("hello", "`id` is unique only within one proxy. `role` is always `master`. `mode` is `cluster` on `cluster-port` and `standalone` otherwise.")
-DEVIATION("select", "Cannot change the database inside MULTI. On `cluster-port`, only database 0 is available.")
+DEVIATION("select", "On `cluster-port`, only database 0 is available.")
 
 /* ---- Server. */
 DEVIATION("acl|setuser", "With the metadata service, changes are persistent and apply to all proxies. Also accepts [per-user limits](../security/users.md).")

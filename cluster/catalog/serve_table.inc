@@ -53,7 +53,7 @@
  *   SCRIPT_LOAD    it adds a text to the cache of scripts
  *   SCRIPT_FLUSH   it empties that cache
  *   CACHING        CLIENT CACHING before it also holds for the command after it
- *   DATABASE       it may name a database, and there is only 0
+ *   DATABASE       it may write to another database
  *   CLIENT_USER    ordinary clients' user at the nodes may run it, though it is @admin or @dangerous there
  *   SCRIPT_WRAP    a node runs it even for a slot of another node, unless it comes in a script: see
  *                  proxy/request/script_wrap.h
@@ -152,7 +152,7 @@ ANSWERED("memory|malloc-stats", memory_malloc_stats, AT_ONCE, 0)
 ANSWERED("memory|stats", memory_stats, AT_ONCE, 0)
 ANSWERED("module|list", module_list, AT_ONCE, KW_TRAIT_CLIENT_USER)
 ANSWERED("monitor", monitor, IDLE, 0)
-ANSWERED("move", move, AT_ONCE, 0)
+ANSWERED("move", move, IDLE, KW_TRAIT_DATABASE)
 ANSWERED("multi", multi, AT_ONCE, KW_TRAIT_MULTI_NOW)
 ANSWERED("ping", ping, AT_ONCE, KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED)
 ANSWERED("psubscribe", psubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
@@ -172,7 +172,7 @@ ANSWERED("scan", scan, ALONE, 0)
 ANSWERED("script|debug", script_debug, AT_ONCE, 0)
 ANSWERED("script|exists", script_exists, AT_ONCE, 0)
 ANSWERED("script|kill", script_kill, ALONE, 0)
-ANSWERED("select", select, AT_ONCE, KW_TRAIT_MULTI_NODE | KW_TRAIT_DATABASE)
+ANSWERED("select", select, AT_ONCE, 0)
 ANSWERED("session", session, ALONE, 0)
 ANSWERED("slowlog|get", slowlog_get, IDLE, 0)
 ANSWERED("slowlog|len", slowlog_len, IDLE, 0)

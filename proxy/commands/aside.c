@@ -27,14 +27,31 @@ struct kw_asides {
 };
 
 bool kw_aside_fits(const struct kw_command *cmd) {
-    static const char *const unfit[] = {"auth", "client|caching", "client|reply", "client|tracking", "fenced", "hello",
-                                        "lock", "monitor",        "move",         "session",         "wait"};
+    static const char *const unfit[] = {"client|caching", "client|reply", "fenced", "lock",
+                                        "monitor",        "move",         "session"};
     if (cmd->serving->how != KW_SERVE_ANSWERED && cmd->serving->how != KW_SERVE_SHARDS) return false;
     if (cmd->traits & (KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED) || cmd->flags & KW_CMD_NO_MULTI) return false;
     for (size_t i = 0; i < KW_ARRAY_LEN(unfit); i++) {
         if (strcmp(cmd->name, unfit[i]) == 0 || (cmd->parent && strcmp(cmd->parent->name, unfit[i]) == 0)) return false;
     }
     return true;
+}
+
+/* Returns true if the result of a command with keys depends on whether it runs before or after this one. */
+static bool is_order_visible(const struct kw_command *cmd) {
+    return cmd->serving->how == KW_SERVE_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE ||
+           cmd->flags & KW_CMD_NO_AUTH || kw_name_rule(cmd) == KW_NAMES_PREFIXES;
+}
+
+/* WAIT and WAITAOF do not block inside MULTI. Their last argument is replaced with the shortest timeout. */
+static void append_command(struct kw_str *frames, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
+    long long timeout_ms;
+    bool waits = (strcmp(cmd->name, "wait") == 0 || strcmp(cmd->name, "waitaof") == 0) &&
+                 kw_arg_int(&argv[argc - 1], &timeout_ms) && timeout_ms >= 0;
+    kw_str_resp_array(frames, argc);
+    for (size_t i = 0; i < argc - waits; i++) kw_str_resp_bulk(frames, argv[i].data, argv[i].len);
+    if (waits) kw_str_resp_text(frames, "1");
 }
 
 void kw_asides_add(struct kw_asides **asides, struct kw_session *session, unsigned queued, const struct kw_arg *argv,
@@ -45,11 +62,10 @@ void kw_asides_add(struct kw_asides **asides, struct kw_session *session, unsign
     all->session = session;
     all->places = kw_realloc(all->places, (all->count + 1) * sizeof(*all->places));
     all->places[all->count++] = queued;
-    kw_str_resp_array(&all->frames, argc);
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&all->frames, argv[i].data, argv[i].len);
+    append_command(&all->frames, cmd, argv, argc);
     if (queued == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_spans_slots(&session->pipeline)) {
         all->early = all->count;
-    } else if (cmd->serving->how == KW_SERVE_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE) {
+    } else if (is_order_visible(cmd)) {
         all->sees_keys = cmd;
     }
 }
@@ -72,7 +88,7 @@ size_t kw_asides_bytes(const struct kw_asides *asides) {
 bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cmd, struct kw_str *error) {
     if (!asides->sees_keys || cmd->key_spec_count == 0) return true;
     kw_str_resp_error(error,
-                      "ERR '%s' affects all shards and is not supported through Keyway in the middle of a transaction. "
+                      "ERR '%s' is not supported through Keyway in the middle of a transaction. "
                       "Queue it last.",
                       asides->sees_keys->name);
     return false;
@@ -141,6 +157,7 @@ enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides) {
     }
     if (session->pipeline.closing) return KW_ASIDES_OVER;
     kw_session_mark_dirty(session);
+    bool aborted = has_failed(asides);
     if (!put_together(asides, &session->pipeline.out)) kw_session_close(session);
-    return KW_ASIDES_OVER;
+    return aborted ? KW_ASIDES_ABORTED : KW_ASIDES_OVER;
 }

@@ -17,7 +17,7 @@ struct kw_asides;
 struct kw_command;
 struct kw_session;
 
-/* Whether the command can be served like this. What changes the connection's way of speaking, or waits, cannot. */
+/* Whether the command can be served like this. It must have exactly one reply, and must not block. */
 bool kw_aside_fits(const struct kw_command *cmd);
 
 /* Queues a copy, behind `queued` commands of the atomic step. `*asides` is own, and NULL at first. */
@@ -30,9 +30,10 @@ size_t kw_asides_bytes(const struct kw_asides *asides);
 bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cmd, struct kw_str *error);
 
 enum kw_asides_turn {
-    KW_ASIDES_WAIT, /* EXEC is to be given again */
-    KW_ASIDES_KEYS, /* the caller begins the atomic step, and calls again */
-    KW_ASIDES_OVER, /* the client has its reply */
+    KW_ASIDES_WAIT,    /* EXEC is to be given again */
+    KW_ASIDES_KEYS,    /* the caller begins the atomic step, and calls again */
+    KW_ASIDES_OVER,    /* the client has its reply */
+    KW_ASIDES_ABORTED, /* likewise, but the atomic step did not run */
 };
 enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides);
 

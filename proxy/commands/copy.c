@@ -1,6 +1,6 @@
 /*
- * MOVE, and COPY to another database: the two databases may be at different nodes, so the value travels through the
- * proxy, in three steps.
+ * MOVE, and COPY to another database. The two databases may be on different shards, so these commands run as a script
+ * in a cross-slot transaction. Where cross-slot writes are unavailable, the proxy transfers the value in three steps:
  *
  *   read     DUMP, with the time when it expires
  *   write    RESTORE in the other database
@@ -17,6 +17,8 @@
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "cluster/slot.h"
+#include "lua/served.h"
+#include "proxy/commands/cross_slot.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
@@ -24,6 +26,7 @@
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/engine.h"
 
 enum { TRIES_MAX = 20 };
 enum step { READ, WRITE, DELETE };
@@ -195,52 +198,100 @@ static void start(struct kw_session *session, const struct kw_command *cmd, stru
     session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands find the copy */
 }
 
-void kw_cmd_move(struct kw_command_call *call) {
-    struct kw_session *session = call->session;
-    unsigned database;
-    if (!kw_database_number(session, &call->argv[2], &database, call->out)) return;
-    if (database == session->pipeline.database) {
-        kw_str_resp_error(call->out, "ERR source and destination objects are the same");
-        return;
+/* Returns the last DB option of COPY source destination [DB number] [REPLACE], or NULL. */
+static const struct kw_arg *database_option(const struct kw_arg *argv, size_t argc) {
+    const struct kw_arg *number = NULL;
+    for (size_t i = 3; i + 1 < argc; i++) {
+        if (kw_arg_is(&argv[i], "db")) number = &argv[++i];
     }
-    if (refuses(session, session->pipeline.database, &call->argv[1], call->out)) return;
-    if (refuses(session, database, &call->argv[1], call->out)) return;
-    struct copy *copy = kw_calloc(1, sizeof(*copy));
-    copy->moves = true;
-    store_name(&copy->from, session->pipeline.database, &call->argv[1]);
-    store_name(&copy->to, database, &call->argv[1]);
-    start(session, call->cmd, copy);
+    return number;
 }
 
-/* COPY source destination [DB number] [REPLACE] */
-bool kw_copy_leaves_database(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc) {
-    const struct kw_arg *number = NULL;
-    bool replace = false, valid = true;
+    if (!(cmd->traits & KW_TRAIT_DATABASE)) return false;
+    if (cmd->serving->handler == KW_HANDLER_move) return true;
+    const struct kw_arg *number = database_option(argv, argc);
+    long long database;
+    return number && !(kw_arg_int(number, &database) && database == session->pipeline.database);
+}
+
+/* Sets the options and the stored names. Returns false, with nothing to free, if it has written `error`. */
+static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct copy *copy,
+                          struct kw_str *error) {
+    unsigned source = session->pipeline.database, destination = source;
+    copy->moves = kw_arg_is(&argv[0], "move");
+    if (copy->moves && !kw_database_number(session, &argv[2], &destination, error)) return false;
     for (size_t i = 3; i < argc; i++) {
         if (kw_arg_is(&argv[i], "replace")) {
-            replace = true;
-        } else if (kw_arg_is(&argv[i], "db") && i + 1 < argc) {
-            number = &argv[++i];
-        } else {
-            valid = false;
+            copy->replace = true;
+        } else if (!kw_arg_is(&argv[i], "db") || i + 1 == argc) {
+            kw_str_resp_error(error, "ERR syntax error");
+            return false;
+        } else if (!kw_database_number(session, &argv[++i], &destination, error)) {
+            return false;
         }
     }
-    long long value;
-    if (!valid || !number || (kw_arg_int(number, &value) && value == session->pipeline.database)) return false;
-    unsigned database;
-    struct kw_str error = {0};
-    if (!kw_database_number(session, number, &database, &error) ||
-        refuses(session, session->pipeline.database, &argv[1], &error) ||
-        refuses(session, database, &argv[2], &error)) {
-        kw_command_answer(session, &error);
-    } else {
-        struct copy *copy = kw_calloc(1, sizeof(*copy));
-        copy->replace = replace;
-        store_name(&copy->from, session->pipeline.database, &argv[1]);
-        store_name(&copy->to, database, &argv[2]);
-        start(session, cmd, copy);
+    if (destination == source) {
+        kw_str_resp_error(error, "ERR source and destination objects are the same");
+        return false;
     }
+    const struct kw_arg *new_name = &argv[copy->moves ? 1 : 2];
+    if (refuses(session, source, &argv[1], error) || refuses(session, destination, new_name, error)) return false;
+    store_name(&copy->from, source, &argv[1]);
+    store_name(&copy->to, destination, new_name);
+    return true;
+}
+
+bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *call,
+                       unsigned slots[2], struct kw_str *error) {
+    struct copy copy = {0};
+    if (!parse_command(session, argv, argc, &copy, error)) return false;
+    slots[0] = kw_slot_of_key(copy.from.data, copy.from.len);
+    slots[1] = kw_slot_of_key(copy.to.data, copy.to.len);
+    kw_str_resp_array(call, 5 + argc);
+    kw_str_resp_text(call, "EVAL");
+    kw_str_resp_text(call, kw_served_copy);
+    kw_str_resp_text(call, "2");
+    kw_str_resp_bulk(call, copy.from.data, copy.from.len);
+    kw_str_resp_bulk(call, copy.to.data, copy.to.len);
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(call, argv[i].data, argv[i].len);
+    kw_str_deinit(&copy.from);
+    kw_str_deinit(&copy.to);
+    return true;
+}
+
+/* Starts the command, or writes `error`. The client must have no other request in flight. */
+static void run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                     struct kw_str *error) {
+    if (kw_cross_slot_is_on(session) && kw_txn_engine_can_lock(session->worker)) {
+        struct kw_str call = {0};
+        unsigned slots[2];
+        if (kw_copy_as_script(session, argv, argc, &call, slots, error))
+            kw_cross_slot_run_copy(session, cmd, argv, argc, &call);
+        kw_str_deinit(&call);
+        return;
+    }
+    struct copy *copy = kw_calloc(1, sizeof(*copy));
+    if (parse_command(session, argv, argc, copy, error)) {
+        start(session, cmd, copy);
+    } else {
+        copy_free(copy);
+    }
+}
+
+void kw_cmd_move(struct kw_command_call *call) {
+    run_copy(call->session, call->cmd, call->argv, call->argc, call->out);
+}
+
+bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (session->pipeline.queue_head) {
+        session->pipeline.wait_idle = true;
+        return false;
+    }
+    struct kw_str error = {0};
+    run_copy(session, cmd, argv, argc, &error);
+    kw_command_answer(session, &error);
     kw_str_deinit(&error);
     return true;
 }

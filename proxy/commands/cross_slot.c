@@ -49,9 +49,9 @@ static bool is_script(const struct kw_command *cmd) {
     return kw_name_rule_runs_script(kw_name_rule(cmd));
 }
 
-/* UNWATCH and SELECT of the current database have nothing to do inside MULTI. */
+/* UNWATCH has nothing to do inside MULTI. */
 static bool is_no_op(const struct kw_command *cmd) {
-    return cmd->traits & KW_TRAIT_MULTI_NODE && (cmd->flags & KW_CMD_NOSCRIPT || cmd->traits & KW_TRAIT_DATABASE);
+    return cmd->traits & KW_TRAIT_MULTI_NODE && cmd->flags & KW_CMD_NOSCRIPT;
 }
 
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
@@ -315,6 +315,18 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
         job.client->sent_us = job.client->start_us;
         job.client->slot = (int16_t)job.program.commands[0].slot;
     }
+    kw_txn_engine_start(session->worker, &job);
+}
+
+void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                            size_t argc, const struct kw_str *call) {
+    struct kw_txn_job job = {
+        .program.resp = kw_session_resp(session), .client = new_request(session, cmd), .copies_any_size = true};
+    struct kw_arg rest = {call->data, call->len}, *words = NULL;
+    size_t count = kw_next_words(&rest, &words);
+    keep_call(session->worker, job.client, argv, argc);
+    add_command(session->worker, &job, kw_command_resolve(words, count), words, count);
+    kw_free(words);
     kw_txn_engine_start(session->worker, &job);
 }
 

@@ -51,6 +51,10 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
 void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                        size_t argc);
 
+/* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
+void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                            size_t argc, const struct kw_str *call);
+
 /* Starts one that blocks. kw_cross_slot_run() calls this where necessary. */
 void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc);

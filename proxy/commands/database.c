@@ -1,7 +1,7 @@
 /*
  * DBSIZE and FLUSHDB where there are several databases. A node has one only, so it cannot tell them apart: scripts do
- * (see lua/served.h). FLUSHDB takes many short steps, for a node does nothing else while it deletes. What is written
- * meanwhile may stay.
+ * (see lua/served.h). FLUSHDB deletes a large database in batches, so that it does not block the node. Keys that are
+ * written between two batches may remain.
  */
 #include "proxy/commands/database.h"
 
@@ -48,7 +48,7 @@ static void put_call(struct flush *flush, struct kw_worker *worker, struct kw_st
     }
     kw_str_resp_array(frame, 4);
     kw_str_resp_text(frame, "EVAL");
-    kw_str_resp_text(frame, kw_served_flush);
+    kw_str_resp_text(frame, kw_served_flushdb);
     kw_str_resp_text(frame, "1");
     kw_str_resp_bulk(frame, space->tag, space->tag_len);
     options->by_slot = true;
@@ -179,7 +179,7 @@ void kw_cmd_keyway_databases(struct kw_command_call *call) {
 
 /* ---- Which command it is. */
 
-static bool flush_is_valid(const struct kw_arg *argv, size_t argc) {
+bool kw_flush_is_valid(const struct kw_arg *argv, size_t argc) {
     return argc == 1 || (argc == 2 && (kw_arg_is(&argv[1], "async") || kw_arg_is(&argv[1], "sync")));
 }
 
@@ -187,7 +187,7 @@ bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd
                         size_t argc) {
     if (kw_server_limits(session->worker->server)->databases <= 1) return false;
     if (strcmp(cmd->name, "flushdb") == 0) {
-        if (!flush_is_valid(argv, argc)) return false; /* the nodes will say so */
+        if (!kw_flush_is_valid(argv, argc)) return false; /* the nodes will say so */
         flush_database(session, cmd);
         return true;
     }

@@ -28,11 +28,23 @@ bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd
 /* keyspace.c: runs KEYS where families are configured. False otherwise: it goes to every shard as it is. */
 bool kw_keys_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/*
- * copy.c: whether COPY names another database than the client's. If so, it is run, or refused with an error. `argv` has
- * the client's own names.
- */
-bool kw_copy_leaves_database(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+/* database.c: returns true if the options of FLUSHDB are valid. */
+bool kw_flush_is_valid(const struct kw_arg *argv, size_t argc);
+
+/* copy.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key names. */
+
+/* Returns true for MOVE, and for a COPY whose DB option is not the client's database. */
+bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc);
+
+/* Runs or rejects such a command outside MULTI. Returns false if it must wait for the client's earlier commands. */
+bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+/*
+ * Appends an EVAL with the effect of such a command to `call`, in RESP, and sets the slots of its source and its
+ * destination. If the command is invalid, writes `error` instead and returns false.
+ */
+bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *call,
+                       unsigned slots[2], struct kw_str *error);
 
 #endif

@@ -47,8 +47,11 @@ struct info {
     struct kw_arg *words;         /* own, with their bytes: names of the servers' sections */
     size_t word_count;
     bool shows_cluster;
-    bool counts;                       /* the shards tell the sizes of their databases */
-    long long sizes[KW_DATABASES_MAX]; /* of the numbered databases, keys */
+    bool counts; /* the shards tell the sizes of their databases */
+    struct database_size {
+        long long keys, expires;
+        double total_ttl_ms;
+    } sizes[KW_DATABASES_MAX]; /* element 0 is derived from the others */
 };
 
 static void info_free(void *context) {
@@ -173,15 +176,46 @@ static void set_cluster(struct info *info) {
     kw_str_deinit(&line);
 }
 
-/* The nodes count the keys of all databases as those of database 0. Which of the others' keys expire is not known. */
+/* Returns the number after `name` in a line of the Keyspace section, or 0. */
+static long long keyspace_field(const char *line, const char *name) {
+    const char *at = strstr(line, name);
+    return at ? strtoll(at + strlen(name), NULL, 10) : 0;
+}
+
+/* Appends the fields that newer servers have after avg_ttl, such as ",subexpiry=2", with their values or with zeros. */
+static void put_newer_fields(struct kw_str *line, const char *all, bool with_values) {
+    const char *last = strstr(all, "avg_ttl=");
+    for (const char *field = last ? strchr(last, ',') : NULL; field; field = strchr(field + 1, ',')) {
+        size_t len = 1 + strcspn(field + 1, with_values ? "," : ",=");
+        kw_str_printf(line, "%.*s%s", (int)len, field, with_values ? "" : "=0");
+    }
+}
+
+/* Splits the nodes' totals, which they report as database 0. The largest database gets the fields that cannot be split.
+ */
 static void set_keyspace(struct info *info) {
     const char *all = kw_info_merge_get(&info->text, "db0");
+    struct database_size *sizes = info->sizes;
     struct kw_str lines = {0};
-    long long keys = all ? strtoll(all + strcspn(all, "0123456789"), NULL, 10) : 0;
-    for (unsigned i = 1; i < KW_DATABASES_MAX; i++) keys -= info->sizes[i];
-    if (keys > 0) kw_str_printf(&lines, "db0:keys=%lld%s\r\n", keys, all + strcspn(all, ","));
+    if (!all) all = "";
+    sizes[0].keys = keyspace_field(all, "keys=");
+    sizes[0].expires = keyspace_field(all, "expires=");
+    unsigned largest = 1;
     for (unsigned i = 1; i < KW_DATABASES_MAX; i++) {
-        if (info->sizes[i]) kw_str_printf(&lines, "db%u:keys=%lld,expires=0,avg_ttl=0\r\n", i, info->sizes[i]);
+        sizes[0].keys -= sizes[i].keys;
+        sizes[0].expires -= sizes[i].expires;
+        if (sizes[i].keys > sizes[largest].keys) largest = i;
+    }
+    if (sizes[0].keys >= sizes[largest].keys) largest = 0;
+    if (sizes[0].expires > sizes[0].keys) sizes[0].expires = sizes[0].keys;
+    if (sizes[0].expires < 0) sizes[0].expires = 0;
+    sizes[0].total_ttl_ms = (double)keyspace_field(all, "avg_ttl=") * (double)sizes[0].expires;
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
+        if (sizes[i].keys <= 0) continue;
+        kw_str_printf(&lines, "db%u:keys=%lld,expires=%lld,avg_ttl=%.0f", i, sizes[i].keys, sizes[i].expires,
+                      sizes[i].expires ? sizes[i].total_ttl_ms / (double)sizes[i].expires : 0.0);
+        put_newer_fields(&lines, all, i == largest);
+        kw_str_append_text(&lines, "\r\n");
     }
     kw_info_merge_set_section(&info->text, "Keyspace", &lines);
     kw_str_deinit(&lines);
@@ -304,7 +338,11 @@ static void take_part(struct kw_worker *worker, struct info *info, struct kw_req
     kw_outq_consume(reply, worker->pool, bytes);
     for (unsigned i = 1; info->counts && i < KW_DATABASES_MAX; i++) {
         long long size = kw_take_header(worker, reply, ':');
-        if (size > 0) info->sizes[i] += size;
+        long long expires = kw_take_header(worker, reply, ':'), ttl_ms = kw_take_header(worker, reply, ':');
+        if (size <= 0 || expires < 0) continue;
+        info->sizes[i].keys += size;
+        info->sizes[i].expires += expires;
+        info->sizes[i].total_ttl_ms += (double)expires * (double)ttl_ms;
     }
     const char *end = memchr(text, '\n', len);
     size_t header = end ? (size_t)(end - text) + 1 : len;
@@ -366,7 +404,7 @@ static bool needs_shards(const struct info *info) {
 
 static void put_question(const struct info *info, struct kw_str *ask) {
     if (info->counts) {
-        kw_served_put_0(ask, kw_served_info_0, NULL, info->words, info->word_count);
+        kw_served_put_info(ask, info->words, info->word_count);
         return;
     }
     kw_str_resp_array(ask, 1 + (info->servers ? info->word_count : 1));

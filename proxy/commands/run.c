@@ -475,7 +475,7 @@ __attribute__((noinline)) static bool run_roaming(struct kw_session *session, co
 __attribute__((noinline)) static bool run_refused(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_plan *plan, size_t argc) {
     struct kw_worker *worker = session->worker;
-    if (cmd->traits & KW_TRAIT_DATABASE && kw_copy_leaves_database(session, cmd, worker->argv, argc)) return true;
+    if (kw_copy_leaves_database(session, cmd, worker->argv, argc)) return kw_copy_run(session, cmd, worker->argv, argc);
     kw_str_clear(&worker->scratch);
     if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
         /* for this client */
@@ -560,9 +560,11 @@ __attribute__((noinline)) static bool run_renamed(struct kw_session *session, co
     struct kw_named_command named;
     unsigned database = session->pipeline.database;
     struct kw_str error = {0};
-    if (kw_name_rule(cmd) == KW_NAMES_COPY && !session->transaction &&
+    /* These two keys belong to different databases. FENCED does not support that, which kw_map_copy() reports. */
+    if (kw_name_rule(cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
         kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
-        return true;
+        return session->transaction ? run_named(session, cmd, frame, argc, queued)
+                                    : kw_copy_run(session, cmd, session->worker->argv, argc);
     }
     if (!kw_named_command_begin(session, cmd, frame, argc, &named, &error)) {
         reject(session, cmd, &error);
@@ -622,11 +624,10 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
     bool queued = false;
     kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
     bool taken = run_restricted(session, cmd, frame, argc, &queued);
-    if (taken && !queued) {
-        const struct kw_request *sent = session->pipeline.queue_tail;
-        if (sent && sent != last) kw_monitor_show_queued(session, sent);
-        kw_monitor_show(session, &line);
-    }
+    const struct kw_request *sent = session->pipeline.queue_tail;
+    /* An EXEC that runs in steps sends its queued commands before it is taken. */
+    if (!queued && sent && sent != last) kw_monitor_show_queued(session, sent);
+    if (taken && !queued) kw_monitor_show(session, &line);
     kw_str_deinit(&line);
     return taken;
 }

@@ -15,6 +15,7 @@
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/aside.h"
 #include "proxy/commands/cross_slot.h"
+#include "proxy/commands/database.h"
 #include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/run.h"
@@ -49,6 +50,10 @@ struct kw_transaction {
     bool calls_functions;
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
+    bool spans_databases;
+    bool executing;          /* EXEC has started to run the asides */
+    uint8_t exit_database;   /* the client's database after the transaction; until it has run, the one at MULTI */
+    uint8_t mapped_database; /* of the last command in `frames` that was queued outside database 0, or 0 */
     struct kw_fence fence;
     bool implicit; /* it consists of one FENCED command outside MULTI, and ignores WATCH */
 };
@@ -57,6 +62,7 @@ bool kw_transaction_begin(struct kw_session *session) {
     if (session->transaction) return false;
     session->rights_changed = false;
     session->transaction = kw_calloc(1, sizeof(*session->transaction));
+    session->transaction->exit_database = session->pipeline.database;
     session->transaction->slot = kw_watch_slot(&session->pipeline);
     kw_str_append_text(&session->transaction->frames, "*1\r\n$5\r\nMULTI\r\n");
     return true;
@@ -86,6 +92,7 @@ void kw_transaction_refuse(struct kw_session *session, const struct kw_command *
 
 void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
+    kw_session_select(session, session->transaction->exit_database);
     kw_str_deinit(&session->transaction->frames);
     kw_str_deinit(&session->transaction->unfit);
     kw_str_deinit(&session->transaction->fence.lock);
@@ -103,6 +110,10 @@ bool kw_transaction_is_spread(const struct kw_session *session) {
            (txn->may_leave_slot && !txn->unfit.len && !kw_transaction_is_fenced(session));
 }
 
+bool kw_transaction_spans_databases(const struct kw_session *session) {
+    return session->transaction && session->transaction->spans_databases;
+}
+
 int kw_transaction_length(const struct kw_session *session) {
     return session->transaction ? (int)session->transaction->count : -1;
 }
@@ -111,13 +122,15 @@ const struct kw_str *kw_transaction_frames(const struct kw_session *session) {
     return session->transaction ? &session->transaction->frames : NULL;
 }
 
-/* SELECT: the nodes have database 0 only. For a client in another one the number was mapped before. */
-static bool selects_same(const struct kw_session *session, const struct kw_arg *arg, struct kw_str *error) {
+/* Switches to the database for the commands that are queued next. EXEC reports an invalid number. */
+static void queue_select(struct kw_session *session, const struct kw_arg *number) {
+    struct kw_str error = {0};
     unsigned database;
-    if (!kw_database_number(session, arg, &database, error)) return false;
-    if (database > 0)
-        kw_str_resp_error(error, "ERR SELECT of another database is not supported through Keyway inside MULTI");
-    return database == 0;
+    if (kw_database_number(session, number, &database, &error)) {
+        session->transaction->spans_databases = true;
+        kw_session_select(session, database);
+    }
+    kw_str_deinit(&error);
 }
 
 /*
@@ -140,9 +153,7 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
                     int *slot, struct kw_str *error) {
     struct kw_plan plan;
     *slot = -1;
-    if (cmd->traits & KW_TRAIT_MULTI_NODE) {
-        return !(cmd->traits & KW_TRAIT_DATABASE) || selects_same(session, &argv[1], error);
-    }
+    if (cmd->traits & KW_TRAIT_MULTI_NODE) return true;
     if (cmd->flags & KW_CMD_NO_MULTI) {
         say_not_allowed(session, cmd, error);
         return false;
@@ -175,6 +186,22 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     default: break;
     }
     kw_str_resp_error(error, "ERR '%s' is not supported through Keyway inside MULTI", cmd->name);
+    return false;
+}
+
+/*
+ * Like slot_of(), for MOVE and COPY to another database. Writes the script call that replaces the command to `call`, or
+ * the error that EXEC returns for it to `later`.
+ */
+static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, size_t argc, int *slot,
+                         struct kw_str *call, struct kw_str *later, struct kw_str *error) {
+    unsigned slots[2];
+    if (!kw_copy_as_script(session, argv, argc, call, slots, later)) return true;
+    session->transaction->spans_databases = true;
+    *slot = (int)slots[0];
+    if (slots[0] == slots[1] || spreads(session, kw_command_lookup("eval", 4), error)) return true;
+    if (!error->len)
+        kw_str_resp_error(error, "CROSSSLOT Inside MULTI, MOVE and COPY to another database require 'cross-slot yes'");
     return false;
 }
 
@@ -261,13 +288,18 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         return true;
     }
     int slot = -1;
-    struct kw_str later = {0};
-    bool aside = kw_cross_slot_is_on(session) && kw_aside_fits(cmd);
-    bool ok = aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
+    struct kw_str later = {0}, call = {0};
+    bool selects = cmd->serving->handler == KW_HANDLER_select;
+    bool aside = selects || (kw_cross_slot_is_on(session) && kw_aside_fits(cmd));
+    bool copies = kw_copy_leaves_database(session, cmd, argv, argc);
+    const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
+    bool ok =
+        copies ? slot_of_copy(session, argv, argc, &slot, &call, &later, &reply)
+               : aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
     if (ok && !aside && txn->asides) ok = kw_asides_allow(txn->asides, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
     if (ok && !aside && (crosses || txn->spread || kw_watch_spans_slots(&session->pipeline)) &&
-        (spreads(session, cmd, &reply) || reply.len)) {
+        (spreads(session, sent, &reply) || reply.len)) {
         ok = reply.len == 0;
     } else if (ok && crosses) {
         kw_str_resp_error(&reply,
@@ -278,13 +310,16 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     }
     if (aside) {
         kw_asides_add(&txn->asides, session, txn->count, argv, argc);
+        if (selects) queue_select(session, &argv[1]);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
-        if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, cmd, &txn->unfit);
+        if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, sent, &txn->unfit);
+        if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         note_command(txn, cmd, slot);
         if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
-        if (!txn->spoiled && !later.len) append_frame(&txn->frames, cmd, argv, argc, frame);
+        if (!txn->spoiled && call.len) kw_str_append(&txn->frames, call.data, call.len);
+        if (!txn->spoiled && !later.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);
         kw_str_resp_simple(&reply, "QUEUED");
     } else {
         txn->spoiled = true;
@@ -294,6 +329,7 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     kw_command_answer(session, &reply);
     kw_str_deinit(&reply);
     kw_str_deinit(&later);
+    kw_str_deinit(&call);
     /* Queued commands count towards the limit for incoming requests. */
     if (txn->frames.len + kw_asides_bytes(txn->asides) > kw_server_limits(session->worker->server)->query_buffer_max)
         kw_session_close(session);
@@ -440,10 +476,21 @@ bool kw_transaction_has_asides(const struct kw_session *session) {
 }
 
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_transaction *txn = session->transaction;
+    if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in its turn */
+    txn->executing = true;
     enum kw_asides_turn turn;
-    while ((turn = kw_asides_go_on(session->transaction->asides)) == KW_ASIDES_KEYS) run_queued(session, cmd);
-    if (turn == KW_ASIDES_OVER) kw_transaction_discard(session);
-    return turn == KW_ASIDES_OVER;
+    while ((turn = kw_asides_go_on(txn->asides)) == KW_ASIDES_KEYS) {
+        /* The request needs a database with mapped names if any of its commands has one. */
+        unsigned database = session->pipeline.database;
+        kw_session_select(session, txn->mapped_database);
+        run_queued(session, cmd);
+        kw_session_select(session, database);
+    }
+    if (turn == KW_ASIDES_WAIT) return false;
+    if (turn == KW_ASIDES_OVER) txn->exit_database = session->pipeline.database;
+    kw_transaction_discard(session);
+    return true;
 }
 
 /* ---- FENCED ---- */

@@ -30,6 +30,12 @@ void kw_transaction_refuse(struct kw_session *session, const struct kw_command *
 void kw_transaction_discard(struct kw_session *session);
 /* Whether it has keys in several slots: EXEC waits for what is before it then. */
 bool kw_transaction_is_spread(const struct kw_session *session);
+/*
+ * Returns true if the transaction has a SELECT, a MOVE or a COPY to another database. After a queued SELECT, the
+ * session is in the selected database, so that later commands are mapped for it. Discarding the transaction undoes
+ * that.
+ */
+bool kw_transaction_spans_databases(const struct kw_session *session);
 /* The number of queued commands; -1 outside a transaction. */
 int kw_transaction_length(const struct kw_session *session);
 

@@ -9,6 +9,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/names/family_change.h"
 #include "cluster/names/rules.h"
+#include "proxy/commands/transaction.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -21,10 +22,10 @@ static bool may_make(const struct kw_command *cmd) {
 
 /* Whether the command has to do with keys of database 0. */
 static bool is_concerned(const struct kw_session *session, const struct kw_command *cmd) {
-    if (strcmp(cmd->name, "move") == 0) return true;
+    if (cmd->traits & KW_TRAIT_DATABASE) return true;
     enum kw_name_rule rule = kw_name_rule(cmd);
     return rule != KW_NAMES_NONE && rule != KW_NAMES_SELECT &&
-           (!session->pipeline.database || cmd->traits & KW_TRAIT_DATABASE);
+           (!session->pipeline.database || kw_transaction_spans_databases(session));
 }
 
 static void note_written(struct kw_names_change *change, const struct kw_arg *name) {

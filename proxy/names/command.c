@@ -1,6 +1,8 @@
 /* See command.h. */
 #include "proxy/names/command.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "base/buffer.h"
 #include "cluster/acl/user.h"
@@ -30,7 +32,7 @@ static bool (*const ways[])(struct kw_mapping *mapping) = {
     [KW_NAMES_STREAMS] = kw_map_keys,      [KW_NAMES_TRANSACTION] = pass,
     [KW_NAMES_SCRIPT] = kw_map_script,     [KW_NAMES_FUNCTION] = kw_map_function,
     [KW_NAMES_PREFIXES] = kw_map_prefixes, [KW_NAMES_SORT] = kw_map_sort,
-    [KW_NAMES_COPY] = kw_map_copy,         [KW_NAMES_SELECT] = kw_map_select,
+    [KW_NAMES_COPY] = kw_map_copy,         [KW_NAMES_SELECT] = pass,
     [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = pass,
 };
 
@@ -51,6 +53,8 @@ static bool map(struct kw_mapping *mapping) {
         if (way == KW_FAMILY_PASS && rights_need_mapping(mapping)) way = KW_FAMILY_MAP;
         if (way != KW_FAMILY_MAP) return way != KW_FAMILY_REFUSE;
     }
+    if (mapping->session->transaction && strcmp(mapping->cmd->name, "flushdb") == 0)
+        return kw_map_queued_flush(mapping);
     return ways[kw_name_rule(mapping->cmd)](mapping);
 }
 

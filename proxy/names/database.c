@@ -4,41 +4,36 @@
 #include "proxy/names/mapping.h"
 #include "proxy/session/session.h"
 
-/* SELECT in a transaction goes to the node, which has database 0 only. */
-bool kw_map_select(struct kw_mapping *mapping) {
-    long long database;
-    if (!mapping->session->transaction || !kw_arg_int(&mapping->argv[1], &database)) return true;
-    if (database != (long long)mapping->space->database) {
-        return kw_mapping_fail(mapping, "ERR SELECT of another database is not supported through Keyway inside MULTI");
-    }
-    struct kw_str text = {0};
-    kw_str_append_text(&text, "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
-    return kw_mapping_replace(mapping, mapping->cmd, &text);
-}
-
 /* COPY source destination [DB number] [REPLACE]. The database's own number is left out. */
 bool kw_map_copy(struct kw_mapping *mapping) {
-    size_t db = 0;
+    size_t db = 0, options = 0;
     long long database;
     for (size_t i = 3; i + 1 < mapping->argc; i++) {
-        if (kw_arg_is(&mapping->argv[i], "db")) db = i++;
+        if (!kw_arg_is(&mapping->argv[i], "db")) continue;
+        db = i++;
+        options++;
     }
     if (!db || !kw_arg_int(&mapping->argv[db + 1], &database)) return kw_map_keys(mapping);
     if (database != (long long)mapping->space->database) {
-        return kw_mapping_fail(mapping, "ERR COPY to another database is not supported through Keyway inside MULTI");
+        return kw_mapping_fail(mapping, "ERR COPY to another database is not supported through Keyway with FENCED");
     }
     struct kw_str text = {0};
-    kw_str_resp_array(&text, mapping->argc - 2);
+    kw_str_resp_array(&text, mapping->argc - 2 * options);
     kw_mapping_put_arg(mapping, 0, &text);
     for (size_t i = 1; i < 3; i++) kw_space_put_stored(mapping->space, &mapping->argv[i], &text);
     for (size_t i = 3; i < mapping->argc; i++) {
-        if (i != db && i != db + 1) kw_mapping_put_arg(mapping, i, &text);
+        if (i <= db && kw_arg_is(&mapping->argv[i], "db")) {
+            i++;
+        } else {
+            kw_mapping_put_arg(mapping, i, &text);
+        }
     }
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
 /* CLIENT TRACKING ON ... [PREFIX prefix ...]. Without one the client hears of all databases, as from Redis. */
 bool kw_map_prefixes(struct kw_mapping *mapping) {
+    if (mapping->session->transaction) return true; /* it is mapped when EXEC runs it */
     struct kw_str text = {0};
     kw_str_resp_array(&text, mapping->argc);
     for (size_t i = 0; i < mapping->argc; i++) {

@@ -52,6 +52,7 @@ bool kw_map_keys(struct kw_mapping *mapping);
 
 /* served.c */
 bool kw_map_sort(struct kw_mapping *mapping);
+bool kw_map_queued_flush(struct kw_mapping *mapping);
 bool kw_map_whole(struct kw_mapping *mapping);
 
 /* script.c */
@@ -59,7 +60,6 @@ bool kw_map_script(struct kw_mapping *mapping);
 bool kw_map_function(struct kw_mapping *mapping);
 
 /* database.c */
-bool kw_map_select(struct kw_mapping *mapping);
 bool kw_map_copy(struct kw_mapping *mapping);
 bool kw_map_prefixes(struct kw_mapping *mapping);
 

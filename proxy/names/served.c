@@ -5,6 +5,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/names/space.h"
 #include "lua/served.h"
+#include "proxy/commands/database.h"
 #include "proxy/names/mapping.h"
 
 static bool serve_by_script(struct kw_mapping *mapping, const struct kw_key_positions *keys, bool reads) {
@@ -35,6 +36,12 @@ bool kw_map_sort(struct kw_mapping *mapping) {
                   : kw_mapping_fail(mapping, "ERR syntax error");
     kw_key_positions_deinit(&keys);
     return ok;
+}
+
+/* Inside MULTI, FLUSHDB of a database in one slot is part of the atomic step. */
+bool kw_map_queued_flush(struct kw_mapping *mapping) {
+    if (!kw_space_is_whole(mapping->space) || !kw_flush_is_valid(mapping->argv, mapping->argc)) return true;
+    return serve_by_script(mapping, NULL, false);
 }
 
 /* A spread database is asked like database 0: at every shard. */

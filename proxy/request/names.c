@@ -282,6 +282,34 @@ static bool sent_next(struct sent *sent) {
     return true;
 }
 
+/* Returns the space of the command's first key, or `fallback` if it has none. NULL means that names are not mapped. */
+static const struct kw_space *space_of_command(const struct kw_command *cmd, const struct kw_arg *words, size_t count,
+                                               const struct kw_space *fallback) {
+    const struct kw_space *space = fallback;
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    if (kw_command_keys(cmd, words, count, &keys) > 0) {
+        const struct kw_arg *key = &words[keys.pos[0]];
+        space = kw_space_of(kw_space_number(kw_space_owner(key->data, key->len)));
+    }
+    kw_key_positions_deinit(&keys);
+    return space;
+}
+
+/* Maps the reply to a queued command. Because of SELECT, each one can belong to another database. */
+static void map_queued_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *words,
+                             size_t count) {
+    const struct kw_space *space = pass->space;
+    bool may_have_names = next_type(pass) == '-' || (cmd && kw_name_rule_replies(kw_name_rule(cmd)));
+    if (cmd && may_have_names && space->database) pass->space = space_of_command(cmd, words, count, space);
+    if (pass->space) {
+        map_reply(pass, cmd, words, count);
+    } else {
+        move_element(pass);
+    }
+    pass->space = space;
+}
+
 /* EXEC: an element for each command between MULTI and EXEC. */
 static void map_transaction(struct pass *pass, struct sent *sent) {
     long long count = move_header(pass);
@@ -290,7 +318,7 @@ static void map_transaction(struct pass *pass, struct sent *sent) {
         known = known && sent_next(sent);
         size_t first = known ? kw_fence_wrapped_command(sent->words, sent->parse.argc) : 0;
         size_t argc = first ? sent->parse.argc - first - 1 : sent->parse.argc;
-        map_reply(pass, known ? kw_command_resolve(sent->words + first, argc) : NULL, sent->words + first, argc);
+        map_queued_reply(pass, known ? kw_command_resolve(sent->words + first, argc) : NULL, sent->words + first, argc);
     }
 }
 

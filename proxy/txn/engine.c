@@ -281,6 +281,7 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_time time = kw_txn_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
+    if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
     const struct kw_script_profile *profile = lone_script(engine, &job->program);
     if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;

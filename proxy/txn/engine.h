@@ -21,6 +21,7 @@ struct kw_txn_job {
     struct kw_request *client;    /* with KW_REQF_ASYNC; it may lose its pipeline, and the transaction still finishes */
     struct kw_watch_set *watches; /* own; the client's; NULL: it watches nothing */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
+    bool copies_any_size;            /* ignores cross-slot-max-bytes */
     struct kw_arg resumed_id; /* of a transaction that a forwarded script has committed; data is NULL otherwise */
     /* If set, gets the reply once instead of the client, and may modify it. */
     void (*on_reply)(void *ctx, struct kw_str *reply);

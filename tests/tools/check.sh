@@ -23,6 +23,11 @@ case $1 in
         require luacheck
         # The files are loaded as one chunk and share the locals of base.lua.
         cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -
+        for script in dbsize flushdb keys randomkey scan; do
+            cat lua/database/slot.lua "lua/database/$script.lua" |
+                luacheck --std lua51 --read-globals redis KEYS ARGV --max-line-length 150 --ignore 211 -
+        done
+        luacheck lua/database/{copy,info}.lua --std lua51 --read-globals redis KEYS ARGV last owner size --max-line-length 150
         # The transaction scripts use different parts of the files that they include.
         for script in control batch hops; do
             cmake -DIN="lua/scripts/txn/$script.lua" -DOUT="build/lint/$script.lua" -P cmake/assemble_lua.cmake

@@ -25,6 +25,10 @@ def scan(c, *options):
             return sorted(names)
 
 
+def transaction(c, *commands):
+    return c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+
+
 @pytest.mark.core
 class Databases(harness.ProxyTest):
     DIRECTIVES = {"workers": 2}
@@ -61,8 +65,52 @@ class Databases(harness.ProxyTest):
     def test_select_inside_multi(self):
         c = self.c
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 3), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])
-        self.assertError(c.pipeline([("MULTI",), ("SELECT", 4), ("EXEC",)])[-1], "EXECABORT")
-        self.assertEqual(c("GET", "a"), b"1")
+        self.assertEqual(transaction(c, ("SELECT", 4), ("RPUSH", "a", 4, 5), ("BLPOP", "a", 0), ("DBSIZE",)), [b"OK", 2, [b"a", b"4"], 1])
+        self.assertEqual(transaction(c, ("LLEN", "a"), ("SELECT", 3)), [1, b"OK"])
+        self.assertEqual(transaction(c, ("SELECT", 16), ("GET", "a")), [harness.ReplyError("ERR DB index is out of range"), b"1"])
+        self.assertEqual(transaction(self.other, ("SELECT", 3), ("GET", "a"), ("SELECT", 0)), [b"OK", b"1", b"OK"])
+        self.assertIsNone(self.other("GET", "a"))
+
+    def test_select_in_a_transaction_that_does_not_run(self):
+        c = self.c
+        c.ok("SET", "a", 1)
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 4), ("DISCARD",), ("GET", "a")])[-1], b"1")
+        self.assertError(transaction(c, ("SELECT", 4), ("GET",)), "EXECABORT")
+        self.assertEqual(c.pipeline([("WATCH", "a"), ("INCR", "a")]), [b"OK", 2])
+        self.assertIsNone(transaction(c, ("SELECT", 4)))
+        self.assertEqual(c("GET", "a"), b"2")
+
+    def test_flushdb_inside_multi(self):
+        self.other.ok("SET", "a", 0)
+        replies = transaction(self.c, ("SET", "a", 1), ("FLUSHDB",), ("SET", "b", 2), ("KEYS", "*"))
+        self.assertEqual(replies, [b"OK", b"OK", b"OK", [b"b"]])
+        self.assertEqual(self.other("GET", "a"), b"0")
+
+    def test_connection_commands_inside_multi(self):
+        c = self.c
+        self.assertEqual(transaction(c, ("SET", "a", 1), ("WAIT", 9, 0), ("GET", "a")), [b"OK", 0, b"1"])
+        replies = transaction(c, ("HELLO", 3), ("AUTH", "default", "x"), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "b"), ("GET", "a"))
+        self.assertEqual(replies[1:], [b"OK", b"OK", b"1"])
+        writer = self.resp3()
+        writer.ok("SET", "b", 1)
+        self.assertEqual(c.read(5), [b"invalidate", [b"b"]])
+
+    def test_scan_count(self):
+        for size in (300, 21000):
+            self.c.ok("MSET", *[x for i in range(size) for x in (i, "")])
+            cursor, page = self.c.ok("SCAN", 0, "COUNT", 20)
+            self.assertNotEqual(cursor, b"0")
+            self.assertTrue(20 <= len(page) < 60, len(page))
+            self.assertEqual(set(scan(self.c, "COUNT", size // 10)), {b"%d" % i for i in range(size)})
+        self.assertEqual(self.c.pipeline([("FLUSHDB",), ("DBSIZE",)]), [b"OK", 0])
+
+    def test_info_counts_keys_that_expire(self):
+        self.c.pipeline([("SET", "a", 1, "EX", 1000), ("SET", "b", 1, "EX", 1000), ("SET", "c", 1)])
+        self.assertIn(b"db3:keys=3,expires=2,", self.c("INFO"))
+        self.other.ok("MSET", *[x for i in range(30) for x in (i, "")])
+        keyspace = self.c("INFO", "keyspace")
+        self.assertIn(b"db0:keys=30,expires=0,avg_ttl=0", keyspace)
+        self.assertIn(b"db3:keys=3,expires=2,", keyspace)
 
     def test_fewer_databases(self):
         c = self.start_proxy({"databases": 1}).client()

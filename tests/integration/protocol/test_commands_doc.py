@@ -94,8 +94,11 @@ class Differences(harness.ProxyTest):
         """The rest is in test_databases.py."""
         c = self.client()
         self.assertError(c("SWAPDB", 0, 1), "ERR")
-        c.ok("MULTI")
-        self.assertError(c("SELECT", 1), "ERR SELECT of another database")
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])
+        for commands in ([("GET", "a"), ("SELECT", 2), ("GET", "a")], [("MOVE", "a", 2)]):
+            self.assertError(c.pipeline([("MULTI",), *commands])[-1], "CROSSSLOT")
+            c.ok("DISCARD")
+        self.assertEqual(c("GETDEL", "a"), b"1")
 
     def test_sort(self):
         c = self.client()

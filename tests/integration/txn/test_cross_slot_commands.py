@@ -62,9 +62,38 @@ class Commands(ComparisonTest):
             "WATCH a", "INCR a", "MULTI", "FLUSHALL", "EXEC", "MULTI", "FLUSHALL", "NONE x", "EXEC", "DBSIZE",
         )  # fmt: skip
 
+    def test_several_databases_inside_multi(self):
+        self.assertSameReplies(
+            *multi("RPUSH a 0 0", "SELECT 1", "RPUSH a 1 1", "SELECT 2", "RPUSH a 2", "BLPOP a 0", "SELECT 0", "BLPOP a 0", "SELECT 1", "BLPOP a 0"),
+            *multi("SET b 1", "SELECT 3", "MSET a 3 b 3", "SELECT 2", "SET c 2", "SELECT 1", "DBSIZE", "KEYS b*", "SELECT 3", "DBSIZE", "SELECT 2", "SCAN 0"),
+            *multi("SELECT 1", "DBSIZE", "SELECT 2", "RANDOMKEY", "SELECT 3", "DBSIZE", "KEYS a"),
+            *multi("FLUSHDB", "SELECT 1", "FLUSHDB", "SET z 1", "DBSIZE", "SELECT 3", "DBSIZE", "SELECT 99", "SELECT x"),
+            *multi(in_script("SET s 3"), "XREADGROUP GROUP g c STREAMS x >", "SELECT 1", in_script("GET z"), "XREADGROUP GROUP g c STREAMS x >"),
+            "WATCH z", *multi("SELECT 2", "INCR c", "SELECT 0"), "SELECT 1", "WATCH z", "INCR z", *multi("SELECT 2", "INCR c"), "GET z",
+        )  # fmt: skip
+
+    def test_move_and_copy_to_another_database(self):
+        steps = [
+            "SET a 1 PXAT 4000000000000", "MOVE a 3", "MOVE a 3", "SET a 2", "MOVE a 3", "MOVE a 0", "MOVE a 16", "MOVE a x", "COPY a b DB 3",
+            "COPY a b DB 3", "COPY a b DB 1 REPLACE", "COPY a b DB 3 NONE", "COPY a b DB 16", "SELECT 3", "PEXPIRETIME a", "MOVE b 2", "MOVE a 0",
+            "COPY a a DB 0 REPLACE", "COPY a c DB 1 DB 3", "COPY none c DB 1", "MGET a b c", "SELECT 2", "GET b", "SELECT 0", "PEXPIRETIME a",
+        ]  # fmt: skip
+        self.assertSameReplies(*steps)
+        self.assertSameReplies(*multi(*steps))
+
+    def test_a_moving_key_is_in_exactly_one_database(self):
+        self.configure(self.proxy, "cross-slot-max-bytes", 1024)
+        self.c.ok("SET", "a", os.urandom(2000))
+        moves = [("MOVE", "a", 1), ("SELECT", 1), ("MOVE", "a", 0), ("SELECT", 0)] * 30
+        mover = harness.Worker(self.client().pipeline, moves)
+        for _ in range(60):
+            replies = self.c.pipeline([words(step) for step in multi("EXISTS a", "SELECT 1", "EXISTS a", "SELECT 0")])[-1]
+            self.assertEqual(replies[0] + replies[2], 1)
+        self.assertEqual(mover.finish(), [1, b"OK"] * 60)
+
     def test_a_command_for_all_shards_cannot_be_between_writes(self):
         replies = self.c.pipeline([words(step) for step in multi("SET a 1", "DBSIZE", "SET b 1")])
-        self.assertError(replies[-2], "ERR 'dbsize' affects all shards")
+        self.assertError(replies[-2], "ERR 'dbsize' is not supported through Keyway in the middle")
         self.assertError(replies[-1], "EXECABORT")
 
     @pytest.mark.core

@@ -1,0 +1,2 @@
+-- DBSIZE. The count for a large database is that of its slot, so that it takes constant time.
+return slot and slot_size > 10000 and slot_size or #stored_names(ALL)
