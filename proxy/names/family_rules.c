@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/names/family.h"
 #include "cluster/names/family_uses.h"
@@ -37,28 +38,48 @@ static void judge_members(struct kw_family_use *use, const struct kw_mapping *ma
     }
 }
 
-/* XADD key [NOMKSTREAM] [MAXLEN ... | MINID ...] id field value ...: where a limit goes; 0: the client has given one.
- */
-static size_t place_of_limit(const struct kw_mapping *mapping) {
-    size_t at = mapping->argc > 2 && kw_arg_is(&mapping->argv[2], "nomkstream") ? 3 : 2;
-    bool limited =
-        at < mapping->argc && (kw_arg_is(&mapping->argv[at], "maxlen") || kw_arg_is(&mapping->argv[at], "minid"));
-    return limited || at + 2 >= mapping->argc ? 0 : at;
+/* Whether the argument is "*", or starts like an explicit entry ID. */
+static bool is_entry_id(const struct kw_arg *arg) {
+    return arg->data && arg->len && (arg->data[0] == '*' || (arg->data[0] >= '0' && arg->data[0] <= '9'));
 }
 
-/* Sends XADD with a limit at this place. */
-static bool trim(struct kw_mapping *mapping, size_t at, long long length) {
+/*
+ * Whether XADD has a trimming option of its own. The options end at the entry ID. After an unknown option, whose value
+ * could look like an ID, the search continues to the end, so that a second limit never makes a valid call fail.
+ */
+static bool has_own_limit(const struct kw_arg *argv, size_t argc) {
+    static const struct {
+        const char *name;
+        size_t values;
+    } options[] = {{"nomkstream", 0}, {"keepref", 0}, {"delref", 0}, {"acked", 0}, {"idmpauto", 1}, {"idmp", 2}};
+    bool all_known = true;
+    for (size_t at = 2; at + 3 < argc; at++) { /* an ID, a field and a value follow the options */
+        const struct kw_arg *arg = &argv[at];
+        if (kw_arg_is_option(arg, "maxlen") || kw_arg_is_option(arg, "minid") || kw_arg_is_option(arg, "limit")) {
+            return true;
+        }
+        if (!all_known) continue;
+        if (is_entry_id(arg)) return false;
+        size_t i = 0;
+        while (i < KW_ARRAY_LEN(options) && !kw_arg_is_option(arg, options[i].name)) i++;
+        all_known = i < KW_ARRAY_LEN(options);
+        if (all_known) at += options[i].values;
+    }
+    return false;
+}
+
+/* Inserts the limit directly after the key. XADD accepts its options in any order. */
+static bool add_limit(struct kw_mapping *mapping, long long length) {
     struct kw_str text = {0};
     char number[24];
     snprintf(number, sizeof(number), "%lld", length);
     kw_str_resp_array(&text, mapping->argc + 3);
     kw_mapping_put_arg(mapping, 0, &text);
     kw_space_put_stored(mapping->space, &mapping->argv[1], &text);
-    for (size_t i = 2; i < at; i++) kw_mapping_put_arg(mapping, i, &text);
     kw_str_resp_text(&text, "MAXLEN");
     kw_str_resp_text(&text, "~");
     kw_str_resp_text(&text, number);
-    kw_mapping_put_args(mapping, at, &text);
+    kw_mapping_put_args(mapping, 2, &text);
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
@@ -80,8 +101,7 @@ enum kw_family_way kw_family_rules_apply(struct kw_mapping *mapping, const struc
     if (rules->member_max) judge_members(use, mapping, rules->member_max);
     if (rules->durable) make_durable(mapping->worker, rules->durable);
     if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return way;
-    size_t at = place_of_limit(mapping);
-    if (!at) return way;
+    if (has_own_limit(mapping->argv, mapping->argc)) return way;
     use->counts[KW_FAMILY_TRIMS]++;
-    return trim(mapping, at, rules->stream_maxlen) ? KW_FAMILY_DONE : KW_FAMILY_REFUSE;
+    return add_limit(mapping, rules->stream_maxlen) ? KW_FAMILY_DONE : KW_FAMILY_REFUSE;
 }

@@ -320,6 +320,28 @@ class Live(harness.ProxyTest):
         self.assertError(c("XADD", "s:1:a", "*", "f"), "ERR wrong number")
         c.ok("XADD", "s:1:big", "*", "f", b"v" * 3_000_000)
 
+    @pytest.mark.core
+    def test_stream_limit_with_newer_options(self):
+        """XADD succeeds exactly when it does outside of a family, and gets a limit only if it has none."""
+        c = self.c
+        c.ok("KEYWAY", "FAMILY", "SET", "s", "s:{*}:*", "stream-maxlen", 10)
+        for arguments, limited in (
+            ("KEEPREF MAXLEN 5 * f 1", False),
+            ("NOMKSTREAM ACKED MINID 0 * f 1", False),
+            ("IDMPAUTO p MAXLEN ~ 5 * f 1", False),
+            ("IDMP 1 2 MAXLEN ~ 5 * f 1", False),
+            ("FUTURE 1 MAXLEN ~ 5 * f 1", False),
+            ("LIMIT 5 * f 1", False),
+            ("DELREF * maxlen 1 f 1 g 1", True),
+            ("IDMPAUTO maxlen * f 1", True),
+            ("FUTURE 1 * f 1", True),
+        ):
+            with self.subTest(arguments):
+                before = self.stats("s")["trimmed"]
+                got, want = (c("XADD", key, *arguments.split()) for key in ("s:1:a", "other"))
+                self.assertIs(type(got), type(want), (got, want))
+                self.assertEqual(self.stats("s")["trimmed"] - before, int(limited))
+
     def test_what_is_counted(self):
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn", "member-max", 20, "script-budget", 20)
