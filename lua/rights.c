@@ -163,6 +163,7 @@ static void put_places(struct kw_str *out, const struct kw_command *cmd) {
 /* Entries on their way into the table, or into the lines. */
 struct entries {
     const struct kw_user *user;
+    unsigned database;
     struct kw_str *out;
     bool in_table;
 };
@@ -179,9 +180,13 @@ static void put_entry(const struct entries *to, const char *name, const struct k
     if (has_parts) kw_str_append_text(to->out, "|");
     if (!cmd->container) {
         for (size_t i = 0; i < to->user->selector_count; i++) {
-            kw_str_append_text(to->out, kw_selector_allows_command(&to->user->selectors[i], cmd, first) ? "+" : "-");
+            const struct kw_selector *selector = &to->user->selectors[i];
+            bool allowed = kw_selector_allows_command(selector, cmd, first) &&
+                           kw_selector_allows_script_database(selector, to->database, cmd);
+            kw_str_append_text(to->out, allowed ? "+" : "-");
         }
         put_places(to->out, cmd);
+        if (to->user->limits_databases && strcmp(cmd->name, "copy") == 0) put_place(to->out, 'd', 0, 3, 0, 1);
     }
     kw_str_append_text(to->out, to->in_table ? "'," : "\n");
 }
@@ -215,7 +220,7 @@ static bool is_plain_use(struct kw_lua_scan scan) {
 }
 
 /* The commands that the text names; and all of them, if it may call others. */
-static void put_commands(struct kw_str *out, const struct kw_user *user, const struct kw_arg *body) {
+static void put_commands(struct kw_str *out, const struct kw_user *user, unsigned database, const struct kw_arg *body) {
     struct kw_lua_scan scan = {body->data, body->data + body->len};
     struct kw_str lines = {0};
     unsigned count = kw_command_count();
@@ -228,7 +233,7 @@ static void put_commands(struct kw_str *out, const struct kw_user *user, const s
     kw_str_append_text(&lines, "\n");
     kw_str_append_text(out, "{");
     for (unsigned id = 0; id < count; id++) {
-        struct entries to = {user, named[id] ? out : &lines, named[id]};
+        struct entries to = {user, database, named[id] ? out : &lines, named[id]};
         if (named[id] || !plain) put_command(&to, kw_command_by_id(id));
     }
     kw_str_append_text(out, "},");
@@ -247,7 +252,8 @@ static void put_code(struct kw_str *out) {
     }
 }
 
-void kw_rights_add_line(const struct kw_user *user, const struct kw_arg *script, struct kw_str *out) {
+void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script,
+                        struct kw_str *out) {
     size_t from = kw_script_behind_shebang(script->data, script->len);
     struct kw_arg body = {script->data + from, script->len - from};
     kw_str_append(out, script->data, from);
@@ -262,7 +268,7 @@ void kw_rights_add_line(const struct kw_user *user, const struct kw_arg *script,
     kw_str_append_text(out, "},{");
     for (size_t i = 0; i < user->selector_count; i++) put_selector(out, &user->selectors[i]);
     kw_str_append_text(out, "},");
-    put_commands(out, user, &body);
+    put_commands(out, user, database, &body);
     kw_str_printf(out, ")%s", hidden);
     kw_str_append(out, body.data, body.len);
 }

@@ -15,8 +15,9 @@
 
 extern const char kw_rights_text[]; /* rights.lua */
 
-/* Appends the script with the line in front. It depends on user->rights and on the commands that are known. */
-void kw_rights_add_line(const struct kw_user *user, const struct kw_arg *script, struct kw_str *out);
+/* Appends the script with the line in front. It depends on user->rights, on the commands that are known, and, if the
+ * user has database rules, on the selected `database`. */
+void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script, struct kw_str *out);
 
 /* What follows the line; the whole text if it has none. */
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text);

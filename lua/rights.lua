@@ -51,7 +51,7 @@ function(R,own,selectors,named,listed)
       local kind,k=sub(e,at,at)
       local need,x,y,z=byte(e,at+1,at+4)
       need,x,y,z=need-48,x-76,y-77,z-77
-      -- a range, keys behind their number, SET, BITFIELD, a channel, GEORADIUS, XREAD, SORT, anything
+      -- a range, keys behind their number, SET, BITFIELD, a channel, GEORADIUS, XREAD, SORT, COPY's DB, anything
       if kind=='r' then k=refused(p,need,a,x,y<0 and n+1+y or x+y,z)
       elseif kind=='n' then k=refused(p,need,a,x+y,min(n,x+y+((tonumber(a[x]) or 0)-1)*z),z)
       elseif kind=='s' then
@@ -76,6 +76,8 @@ function(R,own,selectors,named,listed)
           if s[3]%2==1 and (by or get) then k=k or refused(p,1,a,x+1) end
           x=x+((by or get or store) and 2 or 1)
         end
+      elseif kind=='d' then
+        for i=x,n do if is(a[i],'db') then k=i end end
       elseif s[3]~=3 then k=0 end
       if k then return 2,k end
     end

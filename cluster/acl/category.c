@@ -22,14 +22,14 @@ static const struct {
 
 int kw_category_find(const char *name, size_t len) {
     for (size_t i = 0; i < KW_ARRAY_LEN(own); i++) {
-        if (kw_arg_is(&(struct kw_arg){name, len}, own[i].name)) return KW_ACL_BITS + (int)i;
+        if (kw_arg_is(&(struct kw_arg){name, len}, own[i].name)) return KW_ACL_CATEGORIES_MAX + (int)i;
     }
     return kw_command_acl_category_find(name, len);
 }
 
 bool kw_category_has(int category, const struct kw_command *cmd) {
-    if (category < KW_ACL_BITS) return cmd->acl_categories >> category & 1;
-    for (const char *const *member = own[category - KW_ACL_BITS].members; *member; member++) {
+    if (category < KW_ACL_CATEGORIES_MAX) return kw_command_categories(cmd) >> category & 1;
+    for (const char *const *member = own[category - KW_ACL_CATEGORIES_MAX].members; *member; member++) {
         if (strcmp(*member, cmd->name) == 0) return true;
     }
     return false;

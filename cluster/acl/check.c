@@ -11,10 +11,12 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "cluster/names/space.h"
 
 enum { FENCED_WORDS = 3 }; /* in front of its command */
 
-const char *const kw_denial_names[] = {[KW_DENIED_COMMAND] = "command",
+const char *const kw_denial_names[] = {[KW_DENIED_DATABASE] = "database",
+                                       [KW_DENIED_COMMAND] = "command",
                                        [KW_DENIED_KEY] = "key",
                                        [KW_DENIED_CHANNEL] = "channel",
                                        [KW_DENIED_AUTH] = "auth"};
@@ -22,6 +24,7 @@ const char *const kw_denial_names[] = {[KW_DENIED_COMMAND] = "command",
 /* One command before one selector. The first refusal stands. */
 struct trial {
     const struct kw_selector *selector;
+    unsigned database;
     const struct kw_command *cmd;
     const struct kw_arg *argv;
     size_t argc;
@@ -147,11 +150,62 @@ bool kw_user_allows_channel(const struct kw_user *user, const struct kw_arg *nam
     return false;
 }
 
+/* ---- databases */
+
+static bool is_named(const struct kw_command *cmd, const char *name) {
+    return strcmp(cmd->name, name) == 0;
+}
+
+static bool uses_selected_database(const struct kw_command *cmd) {
+    if (cmd->origin == KW_COMMAND_OWN || is_named(cmd, "swapdb")) return false;
+    return cmd->acl_categories & (KW_ACL_KEYSPACE | KW_ACL_READ | KW_ACL_WRITE) ||
+           cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE) || kw_command_has_keys(cmd);
+}
+
+static bool allows_all_databases(const struct kw_selector *selector) {
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if (!kw_selector_allows_database(selector, database)) return false;
+    }
+    return true;
+}
+
+/* An argument that is not a valid database is left to the command, which rejects it. */
+static void need_database(struct trial *trial, size_t at) {
+    long long number;
+    if (at >= trial->argc || !kw_arg_int(&trial->argv[at], &number) || number < 0 || number >= KW_DATABASES_MAX) return;
+    if (kw_selector_allows_database(trial->selector, (unsigned)number)) return;
+    deny(trial, KW_DENIED_DATABASE, trial->argv[at], at);
+}
+
+/* COMMAND does not report which arguments are database numbers, so those commands are listed here. */
+static void try_databases(struct trial *trial) {
+    const struct kw_command *cmd = trial->cmd;
+    if (is_named(cmd, "select") || is_named(cmd, "swapdb")) need_database(trial, 1);
+    if (is_named(cmd, "move") || is_named(cmd, "swapdb")) need_database(trial, 2);
+    for (size_t at = 3; at < trial->argc && is_named(cmd, "copy"); at++) {
+        if (is(trial, at, "db")) need_database(trial, at + 1);
+    }
+    bool allowed = is_named(cmd, "flushall")
+                       ? allows_all_databases(trial->selector)
+                       : !uses_selected_database(cmd) || kw_selector_allows_database(trial->selector, trial->database);
+    if (!allowed) deny(trial, KW_DENIED_DATABASE, trial->argv[0], 0);
+}
+
+bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
+                                        const struct kw_command *cmd) {
+    /* On a node, database 0 also holds the other databases. */
+    bool reaches_others = is_named(cmd, "select") || is_named(cmd, "move") || is_named(cmd, "swapdb") ||
+                          is_named(cmd, "flushall") || (database == 0 && is_named(cmd, "flushdb"));
+    if (reaches_others) return allows_all_databases(selector);
+    return !uses_selected_database(cmd) || kw_selector_allows_database(selector, database);
+}
+
 /* ---- the whole */
 
 static void try_all(struct trial *trial) {
     const struct kw_command *cmd = trial->cmd;
     if (cmd->flags & KW_CMD_NO_AUTH) return;
+    if (trial->selector->limits_databases) try_databases(trial);
     if (!kw_selector_allows_command(trial->selector, cmd, trial->argc > 1 ? &trial->argv[1] : NULL)) {
         deny(trial, KW_DENIED_COMMAND, (struct kw_arg){cmd->name, cmd->name_len}, 0);
         return;
@@ -160,11 +214,12 @@ static void try_all(struct trial *trial) {
     if (cmd->flags & KW_CMD_PUBSUB) try_channels(trial);
 }
 
-static struct kw_verdict try_selectors(const struct kw_user *user, const struct kw_command *cmd,
+static struct kw_verdict try_selectors(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
                                        const struct kw_arg *argv, size_t argc) {
     struct kw_verdict told = {0};
     for (size_t i = 0; i < user->selector_count; i++) {
-        struct trial trial = {.selector = &user->selectors[i], .cmd = cmd, .argv = argv, .argc = argc};
+        struct trial trial = {
+            .selector = &user->selectors[i], .database = database, .cmd = cmd, .argv = argv, .argc = argc};
         try_all(&trial);
         const struct kw_verdict *one = &trial.verdict;
         if (!one->denial) return *one;
@@ -173,16 +228,16 @@ static struct kw_verdict try_selectors(const struct kw_user *user, const struct 
     return told;
 }
 
-struct kw_verdict kw_user_check(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
-                                size_t argc) {
+struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                const struct kw_arg *argv, size_t argc) {
     if (!user->restricted) return (struct kw_verdict){0};
-    struct kw_verdict verdict = try_selectors(user, cmd, argv, argc);
+    struct kw_verdict verdict = try_selectors(user, database, cmd, argv, argc);
     if (verdict.denial || cmd->serving->handler != KW_HANDLER_fenced) return verdict;
     argv += FENCED_WORDS;
     argc -= FENCED_WORDS;
     cmd = kw_command_resolve(argv, argc);
     /* FENCED itself refuses what is no command, and one that runs others. */
-    return cmd && kw_command_arity_ok(cmd, argc) ? try_selectors(user, cmd, argv, argc) : verdict;
+    return cmd && kw_command_arity_ok(cmd, argc) ? try_selectors(user, database, cmd, argv, argc) : verdict;
 }
 
 /* An option behind the value may make a write a read (SET ... GET), so both must be allowed. */
@@ -194,7 +249,7 @@ bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *c
     kw_key_positions_init(&keys);
     bool known = kw_command_keys_early(cmd, argv, argc, have, &keys) > 0;
     for (size_t i = 0; known && !allowed && i < user->selector_count; i++) {
-        allowed = kw_selector_allows_command(&user->selectors[i], cmd, NULL);
+        allowed = !user->selectors[i].limits_databases && kw_selector_allows_command(&user->selectors[i], cmd, NULL);
         for (unsigned k = 0; allowed && k < keys.count; k++) {
             allowed = kw_selector_allows_key(&user->selectors[i], &argv[keys.pos[k]], KW_ACCESS_BOTH);
         }

@@ -13,6 +13,7 @@
 /* Where several selectors refuse a command, the reason that stands last here is told. */
 enum kw_denial {
     KW_DENIED_NOTHING,
+    KW_DENIED_DATABASE,
     KW_DENIED_COMMAND,
     KW_DENIED_KEY,
     KW_DENIED_CHANNEL,
@@ -26,13 +27,20 @@ extern const char *const kw_denial_names[];
 
 struct kw_verdict {
     enum kw_denial denial;
-    struct kw_arg object; /* the command's name, the key, the channel, or BY or GET; static, or borrowed from argv */
+    struct kw_arg object; /* the command, key, channel or database, or BY or GET; static, or borrowed from argv */
     size_t at;            /* the place of the key or channel in argv */
 };
 
-/* The number of arguments must be right, and each must have its data. */
-struct kw_verdict kw_user_check(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
-                                size_t argc);
+/* `database` is the selected one. The number of arguments must be right, and each must have its data. */
+struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                const struct kw_arg *argv, size_t argc);
+
+/*
+ * Whether the selector's database rules allow a script that runs in `database` to call the command. A script's
+ * arguments are not known in advance, so a selector with such rules allows no command that always names a database.
+ */
+bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
+                                        const struct kw_command *cmd);
 
 /* Whether a command of which only `have` arguments are there is allowed, whatever the others will be. */
 bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,

@@ -75,10 +75,8 @@ static bool can_sum_up(const struct kw_acl_list *rules) {
     for (size_t i = 0; i < rules->count; i++) {
         const char *name = rules->items[i].text;
         const struct kw_command *cmd = kw_command_lookup(name, strcspn(name, "|"));
-        if (cmd ? cmd->origin != KW_COMMAND_REDIS
-                : name[0] != '@' || kw_category_find(name + 1, strlen(name + 1)) >= KW_ACL_BITS) {
-            return false;
-        }
+        int category = name[0] == '@' ? kw_category_find(name + 1, strlen(name + 1)) : -1;
+        if (cmd ? cmd->origin != KW_COMMAND_REDIS : category < 0 || category >= KW_ACL_BITS) return false;
     }
     return true;
 }
@@ -114,6 +112,12 @@ static void put_channels(const struct kw_selector *selector, enum kw_acl_form fo
     for (size_t i = 0; i < selector->channels.count; i++) kw_str_printf(out, " &%s", selector->channels.items[i].text);
 }
 
+static void put_databases(const struct kw_selector *selector, struct kw_str *out) {
+    for (size_t i = 0; i < selector->database_count; i++) {
+        kw_str_printf(out, "%s%u", i ? "," : " db=", selector->databases[i]);
+    }
+}
+
 /* ---- a line */
 
 static size_t flags_of(const struct kw_user *user, enum kw_acl_form form, const char *flags[FLAGS_MAX]) {
@@ -143,6 +147,8 @@ void kw_user_describe_rights(const struct kw_user *user, enum kw_acl_form form, 
         put_keys(selector, form, &words);
         if (!selector->all_channels) kw_str_append_text(&words, " resetchannels");
         put_channels(selector, form, &words);
+        if (selector->limits_databases && !selector->database_count) kw_str_append_text(&words, " resetdbs");
+        put_databases(selector, &words);
         put_commands(selector, form, &words);
         kw_str_printf(out, i ? " (%s)" : " %s", words.data + 1);
         kw_str_deinit(&words);
@@ -182,8 +188,10 @@ static void reply_selector(const struct kw_selector *selector, enum kw_acl_form 
         reply_words(fields[i].name, &words, out);
     }
     if (form != KW_FORM_VALKEY_9) return;
-    kw_str_resp_text(out, "databases");
-    kw_str_resp_text(out, "alldbs");
+    struct kw_str words = {0};
+    if (!selector->limits_databases) kw_str_append_text(&words, " alldbs");
+    put_databases(selector, &words);
+    reply_words("databases", &words, out);
 }
 
 void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, struct kw_str *out) {

@@ -2,6 +2,8 @@
 #include "cluster/acl/selector.h"
 
 #include <ctype.h>
+#include <limits.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -81,6 +83,44 @@ static const char *add_channels(struct kw_selector *selector, const struct kw_ar
     return NULL;
 }
 
+static bool is_database_list(const struct kw_arg *rule) {
+    return rule->len >= 3 && kw_arg_is(&(struct kw_arg){rule->data, 3}, "db=");
+}
+
+bool kw_selector_is_database_rule(const struct kw_arg *rule) {
+    return is_database_list(rule) || kw_arg_is(rule, "alldbs") || kw_arg_is(rule, "resetdbs");
+}
+
+static int compare_databases(const void *a, const void *b) {
+    unsigned x = *(const unsigned *)a, y = *(const unsigned *)b;
+    return (x > y) - (x < y);
+}
+
+/* alldbs, resetdbs, or db=N[,N...]. Each replaces the earlier ones. */
+static const char *set_databases(struct kw_selector *selector, const struct kw_arg *rule) {
+    selector->limits_databases = !kw_arg_is(rule, "alldbs");
+    selector->database_count = 0;
+    if (!is_database_list(rule)) return NULL;
+    unsigned *list = selector->databases = kw_realloc(selector->databases, rule->len / 2 * sizeof(*list));
+    size_t count = 0;
+    for (size_t at = 3; at <= rule->len; at++) {
+        bool negative = at < rule->len && rule->data[at] == '-';
+        size_t first = at += negative;
+        long long number = 0;
+        for (; at < rule->len && isdigit((unsigned char)rule->data[at]); at++) {
+            if (number <= INT_MAX) number = number * 10 + (rule->data[at] - '0');
+        }
+        if (at == first || (at < rule->len && rule->data[at] != ',')) return kw_acl_syntax_error;
+        if (negative || number > INT_MAX) return "The provided database ID is out of range";
+        list[count++] = (unsigned)number;
+    }
+    qsort(list, count, sizeof(*list), compare_databases);
+    for (size_t i = 0; i < count; i++) {
+        if (i == 0 || list[i] != list[i - 1]) list[selector->database_count++] = list[i];
+    }
+    return NULL;
+}
+
 static const struct kw_command *known_command(const char *name, size_t len) {
     const struct kw_command *cmd = kw_command_by_full_name(name, len);
     return cmd && kw_command_is_accepted(cmd) ? cmd : NULL;
@@ -89,8 +129,9 @@ static const struct kw_command *known_command(const char *name, size_t len) {
 /* What is wrong with the name behind + or -; NULL: nothing. */
 static const char *judge_name(const char *name, size_t len, bool allow, bool any_name) {
     if (len == 0 || kw_acl_has_blank(name, len)) return unknown_name;
+    if (any_name) return NULL;
     if (name[0] == '@') return kw_category_find(name + 1, len - 1) < 0 ? unknown_name : NULL;
-    if (any_name || known_command(name, len)) return NULL;
+    if (known_command(name, len)) return NULL;
     const char *bar = allow ? memrchr(name, '|', len) : NULL;
     const struct kw_command *cmd = bar ? known_command(name, (size_t)(bar - name)) : NULL;
     if (!cmd) return unknown_name;
@@ -140,6 +181,7 @@ const char *kw_selector_apply(struct kw_selector *selector, const struct kw_arg 
         *resets[i].all = resets[i].value;
         return NULL;
     }
+    if (kw_selector_is_database_rule(rule)) return set_databases(selector, rule);
     switch (rule->data[0]) {
     case '~':
     case '%': return add_keys(selector, rule);
@@ -154,6 +196,7 @@ void kw_selector_deinit(struct kw_selector *selector) {
     kw_acl_list_clear(&selector->rules);
     kw_acl_list_clear(&selector->keys);
     kw_acl_list_clear(&selector->channels);
+    kw_free(selector->databases);
     kw_free(selector->allowed);
 }
 
@@ -188,7 +231,9 @@ static const char *argument_in(const struct kw_acl_item *rule, const struct kw_c
 
 bool kw_selector_allows_command(const struct kw_selector *selector, const struct kw_command *cmd,
                                 const struct kw_arg *first) {
-    if (cmd->id < kw_command_table_count() && (selector->allowed[cmd->id] || !first)) return selector->allowed[cmd->id];
+    /* The selector may have been sealed before the nodes reported other categories for the command. */
+    bool sealed = cmd->id < kw_command_table_count() && kw_command_categories(cmd) == cmd->acl_categories;
+    if (sealed && (selector->allowed[cmd->id] || !first)) return selector->allowed[cmd->id];
     for (size_t i = selector->rules.count; i-- > 0;) {
         const struct kw_acl_item *rule = &selector->rules.items[i];
         const char *argument = first ? argument_in(rule, cmd) : NULL;
@@ -220,6 +265,13 @@ static bool matches(const struct kw_acl_list *patterns, const struct kw_arg *nam
 
 bool kw_selector_allows_key(const struct kw_selector *selector, const struct kw_arg *key, unsigned access) {
     return selector->all_keys || matches(&selector->keys, key, access);
+}
+
+bool kw_selector_allows_database(const struct kw_selector *selector, unsigned database) {
+    for (size_t i = 0; i < selector->database_count && selector->databases[i] <= database; i++) {
+        if (selector->databases[i] == database) return true;
+    }
+    return !selector->limits_databases;
 }
 
 bool kw_selector_allows_channel(const struct kw_selector *selector, const struct kw_arg *name, bool is_pattern) {

@@ -117,6 +117,12 @@ bool kw_user_accepts(const struct kw_user *user, const struct kw_arg *password, 
 
 /* ---- other rules */
 
+static const char *apply_to_selector(struct kw_selector *selector, const struct kw_arg *rule,
+                                     const struct kw_acl_context *context) {
+    if (context->no_database_rules && kw_selector_is_database_rule(rule)) return kw_acl_syntax_error;
+    return kw_selector_apply(selector, rule, context->any_name);
+}
+
 static bool opens(const struct kw_arg *word) {
     return word->len && word->data[0] == '(';
 }
@@ -133,7 +139,7 @@ static const char *apply_selector(struct kw_user *user, const struct kw_arg *rul
     size_t count;
     struct kw_arg *words = kw_acl_split(rule->data + 1, rule->len - 2, &count);
     for (size_t i = 0; i < count && !why; i++) {
-        if (words[i].len) why = kw_selector_apply(selector, &words[i], context->any_name);
+        if (words[i].len) why = apply_to_selector(selector, &words[i], context);
         if (!why && closes(&words[i])) why = kw_acl_syntax_error;
     }
     kw_free(words);
@@ -182,7 +188,7 @@ static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, c
     } else if (kw_arg_is(rule, "reset")) {
         reset(user, context);
     } else if (!apply_number(user, rule, context)) {
-        return kw_selector_apply(&user->selectors[0], rule, context->any_name);
+        return apply_to_selector(&user->selectors[0], rule, context);
     }
     return NULL;
 }
@@ -197,7 +203,7 @@ static bool forbids(const struct kw_acl_item *rule, bool in_scripts) {
 }
 
 static bool restricts(const struct kw_selector *selector, bool in_scripts) {
-    bool some = !selector->all_commands || !selector->all_keys || !selector->all_channels;
+    bool some = !selector->all_commands || !selector->all_keys || !selector->all_channels || selector->limits_databases;
     for (size_t i = 0; i < selector->rules.count && !some; i++) some = forbids(&selector->rules.items[i], in_scripts);
     return some;
 }
@@ -214,11 +220,12 @@ static bool matches_braces(const struct kw_acl_list *patterns) {
 static void seal(struct kw_user *user) {
     struct kw_str text = {0};
     user->restricted = user->restricts_scripts = true;
-    user->matches_braces = false;
+    user->matches_braces = user->limits_databases = false;
     for (size_t i = 0; i < user->selector_count; i++) {
         kw_selector_seal(&user->selectors[i]);
         user->restricted &= restricts(&user->selectors[i], false);
         user->restricts_scripts &= restricts(&user->selectors[i], true);
+        user->limits_databases |= user->selectors[i].limits_databases;
         user->matches_braces |= matches_braces(&user->selectors[i].keys);
     }
     kw_user_describe_rights(user, KW_FORM_FILE, &text);

@@ -19,7 +19,8 @@
 struct kw_acl_context {
     const char *requirepass; /* "": none */
     bool all_channels;       /* acl-pubsub-default */
-    bool any_name;           /* rules may name commands that are not known */
+    bool any_name;           /* rules may name unknown commands and categories */
+    bool no_database_rules;  /* db=, alldbs and resetdbs are syntax errors, as on servers that lack them */
     bool shared;             /* the rules come from the metadata service, and have the user's id */
 };
 
@@ -37,6 +38,7 @@ struct kw_user {
     /* These follow from the rules. */
     bool restricted;              /* there is something that it may not do */
     bool restricts_scripts;       /* and a script could do it */
+    bool limits_databases;        /* a selector has db= or resetdbs */
     bool matches_braces;          /* a pattern may allow a name with a hash tag, and not the same without braces */
     char rights[KW_SHA1_HEX + 1]; /* equal for equal selectors */
 };

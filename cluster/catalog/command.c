@@ -176,13 +176,36 @@ bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc) {
     return arity_allows(cmd->arity_newer, argc) && kw_command_accepts_newer();
 }
 
+/* By command ID; 0 until a node reports the command. Every command is at least @fast or @slow. */
+static _Atomic uint64_t reported_categories[KW_COMMAND_TABLE_COUNT];
+
+static uint64_t reported(const struct kw_command *cmd) {
+    if (cmd->id >= KW_COMMAND_TABLE_COUNT) return 0;
+    return atomic_load_explicit(&reported_categories[cmd->id], memory_order_acquire);
+}
+
+void kw_command_note_reported(const struct kw_command *cmd, uint64_t categories) {
+    if (cmd->id >= KW_COMMAND_TABLE_COUNT || cmd->origin == KW_COMMAND_OWN || !categories) return;
+    if (kw_command_categories(cmd) != cmd->acl_categories) return;
+    atomic_store_explicit(&reported_categories[cmd->id], categories, memory_order_release);
+}
+
+bool kw_command_is_reported(const struct kw_command *cmd) {
+    return reported(cmd) != 0;
+}
+
+uint64_t kw_command_categories(const struct kw_command *cmd) {
+    uint64_t categories = reported(cmd);
+    return categories ? categories : cmd->acl_categories;
+}
+
 const char *kw_command_acl_category(unsigned bit) {
-    return bit < KW_ACL_BITS ? category_names[bit] : NULL;
+    return bit < KW_ACL_BITS ? category_names[bit] : kw_command_learned_category(bit - KW_ACL_BITS);
 }
 
 int kw_command_acl_category_find(const char *name, size_t len) {
-    for (int bit = 0; bit < KW_ACL_BITS; bit++) {
-        const char *known = category_names[bit];
+    const char *known;
+    for (int bit = 0; (known = kw_command_acl_category((unsigned)bit)); bit++) {
         if (strlen(known) == len && strncasecmp(known, name, len) == 0) return bit;
     }
     return KW_EUNKNOWN;

@@ -46,7 +46,7 @@ struct redisReply;
     X(MOVABLEKEYS, "movablekeys")                                                                                      \
     X(ALLOW_BUSY, "allow_busy")
 
-/* ACL categories, in the order of ACL CAT. */
+/* The ACL categories of Redis 7.0, in the order of ACL CAT. Further ones are learned from the nodes. */
 #define KW_ACL_CATEGORY_MAP(X)                                                                                         \
     X(KEYSPACE, "keyspace")                                                                                            \
     X(READ, "read")                                                                                                    \
@@ -179,7 +179,7 @@ struct kw_command {
     int arity;                         /* as in COMMAND: counts the name(s); a negative one is a minimum */
     int arity_newer;                   /* in Valkey 8; mostly the same */
     uint64_t flags;                    /* KW_CMD_ flags */
-    uint32_t acl_categories;           /* KW_ACL_ flags */
+    uint64_t acl_categories;           /* KW_ACL_ flags, and the bits of learned categories */
     int first_key, last_key, key_step; /* as in COMMAND */
     bool keys_simple;                  /* first_key, last_key and key_step give the positions of all keys */
     uint8_t extractor;                 /* enum kw_key_extractor */
@@ -224,8 +224,16 @@ const struct kw_command *kw_command_by_id(unsigned id); /* NULL when there is no
 bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc);
 
 /*
- * The name of an ACL category: "read" for KW_ACL_BIT_READ; NULL behind the last. And the number of a name, ignoring
- * case, or KW_EUNKNOWN.
+ * The command's ACL categories as the nodes report them, which can differ from the table's: WAIT became @blocking after
+ * Redis 7.0. The result changes at most once, from cmd->acl_categories to another value. Any thread.
+ */
+uint64_t kw_command_categories(const struct kw_command *cmd);
+
+enum { KW_ACL_CATEGORIES_MAX = 64 }; /* the servers' own limit, including module categories */
+
+/*
+ * The name of an ACL category: "read" for KW_ACL_BIT_READ; NULL after the last learned one. And the number of a name,
+ * ignoring case, or KW_EUNKNOWN.
  */
 const char *kw_command_acl_category(unsigned bit);
 int kw_command_acl_category_find(const char *name, size_t len);
@@ -286,7 +294,7 @@ struct kw_command_learned {
     size_t name_len;
     int arity; /* not 0 */
     uint64_t flags;
-    uint32_t acl_categories;
+    uint64_t acl_categories;
     int first_key, last_key, key_step;
     /* Copied with their texts; NULL: first_key, last_key and key_step give all keys. */
     const struct kw_key_spec *key_specs;

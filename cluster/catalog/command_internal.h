@@ -66,6 +66,13 @@ static inline const char *kw_command_own_name(const struct kw_command *cmd, size
 unsigned kw_command_learned_count(void);
 const struct kw_command *kw_command_learned_at(unsigned n);
 const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope);
+/* The name of the n-th learned ACL category, which is never freed; NULL after the last. Any thread. */
+const char *kw_command_learned_category(unsigned n);
+
+/* Records that a node has the table's command, with these ACL categories. The caller holds the learning lock. */
+void kw_command_note_reported(const struct kw_command *cmd, uint64_t categories);
+/* Whether a node has reported the table's command. Any thread. */
+bool kw_command_is_reported(const struct kw_command *cmd);
 
 /* ---- Parts of the replies to COMMAND (command_reply.c, command_docs.c). */
 

@@ -32,8 +32,14 @@ static pthread_mutex_t learn_lock = PTHREAD_MUTEX_INITIALIZER;
 static _Atomic(const struct kw_command *) learned[KW_COMMAND_LEARNED_MAX];
 static atomic_uint learned_count;
 static _Atomic uint16_t learned_index[INDEX_SIZE]; /* index in learned[] + 1; 0: empty */
+static _Atomic(const char *) learned_categories[KW_ACL_CATEGORIES_MAX - KW_ACL_BITS]; /* filled in order */
 
 /* ---- Lookup. */
+
+const char *kw_command_learned_category(unsigned n) {
+    if (n >= KW_ARRAY_LEN(learned_categories)) return NULL;
+    return atomic_load_explicit(&learned_categories[n], memory_order_acquire);
+}
 
 unsigned kw_command_learned_count(void) {
     return atomic_load_explicit(&learned_count, memory_order_acquire);
@@ -227,7 +233,11 @@ static int add(const struct kw_command_learned *what) {
         parent = kw_command_lookup(what->name, container_len);
         if (!parent || !parent->container || container_len + 1 == what->name_len) return KW_EINVALID;
     }
-    if (kw_command_by_full_name(what->name, what->name_len)) return 0;
+    const struct kw_command *known = kw_command_by_full_name(what->name, what->name_len);
+    if (known) {
+        kw_command_note_reported(known, what->acl_categories);
+        return 0;
+    }
     if (kw_command_learned_count() == KW_COMMAND_LEARNED_MAX) return KW_ELIMIT;
     struct kw_command *cmd = new_entry(what, parent);
     if (!cmd) return KW_ENOMEM;
@@ -269,26 +279,44 @@ static bool text_is(const redisReply *reply, const char *text) {
     return is_text(reply) && reply->len == strlen(text) && memcmp(reply->str, text, reply->len) == 0;
 }
 
-/* The bits of the names in a list. `skip` is a first character to ignore ('@'). Unknown names are ignored. */
-static uint64_t bits_of(const redisReply *list, const char *const *names, unsigned count, char skip) {
+/* The bits of the names in a list. Unknown names are ignored. */
+static uint64_t bits_of(const redisReply *list, const char *const *names, unsigned count) {
     uint64_t bits = 0;
     for (size_t i = 0; is_array(list) && i < list->elements; i++) {
-        redisReply word = *list->element[i];
-        if (!is_text(&word)) continue;
-        if (word.len && word.str[0] == skip) {
-            word.str++;
-            word.len--;
-        }
         for (unsigned n = 0; n < count; n++) {
-            if (names[n] && text_is(&word, names[n])) bits |= 1ULL << n;
+            if (names[n] && text_is(list->element[i], names[n])) bits |= 1ULL << n;
         }
+    }
+    return bits;
+}
+
+/* Returns the bit number of an ACL category, and adds the category if it is new. Negative if there is no room. */
+static int learn_category(const char *name, size_t len) {
+    pthread_mutex_lock(&learn_lock);
+    int bit = kw_command_acl_category_find(name, len);
+    for (unsigned n = 0; bit < 0 && n < KW_ARRAY_LEN(learned_categories); n++) {
+        if (kw_command_learned_category(n)) continue;
+        atomic_store_explicit(&learned_categories[n], kw_strndup(name, len), memory_order_release);
+        bit = KW_ACL_BITS + (int)n;
+    }
+    pthread_mutex_unlock(&learn_lock);
+    return bit;
+}
+
+/* The bits of a list such as "@read", "@array". */
+static uint64_t categories_of(const redisReply *list) {
+    uint64_t bits = 0;
+    for (size_t i = 0; is_array(list) && i < list->elements; i++) {
+        const redisReply *word = list->element[i];
+        if (!is_text(word) || word->str[0] != '@' || !name_ok(word->str + 1, word->len - 1)) continue;
+        int bit = learn_category(word->str + 1, word->len - 1);
+        if (bit >= 0) bits |= 1ULL << bit;
     }
     return bits;
 }
 
 #define X(name, text) text,
 static const char *const command_flag_names[] = {KW_COMMAND_FLAG_MAP(X)};
-static const char *const category_names[] = {KW_ACL_CATEGORY_MAP(X)};
 static const char *const key_flag_names[] = {KW_KEY_FLAG_MAP(X)};
 #undef X
 
@@ -309,7 +337,7 @@ static struct kw_key_spec spec_of(const redisReply *map) {
     const redisReply *begin = field(map, "begin_search"), *start = field(begin, "spec");
     const redisReply *find = field(map, "find_keys"), *how = field(find, "spec");
     struct kw_key_spec spec = {
-        .flags = (unsigned)bits_of(field(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names), 0),
+        .flags = (unsigned)bits_of(field(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names)),
         .notes = text_of(field(map, "notes")),
     };
     if (text_is(field(begin, "type"), "index")) {
@@ -343,16 +371,14 @@ static int learn_entry(const redisReply *entry) {
         .name = entry->element[0]->str,
         .name_len = entry->element[0]->len,
         .arity = int_of(entry->element[1]),
-        .flags = bits_of(entry->element[2], command_flag_names, KW_ARRAY_LEN(command_flag_names), 0),
+        .flags = bits_of(entry->element[2], command_flag_names, KW_ARRAY_LEN(command_flag_names)),
         .first_key = int_of(entry->element[3]),
         .last_key = int_of(entry->element[4]),
         .key_step = int_of(entry->element[5]),
         .key_specs = specs,
         .tips = tips,
     };
-    if (n > 6) {
-        what.acl_categories = (uint32_t)bits_of(entry->element[6], category_names, KW_ARRAY_LEN(category_names), '@');
-    }
+    if (n > 6) what.acl_categories = categories_of(entry->element[6]);
     for (size_t i = 0; n > 7 && is_array(entry->element[7]) && i < entry->element[7]->elements && i < LIST_MAX; i++) {
         if (is_text(entry->element[7]->element[i])) tips[what.tip_count++] = entry->element[7]->element[i]->str;
     }

@@ -47,7 +47,8 @@ void kw_put_int_field(struct kw_str *out, const char *key, int value) {
 /* ---- Iterating over the commands. */
 
 static bool shown(const struct kw_command *cmd) {
-    return cmd->origin != KW_COMMAND_VALKEY || atomic_load_explicit(&show_valkey, memory_order_relaxed);
+    return cmd->origin != KW_COMMAND_VALKEY || kw_command_is_reported(cmd) ||
+           atomic_load_explicit(&show_valkey, memory_order_relaxed);
 }
 
 const struct kw_command *kw_command_next_shown(const struct kw_command *parent, unsigned *at) {
@@ -114,10 +115,10 @@ static void put_key_specs(struct kw_str *out, int resp, const struct kw_command 
     }
 }
 
-static void put_categories(struct kw_str *out, int resp, uint32_t categories) {
-    const char *names[KW_ACL_BITS];
-    for (unsigned bit = 0; bit < KW_ACL_BITS; bit++) names[bit] = kw_command_acl_category(bit);
-    kw_put_bits(out, resp, categories, names, KW_ACL_BITS, "@");
+static void put_categories(struct kw_str *out, int resp, uint64_t categories) {
+    const char *names[KW_ACL_CATEGORIES_MAX];
+    for (unsigned bit = 0; bit < KW_ACL_CATEGORIES_MAX; bit++) names[bit] = kw_command_acl_category(bit);
+    kw_put_bits(out, resp, categories, names, KW_ACL_CATEGORIES_MAX, "@");
 }
 
 static void put_info(struct kw_str *out, int resp, const struct kw_command *cmd) {
@@ -128,7 +129,7 @@ static void put_info(struct kw_str *out, int resp, const struct kw_command *cmd)
     kw_str_resp_int(out, cmd->first_key);
     kw_str_resp_int(out, cmd->last_key);
     kw_str_resp_int(out, cmd->key_step);
-    put_categories(out, resp, cmd->acl_categories);
+    put_categories(out, resp, kw_command_categories(cmd));
     kw_str_resp_set(out, resp, cmd->tip_count);
     for (unsigned i = 0; i < cmd->tip_count; i++) kw_str_resp_text(out, cmd->tips[i]);
     put_key_specs(out, resp, cmd);
@@ -185,7 +186,7 @@ static bool listed(const struct kw_command *cmd, enum list_filter filter, const 
     if (filter == LIST_PATTERN) return kw_glob_match(value->data, value->len, cmd->name, cmd->name_len, true);
     if (filter == LIST_ALL) return true;
     int bit = kw_command_acl_category_find(value->data, value->len);
-    return bit >= 0 && (cmd->acl_categories >> bit & 1);
+    return bit >= 0 && (kw_command_categories(cmd) >> bit & 1);
 }
 
 static size_t put_names(struct kw_str *out, const struct kw_command *parent, enum list_filter filter,

@@ -72,7 +72,7 @@ void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint
 /* Counts how long it took, from parsed to replied. A command that may block waits because it was asked to. */
 static inline void kw_stats_time(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us) {
     unsigned family =
-        (unsigned)__builtin_ctz((cmd->acl_categories & KW_STATS_FAMILY_BITS) | 1U << KW_STATS_FAMILY_OTHER);
+        (unsigned)__builtin_ctz(((unsigned)cmd->acl_categories & KW_STATS_FAMILY_BITS) | 1U << KW_STATS_FAMILY_OTHER);
     if (KW_LIKELY(!(cmd->flags & KW_CMD_BLOCKING))) kw_histogram_observe(&stats->times[family], total_us);
 }
 /* "string", "hash" ...; NULL for an index of `times` that is not used. */

@@ -20,11 +20,11 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     KW_ASSERT(copy && strcmp(user->rights, copy->rights) == 0);
     if (cmd && kw_command_arity_ok(cmd, argc)) {
-        enum kw_denial denial = kw_user_check(user, cmd, argv, argc).denial;
-        KW_ASSERT(denial == kw_user_check(copy, cmd, argv, argc).denial);
+        enum kw_denial denial = kw_user_check(user, 0, cmd, argv, argc).denial;
+        KW_ASSERT(denial == kw_user_check(copy, 0, cmd, argv, argc).denial);
         KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
     }
-    kw_rights_add_line(user, line, &text);
+    kw_rights_add_line(user, 0, line, &text);
     KW_ASSERT(!memchr(text.data, '\n', text.len));
     kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
     kw_str_deinit(&text);

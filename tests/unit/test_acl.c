@@ -15,7 +15,7 @@ static enum kw_denial judge(const struct kw_users *users, const char *name, cons
     size_t argc;
     struct kw_arg *argv = kw_acl_split(command, strlen(command), &argc);
     const struct kw_user *user = kw_users_find(users, &(struct kw_arg){name, strlen(name)});
-    enum kw_denial denial = kw_user_check(user, kw_command_resolve(argv, argc), argv, argc).denial;
+    enum kw_denial denial = kw_user_check(user, 0, kw_command_resolve(argv, argc), argv, argc).denial;
     kw_free(argv);
     return denial;
 }

@@ -19,6 +19,7 @@
 
 static void refuse(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
     static const char *const since_queued[] = {
+        [KW_DENIED_DATABASE] = "access the database",
         [KW_DENIED_COMMAND] = "execute the command or subcommand",
         [KW_DENIED_KEY] = "touch the specified keys",
         [KW_DENIED_CHANNEL] = "access one of the channels used as arguments",
@@ -34,6 +35,8 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
                           "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
                           "call. This command is no longer allowed for the following reason: no permission to %s",
                           since_queued[verdict->denial]);
+    } else if (verdict->denial == KW_DENIED_DATABASE) {
+        kw_str_resp_error(error, "NOPERM No permissions to access database");
     } else if (verdict->denial == KW_DENIED_COMMAND) {
         kw_str_resp_error(error, "NOPERM this user has no permissions to run the '%s' command", verdict->object.data);
     } else {
@@ -67,7 +70,7 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A script has the rights in its text with which it was queued. */
     if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {
-        verdict = kw_user_check(session->user, cmd, argv, argc);
+        verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
     }
     if (verdict.denial) refuse(session, &verdict, true, error);
     kw_free(names);
@@ -104,7 +107,7 @@ static bool affects_internal_library(const struct kw_command *cmd, const struct 
 static bool manages_users(const struct kw_user *user) {
     static const struct kw_arg setuser[] = {{"acl", 3}, {"setuser", 7}, {"default", 7}};
     const struct kw_command *cmd = kw_command_resolve(setuser, KW_ARRAY_LEN(setuser));
-    return !kw_user_check(user, cmd, setuser, KW_ARRAY_LEN(setuser)).denial;
+    return !kw_user_check(user, 0, cmd, setuser, KW_ARRAY_LEN(setuser)).denial;
 }
 
 /* ---- limits */
@@ -147,7 +150,7 @@ static bool acts_without_shards(const struct kw_session *session, const struct k
 
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                       struct kw_str *error) {
-    struct kw_verdict verdict = kw_user_check(session->user, cmd, argv, argc);
+    struct kw_verdict verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
     if (verdict.denial) {
         refuse(session, &verdict, false, error);
         return false;

@@ -2,6 +2,7 @@
  * ACL SETUSER, DELUSER, LOAD and SAVE. They go to the main thread, where the keeper of the users carries them out
  * (proxy/users/keeper.h). The client has its reply when every worker of this proxy goes by the new rules.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -19,7 +20,8 @@ struct order {
     struct kw_users_change change;
     struct kw_message message;
     struct kw_worker *home;
-    struct kw_request *req; /* borrowed; asynchronous until the reply is back */
+    struct kw_request *req;  /* borrowed; asynchronous until the reply is back */
+    bool has_database_rules; /* whether the shards' server has db= rules */
     size_t count;
     struct kw_arg words[]; /* own bytes; those behind the subcommand */
 };
@@ -57,6 +59,10 @@ static void at_main(struct kw_worker *worker KW_UNUSED, struct kw_message *messa
     kw_keeper_change(order->home->server->keeper, &order->change);
 }
 
+static bool has_database_rules(const struct kw_topology *topology) {
+    return topology && strcmp(topology->server_name, "valkey") == 0 && strtod(topology->server_version, NULL) > 9.05;
+}
+
 static void start(struct kw_command_call *call, edit_fn *edit) {
     if (call->session->worker->users->state != KW_USERS_FINAL) { /* the service may not allow it to this client */
         kw_str_resp_error(call->out, "NOQUORUM" KW_USERS_UNKNOWN);
@@ -66,6 +72,7 @@ static void start(struct kw_command_call *call, edit_fn *edit) {
     order->change = (struct kw_users_change){.edit = edit, .done = on_done};
     order->message.run = at_main;
     order->home = call->session->worker;
+    order->has_database_rules = has_database_rules(order->home->topology);
     order->req = kw_request_new_async(&call->session->pipeline, call->cmd);
     for (const struct kw_arg *word = call->argv + 2; word < call->argv + call->argc; word++) {
         order->words[order->count++] = (struct kw_arg){kw_strndup(word->data, word->len), word->len};
@@ -80,7 +87,9 @@ static void set_user(struct kw_users_change *change, struct kw_users **users, co
     const struct order *order = order_of(change);
     struct kw_user *user = kw_users_add(*users, &order->words[0], context);
     struct kw_acl_fault fault;
-    if (kw_user_apply(user, order->words + 1, order->count - 1, context, &fault)) {
+    struct kw_acl_context as_server = *context;
+    as_server.no_database_rules = !order->has_database_rules;
+    if (kw_user_apply(user, order->words + 1, order->count - 1, &as_server, &fault)) {
         kw_str_resp_simple(&change->reply, "OK");
     } else if (fault.why) {
         kw_str_resp_error(&change->reply, "ERR Error in ACL SETUSER modifier '%s': %s", fault.rule.data, fault.why);

@@ -23,6 +23,7 @@ enum { ROWS = 1024, ERROR_MAX = 4096 };
 struct source {
     char sha1[KW_SHA1_HEX], rights[KW_SHA1_HEX];
     uint64_t changes;  /* of the registry, which has both texts as long as this stays */
+    uint64_t database; /* the selected one if the user has database rules, otherwise 0 */
     uint64_t commands; /* how many were known */
 };
 
@@ -36,12 +37,18 @@ static bool find_text(struct kw_scripts *scripts, const char *sha1, struct kw_st
     return kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), text);
 }
 
+/* Without database rules, one text serves all databases. */
+static unsigned database_for_rights(const struct kw_session *session) {
+    return session->user->limits_databases ? session->pipeline.database : 0;
+}
+
 /* The SHA-1 of the script with its line; borrowed until the next call. NULL: `text` is, and the script is unknown. */
 static const char *digest_with_line(struct kw_session *session, const char *sha1, const struct kw_arg *text) {
     struct kw_worker *worker = session->worker;
     struct kw_scripts *scripts = worker->server->scripts;
     struct source source = {.changes = kw_scripts_changes(scripts), .commands = kw_command_count()};
-    size_t place = 0;
+    source.database = database_for_rights(session);
+    size_t place = source.database;
     memcpy(source.rights, session->user->rights, KW_SHA1_HEX);
     for (size_t i = 0; i < KW_SHA1_HEX; i++) {
         source.sha1[i] = (char)tolower((unsigned char)sha1[i]);
@@ -55,7 +62,8 @@ static const char *digest_with_line(struct kw_session *session, const char *sha1
     bool known = text || find_text(scripts, sha1, &found);
     if (text) kw_scripts_remember(scripts, text->data, text->len);
     if (known) {
-        kw_rights_add_line(session->user, text ? text : &(struct kw_arg){found.data, found.len}, &lined);
+        kw_rights_add_line(session->user, database_for_rights(session),
+                           text ? text : &(struct kw_arg){found.data, found.len}, &lined);
         (void)kw_scripts_add(scripts, lined.data, lined.len, row->sha1);
         row->source = source;
     }
@@ -72,7 +80,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
         char own[KW_SHA1_HEX + 1];
         kw_sha1_hex(word->data, word->len, own);
         if (!find_text(scripts, digest_with_line(session, own, word), out))
-            kw_rights_add_line(session->user, word, out);
+            kw_rights_add_line(session->user, database_for_rights(session), word, out);
         return true;
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;

@@ -64,15 +64,20 @@ void kw_cmd_acl_getuser(struct kw_command_call *call) {
     }
 }
 
-static void say_verdict(struct kw_verdict verdict, struct kw_str *out) {
+static void say_verdict(const struct kw_user *user, struct kw_verdict verdict, struct kw_str *out) {
     struct kw_str text = {0};
     if (!verdict.denial || verdict.denial == KW_DENIED_PATTERN) {
         kw_str_resp_simple(out, "OK");
         return;
     }
-    kw_str_printf(&text, "This user has no permissions to %s the '%.*s' %s",
-                  verdict.denial == KW_DENIED_COMMAND ? "run" : "access", (int)verdict.object.len, verdict.object.data,
-                  kw_denial_names[verdict.denial]);
+    if (verdict.denial == KW_DENIED_DATABASE) {
+        kw_str_printf(&text, "User %s has no permissions to access database %.*s", user->name, (int)verdict.object.len,
+                      verdict.object.data);
+    } else {
+        kw_str_printf(&text, "This user has no permissions to %s the '%.*s' %s",
+                      verdict.denial == KW_DENIED_COMMAND ? "run" : "access", (int)verdict.object.len,
+                      verdict.object.data, kw_denial_names[verdict.denial]);
+    }
     kw_str_resp_bulk(out, text.data, text.len);
     kw_str_deinit(&text);
 }
@@ -93,15 +98,17 @@ void kw_cmd_acl_dryrun(struct kw_command_call *call) {
     } else if (!kw_command_arity_ok(cmd, call->argc - 3)) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", cmd->name);
     } else {
-        say_verdict(kw_user_check(user, cmd, name, call->argc - 3), call->out);
+        say_verdict(user, kw_user_check(user, call->session->pipeline.database, cmd, name, call->argc - 3), call->out);
     }
 }
 
 /* ---- Categories */
 
 static void list_categories(struct kw_command_call *call) {
-    kw_str_resp_array(call->out, KW_ACL_BITS);
-    for (unsigned bit = 0; bit < KW_ACL_BITS; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
+    unsigned count = 0;
+    while (kw_command_acl_category(count)) count++;
+    kw_str_resp_array(call->out, count);
+    for (unsigned bit = 0; bit < count; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
 }
 
 static void list_own_category(struct kw_command_call *call, int category) {
@@ -121,7 +128,7 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
         kw_acl_too_many(call);
     } else if (call->argc == 2) {
         list_categories(call);
-    } else if (number >= KW_ACL_BITS) {
+    } else if (number >= KW_CATEGORY_KEYWAY) {
         list_own_category(call, number);
     } else if (number < 0) {
         kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", shown(category->len), category->data);

@@ -70,6 +70,69 @@ class UsersTest(harness.ProxyTest):
 
 
 @pytest.mark.core
+class ServerRules(UsersTest):
+    """Categories and rules that depend on the shards' server."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.judge_server = harness.Server().start()
+        cls.addClassCleanup(cls.judge_server.kill)
+        cls.judge = cls.judge_server.client()
+        cls.addClassCleanup(cls.judge.close)
+
+    def assertSame(self, *argv):
+        got, want = self.admin(*argv), self.judge(*argv)
+        if argv[1] == "CAT":
+            got, want = ({name.lower() for name in names} for names in (got, want))
+        self.assertEqual(repr(got) if isinstance(got, ReplyError) else got, repr(want) if isinstance(want, ReplyError) else want, argv)
+        return want
+
+    def test_categories_come_from_the_nodes(self):
+        self.addCleanup(self.admin, "ACL", "DELUSER", "ann")
+        for category in self.assertSame("ACL", "CAT"):
+            self.assertSame("ACL", "CAT", category)
+            self.assertSame("ACL", "SETUSER", "ann", "reset", b"+@" + category)
+        self.assertSame("ACL", "SETUSER", "ann", "+@nosuch")
+        if b"array" in self.judge("ACL", "CAT"):
+            c = self.user("~a* +@array -ardel +eval")
+            self.assertEqual(c("ARSET", "a", 0, "v"), 1)
+            self.assertEqual(c("EVAL", "return redis.call('ARGET', KEYS[1], 0)", 1, "a"), b"v")
+            for argv in (("ARGET", "b", 0), ("ARDEL", "a", 0), ("GET", "a")):
+                self.assertError(c(*argv), "NOPERM")
+                self.assertNotEqual(self.admin("ACL", "DRYRUN", "ann", *argv), b"OK")
+            self.assertError(self.user("~* +@all -@array", "bob")("ARGET", "a", 0), "NOPERM")
+
+    def test_database_rule_syntax(self):
+        self.addCleanup(self.admin, "ACL", "DELUSER", "ann")
+        for rule in ("db=3,1,1", "DB=02", "resetdbs", "alldbs", "(db=2 +get ~*)", "db=", "db=1,", "db=,1", "db=a", "db=-1", "db=99999999999"):
+            if self.assertSame("ACL", "SETUSER", "ann", "reset", rule) == b"OK":
+                self.assertEqual(self.admin("ACL", "GETUSER", "ann")[4:], self.judge("ACL", "GETUSER", "ann")[4:])
+
+    def test_database_rules_are_enforced(self):
+        if isinstance(self.judge("ACL", "SETUSER", "probe", "db=1"), ReplyError):
+            self.skipTest("the server has no db= rules")
+        rules = "+@all db=1,3 ~* (+@all db=2 ~two*)"
+        self.judge("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
+        ours = self.user(rules)
+        steps = ("GET a, PING, DBSIZE, SELECT 4, SELECT 99, SELECT 1, SET a 1, MOVE a 0, COPY a b DB 4, COPY a b DB 3, MOVE a 3, FLUSHALL, "
+                 "FLUSHDB, MULTI, SELECT 0, EXEC, SELECT 2, GET two, SELECT 3, MGET a b, SELECT 0")  # fmt: skip
+        with self.judge_server.client() as theirs:
+            theirs.ok("AUTH", "ann", "pw")
+            for step in steps.split(", "):
+                self.assertEqual(repr(ours(*step.split())), repr(theirs(*step.split())), step)
+        self.assertIn(b"database", self.admin("ACL", "LOG", 1)[0])
+        self.assertSame("ACL", "DRYRUN", "ann", "select", "5")
+        call = "return redis.call(unpack(ARGV))"
+        self.assertEqual(ours("EVAL", call, 0, "GET", "a"), b"1")
+        for step in ("FLUSHALL", "SELECT 0", "MOVE a 0", "COPY a b DB 0"):
+            self.assertIsInstance(ours("EVAL", call, 0, *step.split()), ReplyError, step)
+        ours.ok("SELECT", 2)
+        self.assertIsNone(ours("EVAL", call, 0, "GET", "two"))
+        self.assertIsInstance(ours("EVAL", call, 0, "GET", "a"), ReplyError)
+
+
+@pytest.mark.core
 class Rights(UsersTest):
     DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"]}
 
