@@ -104,8 +104,8 @@ static void put_databases(struct kw_str *out) {
     kw_str_append_text(out, "'");
 }
 
-static void put_selector(struct kw_str *out, const struct kw_selector *selector) {
-    int to_all = KW_ACCESS_BOTH;
+static void put_selector(struct kw_str *out, const struct kw_selector *selector, unsigned database) {
+    int to_all = kw_selector_allows_stored_names(selector, database) ? KW_ACCESS_BOTH : 0;
     while (to_all && !kw_selector_allows_key(selector, NULL, (unsigned)to_all)) to_all--;
     kw_str_append_text(out, "{{");
     put_patterns(out, &selector->keys, selector->all_keys);
@@ -266,7 +266,7 @@ void kw_rights_add_line(const struct kw_user *user, unsigned database, const str
         if (memmem(body.data, body.len, name, strlen(name))) kw_str_printf(out, "%s=redis.%s,", name, name);
     }
     kw_str_append_text(out, "},{");
-    for (size_t i = 0; i < user->selector_count; i++) put_selector(out, &user->selectors[i]);
+    for (size_t i = 0; i < user->selector_count; i++) put_selector(out, &user->selectors[i], database);
     kw_str_append_text(out, "},");
     put_commands(out, user, database, &body);
     kw_str_printf(out, ")%s", hidden);

@@ -169,6 +169,10 @@ static bool allows_all_databases(const struct kw_selector *selector) {
     return true;
 }
 
+bool kw_selector_allows_stored_names(const struct kw_selector *selector, unsigned database) {
+    return database != 0 || allows_all_databases(selector);
+}
+
 /* An argument that is not a valid database is left to the command, which rejects it. */
 static void need_database(struct trial *trial, size_t at) {
     long long number;
@@ -188,6 +192,9 @@ static void try_databases(struct trial *trial) {
     bool allowed = is_named(cmd, "flushall")
                        ? allows_all_databases(trial->selector)
                        : !uses_selected_database(cmd) || kw_selector_allows_database(trial->selector, trial->database);
+    if (kw_command_has_sort_patterns(cmd, trial->argv, trial->argc)) {
+        allowed &= kw_selector_allows_stored_names(trial->selector, trial->database);
+    }
     if (!allowed) deny(trial, KW_DENIED_DATABASE, trial->argv[0], 0);
 }
 

@@ -42,6 +42,12 @@ struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, c
 bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
                                         const struct kw_command *cmd);
 
+/*
+ * Whether a command in `database` may use key names that cannot be checked, as SORT patterns do. In database 0, such a
+ * name can be the stored name of a key in any other database.
+ */
+bool kw_selector_allows_stored_names(const struct kw_selector *selector, unsigned database);
+
 /* Whether a command of which only `have` arguments are there is allowed, whatever the others will be. */
 bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, size_t have);

@@ -130,6 +130,10 @@ class ServerRules(UsersTest):
         ours.ok("SELECT", 2)
         self.assertIsNone(ours("EVAL", call, 0, "GET", "two"))
         self.assertIsInstance(ours("EVAL", call, 0, "GET", "a"), ReplyError)
+        zero = self.user("+@all db=0 ~*", "bob")
+        self.assertEqual(zero("SORT", "list"), [])
+        self.assertError(zero("SORT", "list", "GET", "x*"), "NOPERM")
+        self.assertIn("ACL", zero("EVAL", call, 1, "list", "SORT", "list", "GET", "x*").text)
 
 
 @pytest.mark.core

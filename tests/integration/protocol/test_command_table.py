@@ -422,7 +422,7 @@ class Learned(Compared):
                  ["zero.arity", 0, [], 0, 0, 0, []], ["bad.step", 2, [], 1, 1, 0, []]]
         self.assertEqual(self.ours("LEARN", resp_text(seven)), 2)
         self.same(self.ours("COMMAND", "INFO", "OLD.CMD"),
-                  [["old.cmd", -3, ["+write", "+fast"], 1, -1, 2, ["+@write"], [], [], []]], "INFO")
+                  [["old.cmd", -3, ["+write", "+fast"], 1, -1, 2, ["+@write", "+@unheard-of"], [], [], []]], "INFO")
         self.same(self.ours("COMMAND", "GETKEYS", "old.cmd", "a", "1", "b", "2"), ["a", "b"], "GETKEYS")
         self.same(self.ours("COMMAND", "DOCS", "old.cmd"), ["old.cmd", ["group", "module"]], "DOCS")
         self.assertLess(self.ours("LEARN", b":1\r\n"), 0)
