@@ -11,6 +11,7 @@
 #include "lua/library.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/recipe.h"
+#include "proxy/commands/transaction.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/worker.h"
@@ -71,6 +72,10 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     /* A script has the rights in its text with which it was queued. */
     if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {
         verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
+    }
+    /* A queued command does not record its database, so new database rules cannot be applied to it. */
+    if (session->user->limits_databases && kw_transaction_spans_databases(session)) {
+        verdict = (struct kw_verdict){KW_DENIED_DATABASE, {cmd->name, cmd->name_len}, 0};
     }
     if (verdict.denial) refuse(session, &verdict, true, error);
     kw_free(names);
