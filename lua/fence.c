@@ -27,7 +27,7 @@ static void build_scripts(void) {
     append_one_line(check, kw_fence_check_text);
     kw_str_append_text(check, "end ");
     kw_str_printf(&scripts[KW_FENCE_COMMAND_RESP2], "%sreturn redis.pcall(unpack(ARGV))", check->data);
-    kw_str_printf(&scripts[KW_FENCE_COMMAND_RESP3], "%s%sreturn in_resp3(ARGV,#ARGV)", check->data, kw_lua_resp3);
+    kw_str_printf(&scripts[KW_FENCE_COMMAND_RESP3], "%s%sreturn in_resp3(ARGV,#ARGV,true)", check->data, kw_lua_resp3);
 }
 
 struct kw_arg kw_fence_script(enum kw_fence_script script) {

@@ -57,7 +57,8 @@ local function reshaper_for(command)
     return { map = map }
   end
 
-  local same_shape = ' bitfield bitfield_ro geohash hgetdel hgetex hmget mget sort sort_ro xclaim xpending '
+  local same_shape = ' argetrange arlastitems armget bitfield bitfield_ro geohash '
+    .. 'hgetdel hgetex hmget mget sort sort_ro xclaim xpending '
   if string.find(same_shape, ' ' .. command .. ' ', 1, true) then
     return unchanged
   end
@@ -65,11 +66,14 @@ local function reshaper_for(command)
   return reshapers[command]
 end
 
--- Like redis.pcall(unpack(args, 1, count)).
-local function in_resp3(args, count)
+-- Like redis.pcall(unpack(args, 1, count)). Pass `is_result` if the script returns the reply as it is.
+local function in_resp3(args, count, is_result)
   local reshape = reshaper_for(string.lower(args[1]))
   redis.setresp(reshape and 2 or 3)
   local reply = redis.pcall(unpack(args, 1, count))
+  if is_result and not reshape and type(reply) == 'boolean' then
+    return reply -- RESP3 stays in effect, so that the client receives a boolean
+  end
   redis.setresp(2)
   if reshape and type(reply) == 'table' and not reply.err and not reply.ok then
     return reshape(reply)
