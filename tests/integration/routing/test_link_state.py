@@ -77,7 +77,8 @@ class LinkState(harness.ProxyTest):
             c(*change)
             c("SET", "theirs", "x")
             reply = c("EXEC")
-            self.assertIsInstance(reply[0] if isinstance(reply, list) else reply, harness.ReplyError, change)
+            if change[0] != "SELECT":  # the proxy runs it with either setting
+                self.assertIsInstance(reply[0] if isinstance(reply, list) else reply, harness.ReplyError, change)
 
         self.check(transaction)
 
@@ -90,15 +91,13 @@ class LinkState(harness.ProxyTest):
         self.check(lambda c, change: self.assertEqual(c("FCALL", "t", 0, *change), 1))
 
     def test_select(self):
-        """In a transaction as outside of it: the database that is there is taken, another one refused."""
+        """SELECT has the same reply inside a transaction as outside."""
         c = self.client()
         self.assertEqual(c("SELECT", 0), b"OK")
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 0), ("SET", "a", "1"), ("EXEC",)])[-1], [b"OK", b"OK"])
-        self.assertError(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", "2"), ("EXEC",)])[3], "EXECABORT")
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", "2"), ("SELECT", 0), ("EXEC",)])[-1], [b"OK"] * 3)
         for wrong in (-1, 99, "x", "", "0x1"):
             outside = c("SELECT", wrong)
             self.assertIsInstance(outside, harness.ReplyError)
-            replies = c.pipeline([("MULTI",), ("SELECT", wrong), ("SET", "a", "2"), ("EXEC",)])
-            self.assertEqual(str(replies[1]), str(outside))
-            self.assertError(replies[3], "EXECABORT")
+            self.assertEqual(c.pipeline([("MULTI",), ("SELECT", wrong), ("GET", "a"), ("EXEC",)])[-1], [outside, b"1"])
         self.assertEqual(c("GET", "a"), b"1")
