@@ -6,6 +6,16 @@ kw_embed(kw_lua kw_library_text lua/library.h ${library})
 
 kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.lua)
 
+# Embed the line that translates key names in scripts (see mapped_line.h).
+file(GLOB parts CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/scripts/names/*.lua)
+set(assembler ${PROJECT_SOURCE_DIR}/cmake/assemble_lua.cmake)
+set(template ${CMAKE_CURRENT_BINARY_DIR}/mapped_line.txt)
+add_custom_command(OUTPUT ${template}
+  COMMAND ${CMAKE_COMMAND} -DIN=${CMAKE_CURRENT_SOURCE_DIR}/scripts/names/line.lua -DOUT=${template} -DMINIFY=LINE
+          -P ${assembler}
+  DEPENDS ${parts} ${assembler} ${PROJECT_SOURCE_DIR}/cmake/minify_lua.cmake VERBATIM)
+kw_embed(kw_lua kw_mapped_line_template lua/mapped_line.h ${template})
+
 # Embed the parts of the scripts for FENCED (see fence.h).
 foreach(name check gate record)
   kw_embed(kw_lua kw_fence_${name}_text lua/fence.h ${CMAKE_CURRENT_SOURCE_DIR}/fence/${name}.lua)

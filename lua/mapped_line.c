@@ -1,75 +1,159 @@
 /*
- * See mapped_line.h. A call of a command with one key costs a look-up in a table of the commands that the text names.
- * Everything else is done by a function that is made when it is first needed.
- *
- * Each command has a class, which says where its names are:
- *
- *   0     the first argument
- *   121   from the 1st to the 2nd argument, each 1st one; e: to the last one; f: to the one before, and the reply's
- * first element n1-   as many as argument 1 says, behind it; d: the first argument, too g5-   the first, and behind
- * STORE or STOREDIST, which may come from argument 5 on x k z d r   XREAD, KEYS, SCAN, DBSIZE, RANDOMKEY
- *   -     none
- *   !     refused
+ * See mapped_line.h. The script's text decides whether it needs the line, and which sections of it. Each decision must
+ * hold for every script, so the rules list what is known to be safe, and anything else gets the complete line.
  */
 #include "lua/mapped_line.h"
 
-#include <ctype.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
+#include "cluster/names/family.h"
 #include "cluster/names/rules.h"
+#include "cluster/names/space.h"
 #include "lua/shebang.h"
 #include "lua/tokens.h"
 
-enum { CLASS_BYTES = 4, WORDS_MAX = 64 };
+enum { MAX_NAMED_COMMANDS = 64 };
 
-/* Commands whose class does not follow from their first, last and step. */
-static const struct {
-    const char *class, *commands;
-} odd[] = {
-    {"221", " memory object xgroup xinfo "},
-    {"n1-", " lmpop sintercard zdiff zinter zintercard zmpop zunion "},
-    {"n2-", " blmpop bzmpop "},
-    {"n2d", " zdiffstore zinterstore zunionstore "},
-    {"g2-", " sort sort_ro "},
-    {"g5-", " georadius georadiusbymember "},
-    {"x--", " xread xreadgroup "},
-    {"k--", " keys "},
-    {"z--", " scan "},
-    {"d--", " dbsize "},
-    {"r--", " randomkey "},
-    {"!--", " fenced flushall flushdb migrate move msetex select swapdb "},
+static const char line_start[] = "--[[keyway]]", line_end[] = ";--[[/keyway]]";
+
+/* The "#if" sections of scripts/names/. */
+#define SECTION_MAP(X)                                                                                                 \
+    X(WHOLE, "whole")       /* a database in one slot */                                                               \
+    X(SPREAD, "spread")     /* a distributed database */                                                               \
+    X(PREFIX, "prefix")     /* either of these */                                                                      \
+    X(FAMILIES, "families") /* database 0 */                                                                           \
+    X(LIMITS, "limits")     /* a family has stream-maxlen */                                                           \
+    X(SERVED, "served")     /* the script stands for a client's command */                                             \
+    X(API, "api")           /* the script uses more of `redis` than call() */                                          \
+    X(SERVER, "server")                                                                                                \
+    X(GLOBALS, "globals")                                                                                              \
+    X(COMMANDS, "commands")                                                                                            \
+    X(OPTIONS, "options")                                                                                              \
+    X(DATABASE, "database")                                                                                            \
+    X(SORT, "sort")                                                                                                    \
+    X(LOOKUP, "lookup")
+
+#define X(name, text) SECTION_BIT_##name,
+enum { SECTION_MAP(X) };
+#undef X
+#define X(name, text) SECTION_##name = 1 << SECTION_BIT_##name,
+enum { SECTION_MAP(X) };
+#undef X
+
+enum { ANY_COMMAND = SECTION_COMMANDS | SECTION_OPTIONS | SECTION_DATABASE | SECTION_SORT | SECTION_LOOKUP };
+
+struct line {
+    const struct kw_space *space;
+    struct kw_lua_scan body; /* the script after its shebang */
+    size_t first_line;       /* the number of the body's first line */
+    unsigned sections;
+    bool uses_environments; /* getfenv or setfenv */
 };
 
-static void class_of(const struct kw_command *cmd, char out[CLASS_BYTES]) {
-    char word[64];
-    int len = snprintf(word, sizeof(word), " %s ", cmd->name);
-    for (size_t i = 0; i < KW_ARRAY_LEN(odd) && len < (int)sizeof(word); i++) {
-        if (!strstr(odd[i].commands, word)) continue;
-        memcpy(out, odd[i].class, CLASS_BYTES);
-        return;
-    }
+/* ---- Commands */
+
+static bool is_named(const struct kw_command *cmd, const char *name) {
+    return strcmp(cmd->name, name) == 0;
+}
+
+/* Returns the Lua handler for what key specs cannot describe, or NULL. Adds the section that has it to `sections`. */
+static const char *handler_of(const struct line *line, const struct kw_command *cmd, unsigned *sections) {
+    bool has_prefix = line->sections & SECTION_PREFIX;
     enum kw_name_rule rule = kw_name_rule(cmd);
-    if (rule == KW_NAMES_NONE) {
-        memcpy(out, "---", CLASS_BYTES);
-    } else if (rule == KW_NAMES_UNKNOWN || !cmd->keys_simple || cmd->first_key > 9 || cmd->last_key > 9) {
-        memcpy(out, "!--", CLASS_BYTES);
-    } else if (cmd->first_key == 1 && cmd->last_key == 1) {
-        memcpy(out, "0", 2);
-    } else {
-        char last = cmd->last_key > 0 ? (char)('0' + cmd->last_key) : cmd->last_key == -1 ? 'e' : 'f';
-        snprintf(out, CLASS_BYTES, "%c%c%c", (char)('0' + cmd->first_key), last, (char)('0' + cmd->key_step));
+    if (rule == KW_NAMES_DATABASE || (has_prefix && is_named(cmd, "flushdb"))) {
+        *sections |= SECTION_DATABASE;
+        return cmd->name;
     }
+    switch (rule) {
+    case KW_NAMES_SORT: *sections |= SECTION_SORT; return "sort";
+    case KW_NAMES_FIRST: return "pop";
+    case KW_NAMES_STREAMS: return "streams";
+    case KW_NAMES_COPY: return "copy";
+    case KW_NAMES_SELECT: return "select";
+    case KW_NAMES_UNKNOWN: return cmd->container ? NULL : "rejected";
+    default: break;
+    }
+    if (cmd->extractor == KW_EXTRACT_GEORADIUS) return "radius";
+    if (line->sections & SECTION_LIMITS && is_named(cmd, "xadd")) return "append";
+    bool leaves_database = is_named(cmd, "flushall") || is_named(cmd, "move") || is_named(cmd, "swapdb");
+    return has_prefix && leaves_database ? "rejected" : NULL;
 }
 
-/* ---- What the text does. */
+/* Shard channels are routed like keys, but keep their names. */
+static bool has_keys(const struct kw_command *cmd) {
+    if (cmd->container) return kw_name_rule(cmd) != KW_NAMES_NONE;
+    return kw_command_has_keys(cmd) && !(cmd->key_spec_count && cmd->key_specs[0].flags & KW_KEY_NOT_KEY);
+}
 
-/* The command that a string names; NULL when there is none. */
+static bool has_range(const struct kw_command *cmd, int last_key) {
+    return cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == last_key && cmd->key_step == 1;
+}
+
+/* Appends the places of the keys (see scripts/names/commands.lua). Returns false if they are not all of them. */
+static bool put_places(const struct kw_command *cmd, struct kw_str *out) {
+    if (cmd->keys_simple) {
+        kw_str_printf(out, " r%d,%d,%d", cmd->first_key + 1, cmd->last_key + (cmd->last_key >= 0), cmd->key_step);
+        return true;
+    }
+    for (unsigned i = 0; i < cmd->key_spec_count; i++) {
+        const struct kw_key_spec *spec = &cmd->key_specs[i];
+        int at = spec->begin_at + 1;
+        if (spec->begin != KW_BEGIN_INDEX || spec->flags & (KW_KEY_INCOMPLETE | KW_KEY_NOT_KEY)) return false;
+        if (spec->find == KW_FIND_KEYNUM && spec->keynum.step > 0) {
+            kw_str_printf(out, " n%d,%d,%d", at + spec->keynum.count_at, at + spec->keynum.first, spec->keynum.step);
+        } else if (spec->find == KW_FIND_RANGE && spec->range.limit <= 1 && spec->range.step > 0) {
+            kw_str_printf(out, " r%d,%d,%d", at, spec->range.last + (spec->range.last < 0 ? 0 : at), spec->range.step);
+        } else {
+            return false;
+        }
+    }
+    return cmd->key_spec_count > 0;
+}
+
+/* Appends the command's spec as a Lua value. Returns the sections that it needs: 0 for one key or none. */
+static unsigned put_spec(const struct line *line, const struct kw_command *cmd, struct kw_str *out) {
+    unsigned sections = SECTION_COMMANDS;
+    const char *handler = handler_of(line, cmd, &sections);
+    if (!handler && (!has_keys(cmd) || has_range(cmd, 1))) {
+        kw_str_append_text(out, has_keys(cmd) ? "true" : "false");
+        return 0;
+    }
+    struct kw_str places = {0};
+    kw_str_append(&places, "", 0);
+    bool complete = put_places(cmd, &places);
+    if (handler) {
+        kw_str_printf(out, "'%s%s'", handler, has_keys(cmd) ? places.data : "");
+        sections |= SECTION_OPTIONS;
+    } else if (complete && !cmd->container) {
+        kw_str_printf(out, "'%s'", has_range(cmd, -1) ? "all" : places.data);
+    } else {
+        kw_str_append_text(out, "'ask'");
+        sections |= SECTION_LOOKUP;
+    }
+    kw_str_deinit(&places);
+    return sections;
+}
+
+static unsigned sections_of(const struct line *line, const struct kw_command *cmd) {
+    struct kw_str spec = {0};
+    unsigned sections = put_spec(line, cmd, &spec);
+    kw_str_deinit(&spec);
+    return sections;
+}
+
+/* Returns the command that a string names, or NULL. A string with escape sequences names none. */
 static const struct kw_command *command_named(const struct kw_lua_token *token) {
-    return token->kind == KW_LUA_STRING ? kw_command_lookup(token->data, token->len) : NULL;
+    if (token->kind != KW_LUA_STRING || kw_command_is_hidden(token->data, token->len)) return NULL;
+    for (size_t i = 0; i < token->len; i++) {
+        if (token->data[i] == '\\' || token->data[i] == '\'') return NULL;
+    }
+    return kw_command_lookup(token->data, token->len);
 }
+
+/* ---- Analysis of the text */
 
 static bool take(struct kw_lua_scan *scan, const char *word) {
     struct kw_lua_scan before = *scan;
@@ -79,238 +163,283 @@ static bool take(struct kw_lua_scan *scan, const char *word) {
     return false;
 }
 
-/*
- * Whether a call stands here, behind `redis`, that needs no mapping: .call('set', KEYS[1]. The scan is moved behind it.
- * `whole`: nothing may be appended to the name, because another family could have the longer one.
- */
-static bool take_plain_call(struct kw_lua_scan *scan, bool whole) {
-    char class[CLASS_BYTES];
-    if (!take(scan, ".") || !(take(scan, "call") || take(scan, "pcall")) || !take(scan, "(")) return false;
+static bool is_one_of(const struct kw_lua_token *token, const char *const *words) {
+    while (*words && !kw_lua_is(token, *words)) words++;
+    return *words != NULL;
+}
+
+#define IS_ONE_OF(token, ...) is_one_of(token, (const char *const[]){__VA_ARGS__, NULL})
+
+static bool ends_argument(struct kw_lua_scan scan) {
+    return take(&scan, ",") || take(&scan, ")");
+}
+
+/* Returns true if the name after this token is a field. The tokenizer returns ".." as two signs. */
+static bool selects_field(const struct line *line, const struct kw_lua_token *token) {
+    return kw_lua_is(token, ":") || (kw_lua_is(token, ".") && (token->data == line->body.at || token->data[-1] != '.'));
+}
+
+/* Takes `('NAME'` if that is the entire first argument of a call. Returns the command, or NULL. */
+static const struct kw_command *take_command(struct kw_lua_scan *scan) {
+    if (!take(scan, "(")) return NULL;
     struct kw_lua_token name = kw_lua_next(scan);
-    const struct kw_command *cmd = command_named(&name);
-    if (!cmd) return false;
-    class_of(cmd, class);
-    if (class[0] == '-') return true;
-    if (class[0] != '0' || !take(scan, ",") || !take(scan, "KEYS") || !take(scan, "[")) return false;
-    if (kw_lua_next(scan).kind != KW_LUA_NUMBER || !take(scan, "]")) return false;
+    return ends_argument(*scan) ? command_named(&name) : NULL;
+}
+
+/* Takes `, KEYS[1]` if that is an entire argument. A literal may be appended to a name that only has a prefix. */
+static bool take_declared_key(const struct line *line, struct kw_lua_scan *scan) {
     struct kw_lua_scan ahead = *scan;
-    return !whole || take(&ahead, ",") || take(&ahead, ")");
-}
-
-static bool is_field(const struct kw_lua_token *before) {
-    return kw_lua_is(before, ".") || kw_lua_is(before, ":");
-}
-
-/* Whether all of its names are keys that it was given, in places where they may be the stored names. */
-static bool is_plain(const char *text, size_t len, bool whole) {
-    struct kw_lua_scan scan = {text, text + len};
-    struct kw_lua_token before = {KW_LUA_END, text, 0}, token;
-    while ((token = kw_lua_next(&scan)).kind != KW_LUA_END) {
-        bool redis = (kw_lua_is(&token, "redis") || kw_lua_is(&token, "server")) && !is_field(&before);
-        if (kw_lua_is(&token, "KEYS") && !is_field(&before)) return false;
-        if (redis) {
-            struct kw_lua_scan ahead = scan;
-            bool calls = take(&ahead, ".") && (take(&ahead, "call") || take(&ahead, "pcall"));
-            ahead = scan;
-            if (calls ? !take_plain_call(&scan, whole) : !take(&ahead, ".")) return false;
-        }
-        before = token;
+    if (!take(&ahead, ",") || !take(&ahead, "KEYS") || !take(&ahead, "[")) return false;
+    if (kw_lua_next(&ahead).kind != KW_LUA_NUMBER || !take(&ahead, "]")) return false;
+    if (line->sections & SECTION_PREFIX && take(&ahead, ".")) {
+        if (!take(&ahead, ".") || kw_lua_next(&ahead).kind != KW_LUA_STRING) return false;
     }
+    if (!ends_argument(ahead)) return false;
+    *scan = ahead;
     return true;
 }
 
-/* A function that runs code with another `redis`, or gives access to it; NULL when the text uses none. */
-static const char *forbidden_in(const char *text, size_t len) {
-    static const char *const names[] = {"loadstring", "load", "getfenv", "setfenv", "_G"};
-    bool own[KW_ARRAY_LEN(names)] = {false}; /* the script has something else of that name */
-    struct kw_lua_scan scan = {text, text + len};
-    struct kw_lua_token before = {KW_LUA_END, text, 0}, token;
-    for (; (token = kw_lua_next(&scan)).kind != KW_LUA_END; before = token) {
-        for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-            if (!kw_lua_is(&token, names[i]) || is_field(&before)) continue;
+/* Selects the sections for a call whose arguments follow. Returns the command if it has one key or none, else NULL. */
+static const struct kw_command *analyze_call(struct line *line, struct kw_lua_scan *scan) {
+    const struct kw_command *cmd = take_command(scan);
+    unsigned sections = cmd ? sections_of(line, cmd) : ANY_COMMAND;
+    line->sections |= sections;
+    return sections ? NULL : cmd;
+}
+
+/* Takes `NAME = redis.call` after `local` if that is the entire statement, and analyzes the later uses of NAME. */
+static bool take_alias(struct line *line, struct kw_lua_scan *scan) {
+    struct kw_lua_scan ahead = *scan;
+    struct kw_lua_token alias = kw_lua_next(&ahead);
+    if (!take(&ahead, "=") || !take(&ahead, "redis") || !take(&ahead, ".") || !take(&ahead, "call")) return false;
+    struct kw_lua_scan rest = ahead;
+    struct kw_lua_token token = kw_lua_next(&rest);
+    if (!kw_lua_is(&token, ";") && (token.kind != KW_LUA_NAME || IS_ONE_OF(&token, "and", "or"))) return false;
+    for (; token.kind != KW_LUA_END; token = kw_lua_next(&rest)) {
+        struct kw_lua_scan arguments = rest;
+        if (token.kind == KW_LUA_NAME && token.len == alias.len && memcmp(token.data, alias.data, alias.len) == 0)
+            (void)analyze_call(line, &arguments);
+    }
+    *scan = ahead;
+    return true;
+}
+
+/* Analyzes what follows `redis`. Returns true if it is safe without the line. Sets `*uses_key` if it passes a key. */
+static bool analyze_use(struct line *line, struct kw_lua_scan *scan, bool *uses_key) {
+    struct kw_lua_scan ahead = *scan;
+    bool has_field = take(&ahead, ".");
+    struct kw_lua_token field = kw_lua_next(&ahead);
+    if (!has_field || !kw_lua_is(&field, "call")) line->sections |= SECTION_API;
+    if (has_field && field.kind == KW_LUA_NAME && !IS_ONE_OF(&field, "call", "pcall")) return true;
+    if (!has_field) line->sections |= ANY_COMMAND;
+    const struct kw_command *cmd = has_field ? analyze_call(line, &ahead) : NULL;
+    if (!cmd || !has_keys(cmd)) return cmd != NULL;
+    if (!take_declared_key(line, &ahead)) return false;
+    *scan = ahead;
+    *uses_key = true;
+    return !kw_lua_is(&field, "pcall");
+}
+
+/*
+ * Selects the sections of the line. Returns true if the script needs no line, which is the case if:
+ *
+ * - It uses KEYS only as the key argument of a named single-key command, so it cannot read, change or shadow KEYS.
+ * - It uses `redis` only for such calls, for commands without keys, and for fields that run no commands.
+ * - It cannot reach either of them through the table of globals or through code that it compiles.
+ * - It cannot catch an error of such a call, because errors can contain the stored name.
+ */
+static bool analyze(struct line *line) {
+    static const char *const escapes[] = {"_G", "loadstring", "load", "getfenv", "setfenv"};
+    bool shadowed[KW_ARRAY_LEN(escapes)] = {false}, plain = true, uses_key = false, catches = false;
+    bool has_alias = false; /* only one is followed, to keep the work linear */
+    struct kw_lua_scan scan = line->body;
+    struct kw_lua_token before = {KW_LUA_END, scan.at, 0}, token;
+    for (int depth = 0; (token = kw_lua_next(&scan)).kind != KW_LUA_END; before = token) {
+        bool is_field = selects_field(line, &before);
+        if (kw_lua_is_ambiguous(&token)) {
+            line->sections |= SECTION_GLOBALS | SECTION_SERVER;
+            line->uses_environments = true;
+            break;
+        }
+        if (token.kind != KW_LUA_NAME || is_field) continue;
+        depth += IS_ONE_OF(&token, "function", "do", "if", "repeat") - IS_ONE_OF(&token, "end", "until");
+        catches |= IS_ONE_OF(&token, "pcall", "xpcall", "coroutine");
+        if (kw_lua_is(&token, "KEYS")) plain = false;
+        if (!has_alias && kw_lua_is(&token, "local") && take_alias(line, &scan)) {
+            has_alias = true;
+            token.len = 0; /* the next name does not follow `local` */
+        }
+        if (kw_lua_is(&token, "server")) line->sections |= SECTION_SERVER;
+        if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &scan, &uses_key);
+        for (size_t i = 0; i < KW_ARRAY_LEN(escapes); i++) {
+            if (shadowed[i] || !kw_lua_is(&token, escapes[i])) continue;
+            /* A declaration without a value in the outermost block hides the global for good, as in rights.c. */
             struct kw_lua_scan ahead = scan;
-            bool is_key = (kw_lua_is(&before, "{") || kw_lua_is(&before, ",")) && take(&ahead, "=");
-            own[i] |= kw_lua_is(&before, "local") || kw_lua_is(&before, "function");
-            if (!own[i] && !is_key) return names[i];
+            shadowed[i] = depth == 0 && kw_lua_is(&before, "local") && !take(&ahead, "=") && !take(&ahead, ",");
+            if (!shadowed[i]) line->sections |= SECTION_GLOBALS;
+            line->uses_environments |= !shadowed[i] && IS_ONE_OF(&token, "getfenv", "setfenv");
         }
     }
-    return NULL;
+    if (line->sections & SECTION_GLOBALS) line->sections |= ANY_COMMAND | SECTION_API;
+    return plain && !has_alias && !(uses_key && catches) && !(line->sections & SECTION_GLOBALS);
 }
 
-/* Whether it uses more of `redis` than redis.call. */
-static bool uses_rest(const char *text, size_t len) {
-    struct kw_lua_scan scan = {text, text + len};
-    struct kw_lua_token token;
-    while ((token = kw_lua_next(&scan)).kind != KW_LUA_END) {
-        if (!kw_lua_is(&token, "redis") && !kw_lua_is(&token, "server")) continue;
-        if (kw_lua_is(&token, "server") || !take(&scan, ".") || !take(&scan, "call")) return true;
-    }
-    return false;
-}
+/* ---- The line */
 
-/* ---- The line. */
-
-/* The function for unusual calls: F is the node's function, c the command. Behind it come p, the names' beginning, m
- * and u, which map a name and map it back, T with the classes, and Y, which is type(). */
-static const char slow[] =
-    "return function(F,c,...) local a,n,r={...},select('#',...) "
-    "if Y(c)~='string' then if c==nil and n==0 then return F() end return F(c,...) end "
-    "local t=T[c] if not t then local _,b=s.find(B,','..s.upper(c)..'=',1,true) "
-    "t=b and s.sub(B,b+1,b+3) or s.find(c,'^[Kk][Ww]%.') and '!--' or 0 T[c]=t end "
-    "local x,y,z=0 if t~=0 then x,y,z=s.byte(t,1,3) end "
-    "if x==45 then return F(c,...) elseif x==33 then return F(c..' (which is not served in databases 1 to 15)') end "
-    "if n==0 and (x==100 or x==114) then r=F('KEYS',m('*')) if r.err then return r end "
-    "if x==100 then return #r end return r[1] and u(r[math.random(#r)]) or false end "
-    "if n==0 then return F(c) end "
-    "local function g(i,j,d) for i=i,math.min(j,n),d do a[i]=m(a[i]) end end "
-    "local function h() r=F(c,unpack(a,1,n)) if Y(r)=='table' and r[1] then r[1]=u(r[1]) end return r end "
-    "if x==0 then g(1,1,1) "
-    "elseif x<58 then g(x-48,y<58 and y-48 or n+101-y,z-48) if y==102 then return h() end "
-    "elseif x==110 then local i=y-48 if z==100 then g(1,1,1) end g(i+1,i+(tonumber(a[i]) or 0),1) "
-    "if s.find(c,'[Mm][Pp][Oo][Pp]') then return h() end "
-    "elseif x==120 then local i=1 while i<=n do local w=s.match(s.upper(a[i]),'^%Z*') "
-    "if w=='STREAMS' then g(i+1,i+(n-i)/2,1) break end "
-    "i=i+(w=='GROUP' and 3 or w=='NOACK' and 1 or 2) end r=F(c,unpack(a,1,n)) if Y(r)~='table' or r.err then return r "
-    "end "
-    "if r.map then local q={} for k,v in pairs(r.map) do q[u(k)]=v end r.map=q end for _,e in ipairs(r) do "
-    "e[1]=u(e[1]) end return r "
-    "elseif x==103 then g(1,1,1) local i=y-48 while i<n do local w=s.match(s.upper(a[i]),'^%Z*') i=i+1 "
-    "if s.find(w,'^STORE') then g(i,i,1) i=i+1 elseif w=='BY' or w=='GET' then "
-    "if s.find(tostring(a[i]),'*',1,true) then r={err='ERR '..w..' option of SORT denied in Cluster mode.'} "
-    "if F==C then error(r) end return r end i=i+1 end end "
-    "elseif x==107 then r=F(c,m(a[1])) for i=1,#r do r[i]=u(r[i]) end return r "
-    "elseif x==122 then local k for i=2,n-1,2 do if s.upper(a[i])=='MATCH' then g(i+1,i+1,1) k=1 end end "
-    "if not k then a[n+1]='MATCH' a[n+2]=m('*') n=n+2 end r=F(c,unpack(a,1,n)) "
-    "if r[2] then for i=1,#r[2] do r[2][i]=u(r[2][i]) end end return r end "
-    "return F(c,unpack(a,1,n)) end";
-
-static const char begin[] = "local redis=(function(R) local K,C,Y,T,S=KEYS,R.call,type,{";
-
-/* The classes of all commands but those with one key, for commands that the text does not name. */
-static void add_classes(struct kw_str *out) {
-    char class[CLASS_BYTES];
-    for (unsigned id = 0; id < kw_command_table_count(); id++) {
-        const struct kw_command *cmd = kw_command_by_id(id);
-        if (cmd->parent) continue;
-        class_of(cmd, class);
-        if (class[0] == '0') continue;
-        kw_str_append(out, ",", 1);
-        for (const char *at = cmd->name; *at; at++) kw_str_append(out, &(char){(char)toupper((unsigned char)*at)}, 1);
-        kw_str_printf(out, "=%s", class);
-    }
-    kw_str_append(out, ",", 1);
-}
-
-/* The classes of the commands that the text names, as the fields of a table. */
-static void add_words(const char *text, size_t len, struct kw_str *out) {
-    struct kw_lua_scan scan = {text, text + len};
-    struct kw_lua_token token, seen[WORDS_MAX];
+/* Appends a table with the specs of the commands that the text names. Those that do not fit are looked up. */
+static void put_named_specs(struct line *line, struct kw_str *out) {
+    struct kw_lua_scan scan = line->body;
+    struct kw_lua_token token, seen[MAX_NAMED_COMMANDS];
     size_t count = 0;
-    while (count < WORDS_MAX && (token = kw_lua_next(&scan)).kind != KW_LUA_END) {
+    kw_str_append_text(out, "{");
+    while ((token = kw_lua_next(&scan)).kind != KW_LUA_END) {
         const struct kw_command *cmd = command_named(&token);
         size_t i = 0;
         while (i < count && (seen[i].len != token.len || memcmp(seen[i].data, token.data, token.len) != 0)) i++;
         if (!cmd || i < count) continue;
+        if (count == MAX_NAMED_COMMANDS) {
+            line->sections |= ANY_COMMAND;
+            break;
+        }
         seen[count++] = token;
-        char class[CLASS_BYTES];
-        class_of(cmd, class);
         kw_str_printf(out, "['%.*s']=", (int)token.len, token.data);
-        kw_str_append_text(out, class[0] == '0' ? "0," : "'");
-        if (class[0] != '0') kw_str_printf(out, "%s',", class);
+        (void)put_spec(line, cmd, out);
+        kw_str_append_text(out, ",");
     }
+    kw_str_append_text(out, "}");
 }
 
-/*
- * redis.call or redis.pcall; `node` is the node's function. `known` does the usual call: of a command with one key,
- * whose stored name is at hand.
- */
-static void add_function(struct kw_str *out, const char *name, char node, const char *known) {
-    kw_str_printf(out, "%s=function(c,k,...) %s then return %c(c,x,...) end return L(%c,c,k,...) end", name, known,
-                  node, node);
-}
-
-/*
- * How names are mapped: m is the function from a name to the stored one, u the way back. In numbered databases the last
- * key is p, which stands in front of every name.
- */
-static const char by_prefix[] =
-    "local s,n=string.sub,#K local p=K[n] K[n]=nil local l=#p+1 for i=1,n-1 do K[i]=s(K[i],l) end "
-    "local function m(k) local y=Y(k) return y=='string' and p..k or y=='number' and p..string.format('%.17g',k) or k "
-    "end "
-    "local function u(k) return s(k,l) end ";
-
-/*
- * For families W and u are functions, and M has the stored names that are known: first those of the keys, whose names
- * the last arguments are.
- */
-static const char by_function[] =
-    " local M,V,n={},ARGV,#K local o=#V-n for i=1,n do local k,c=K[i],V[o+i] V[o+i]=nil K[i]=c M[c]=k end "
-    "local function m(k) local x=M[k] if not x then x=W(k) if Y(k)=='string' then M[k]=x end end return x end ";
-
-/* What is not as usual: a new name, more keys (x and a), and, by S, all the rest. */
-static const char unusual[] =
-    " end)() end return S(...) end "
-    "local function D(F,c,x,k,...) return F(c,x,m(k),...) end "
-    "local function L(F,c,k,...) local t,e=T[c],(...)==nil if Y(k)=='string' then "
-    "if t==0 or e and t=='1e1' then return F(c,m(k),...) elseif not e and t=='121' then return D(F,c,m(k),...) "
-    "elseif t=='1e1' then local a={...} for i=1,#a do a[i]=m(a[i]) end return F(c,m(k),unpack(a)) end end "
-    "if k==nil and select('#',...)==0 then return N(F,c) end return N(F,c,k,...) end ";
-
-static void add_names(const char *names, struct kw_str *out) {
-    if (!names) {
-        kw_str_append_text(out, by_prefix);
-        return;
+/* Appends a string with ";name=spec" for each command that the node's own description does not suffice for. */
+static void put_special_specs(const struct line *line, struct kw_str *out) {
+    kw_str_append_text(out, "'");
+    for (unsigned id = 0; id < kw_command_count(); id++) {
+        const struct kw_command *cmd = kw_command_by_id(id);
+        unsigned sections = 0;
+        if (cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_may(cmd)) continue;
+        if (command_named(&(struct kw_lua_token){KW_LUA_STRING, cmd->name, cmd->name_len}) != cmd) continue;
+        const char *handler = handler_of(line, cmd, &sections);
+        if (!handler && (has_keys(cmd) || cmd->first_key == 0)) continue;
+        kw_str_printf(out, ";%s=%s", cmd->name, handler ? handler : "");
+        if (has_keys(cmd)) (void)put_places(cmd, out);
     }
-    kw_str_append_text(out, "local W,u=");
-    kw_str_append_text(out, names);
-    kw_str_append_text(out, by_function);
+    kw_str_append_text(out, "'");
 }
 
-static void add_line(const char *text, size_t len, const char *names, struct kw_str *out) {
-    const char *known = names ? "local x=M[k] if x and T[c]==0" : "local x=T[c]==0 and Y(k)=='string' and p..k if x";
-    kw_str_append(out, begin, sizeof(begin) - 1);
-    add_words(text, len, out);
-    kw_str_append_text(out, "} ");
-    add_names(names, out);
-    kw_str_append_text(out, "local function N(...) if not S then S=(function() local s,B=string,'");
-    add_classes(out);
-    kw_str_append_text(out, "' ");
-    kw_str_append(out, slow, sizeof(slow) - 1);
-    kw_str_append_text(out, unusual);
-    if (uses_rest(text, len)) {
-        kw_str_append_text(out, "local Q=R.pcall return setmetatable({");
-        add_function(out, "call", 'C', known);
-        kw_str_append(out, ",", 1);
-        add_function(out, "pcall", 'Q', known);
-        kw_str_append_text(out, "},{__index=R}) end)(redis) local server=redis ");
+/* Appends a table with the line of the first `return redis.call(...)` for each command, and at index 1 for any. */
+static void put_return_lines(const struct line *line, struct kw_str *out) {
+    struct kw_lua_scan scan = line->body;
+    struct kw_lua_token token;
+    struct kw_str fields = {0};
+    size_t number = line->first_line, first = 0;
+    const char *counted = scan.at;
+    kw_str_append(&fields, "", 0);
+    for (size_t count = 0; count < MAX_NAMED_COMMANDS && (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
+        struct kw_lua_scan ahead = scan;
+        if (!kw_lua_is(&token, "return") || kw_lua_next(&ahead).kind != KW_LUA_NAME) continue;
+        bool is_call = take(&ahead, ".") && take(&ahead, "call");
+        if (!take(&ahead, "(")) continue;
+        struct kw_lua_token name = kw_lua_next(&ahead);
+        for (; counted < token.data; counted++) number += *counted == '\n';
+        if (!first && is_call) first = number;
+        if (!command_named(&name)) continue;
+        /* The last of two equal fields counts, so each one is put in front. */
+        struct kw_str longer = {0};
+        kw_str_printf(&longer, "['%.*s']='%zu',%s", (int)name.len, name.data, number, fields.data);
+        kw_str_deinit(&fields);
+        fields = longer;
+        count++;
+    }
+    kw_str_printf(out, "{%s'%zu'}", fields.data, first ? first : line->first_line);
+    kw_str_deinit(&fields);
+}
+
+static bool is_directive(const struct kw_arg *directive, const char *text) {
+    return directive->len == strlen(text) && memcmp(directive->data, text, directive->len) == 0;
+}
+
+/* `condition` is "NAME" or "not NAME". */
+static bool holds(const struct line *line, struct kw_arg condition) {
+#define X(name, text) text,
+    static const char *const names[] = {SECTION_MAP(X)};
+#undef X
+    bool negated = strncmp(condition.data, "not ", 4) == 0;
+    if (negated) condition = (struct kw_arg){condition.data + 4, condition.len - 4};
+    size_t bit = 0;
+    while (bit < KW_ARRAY_LEN(names) && !is_directive(&condition, names[bit])) bit++;
+    KW_ASSERT(bit < KW_ARRAY_LEN(names));
+    return (line->sections >> bit & 1) != negated;
+}
+
+static void put_value(struct line *line, const struct kw_arg *name, struct kw_str *out) {
+    if (is_directive(name, "#SPECS")) {
+        put_named_specs(line, out);
+    } else if (is_directive(name, "#SPECIAL_SPECS")) {
+        put_special_specs(line, out);
+    } else if (is_directive(name, "#RETURN_LINES")) {
+        put_return_lines(line, out);
+    } else if (is_directive(name, "#FAMILIES")) {
+        kw_str_append_text(out, kw_families_lua(line->space->families));
     } else {
-        kw_str_append_text(out, "return {");
-        add_function(out, "call", 'C', known);
-        kw_str_append_text(out, "} end)(redis) ");
+        KW_ASSERT(is_directive(name, "#USES_ENVIRONMENTS"));
+        kw_str_append_text(out, line->uses_environments ? "true" : "false");
     }
 }
 
-enum kw_script_fit kw_script_add_line(const char *text, size_t len, const char *names, struct kw_str *out,
-                                      const char **why) {
+/* Appends the line and the script's body. See cmake/minify_lua.cmake for the format of the template. */
+static void put_script(struct line *line, struct kw_str *out) {
+    unsigned skipped_depth = 0;
+    kw_str_append_text(out, line_start);
+    for (const char *at = kw_mapped_line_template; *at; at += strspn(at, "\n")) {
+        struct kw_arg piece = {at, strcspn(at, "\n")};
+        if (strncmp(at, "#if ", 4) == 0) {
+            if (skipped_depth || !holds(line, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
+        } else if (is_directive(&piece, "#end")) {
+            if (skipped_depth) skipped_depth--;
+        } else if (!skipped_depth) {
+            kw_str_append_text(out, " ");
+            if (*at == '#') {
+                put_value(line, &piece, out);
+            } else {
+                kw_str_append(out, at, piece.len);
+            }
+        }
+        at += piece.len;
+    }
+    kw_str_append_text(out, line_end);
+    kw_str_append(out, line->body.at, (size_t)(line->body.end - line->body.at));
+}
+
+static struct line line_for(const struct kw_space *space, const char *body, size_t len) {
+    unsigned sections = SECTION_PREFIX | (space->spread ? SECTION_SPREAD : SECTION_WHOLE);
+    if (space->families) {
+        sections = SECTION_FAMILIES | (kw_families_strictest(space->families)->stream_maxlen ? SECTION_LIMITS : 0);
+    }
+    return (struct line){.space = space, .body = {body, body + len}, .first_line = 1, .sections = sections};
+}
+
+enum kw_script_fit kw_script_add_line(const char *text, size_t len, const struct kw_space *space, struct kw_str *out) {
     size_t from = kw_script_behind_shebang(text, len);
-    *why = forbidden_in(text + from, len - from);
-    if (*why) return KW_SCRIPT_REFUSED;
-    if (is_plain(text + from, len - from, names != NULL)) return KW_SCRIPT_PLAIN;
+    struct line line = line_for(space, text + from, len - from);
+    if (analyze(&line)) return KW_SCRIPT_PLAIN;
+    line.first_line += from > 0;
     kw_str_append(out, text, from);
-    add_line(text + from, len - from, names, out);
-    kw_str_append(out, text + from, len - from);
+    put_script(&line, out);
     return KW_SCRIPT_LINED;
 }
 
+void kw_script_put_sort(const struct kw_space *space, struct kw_str *out) {
+    static const char body[] = "return redis.pcall(#ARGV[1]==4 and 'sort' or 'sort_ro',unpack(ARGV,2))";
+    struct line line = line_for(space, body, sizeof(body) - 1);
+    line.sections |= SECTION_SERVED | SECTION_API | SECTION_COMMANDS | SECTION_OPTIONS | SECTION_SORT;
+    put_script(&line, out);
+}
+
 bool kw_script_find_line(const char *text, size_t len, size_t *at, size_t *line) {
-    static const char ends[] = " end)(redis) ", server[] = "local server=redis ";
     *at = kw_script_behind_shebang(text, len);
     text += *at;
     len -= *at;
-    const char *end = memmem(text, len, ends, sizeof(ends) - 1);
-    if (!end || memcmp(text, begin, sizeof(begin) - 1) != 0) return false;
-    *line = (size_t)(end - text) + sizeof(ends) - 1;
-    bool has_server = len - *line >= sizeof(server) - 1 && memcmp(text + *line, server, sizeof(server) - 1) == 0;
-    if (has_server) *line += sizeof(server) - 1;
-    return true;
+    if (len < sizeof(line_start) || memcmp(text, line_start, sizeof(line_start) - 1) != 0) return false;
+    const char *end = memmem(text, len, line_end, sizeof(line_end) - 1);
+    if (end) *line = (size_t)(end - text) + sizeof(line_end) - 1;
+    return end != NULL;
 }

@@ -1,11 +1,17 @@
 /*
- * The line that lets a script in a numbered database work with the application's names. Nodes store the keys under
- * others (see cluster/names/space.h), and a script may make names that it did not declare. So the line replaces `redis`
- * by a table whose call() and pcall() map the names of each command, and KEYS gets the application's names back.
+ * The line of Lua that lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
+ * such keys under other names (see cluster/names/space.h), and a script can compute names that it did not declare. The
+ * line therefore restores the client's names in KEYS, and replaces `redis` by a table whose call() and pcall()
+ * translate the names in each command and its reply. Its source is scripts/names/line.lua.
  *
- * It stands on the script's first line, so that line numbers stay right. As the last key it expects the name of the
- * database's empty key: that is what goes in front of every name. So one text serves all databases. For families in
- * database 0 it has their rules instead.
+ * The line is put in front of the script's first line, so line numbers do not change. It depends only on the kind of
+ * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:
+ *
+ *   database in one slot   the stored name of the empty key, which is the prefix of all names, as the last key
+ *   distributed database   that prefix as the last argument, if there are no keys
+ *   families               the client's names of all keys as the last arguments
+ *
+ * Any thread.
  */
 #ifndef KW_LUA_MAPPED_LINE_H
 #define KW_LUA_MAPPED_LINE_H
@@ -15,22 +21,25 @@
 
 #include "base/str.h"
 
+struct kw_space;
+
+extern const char kw_mapped_line_template[]; /* scripts/names/line.lua, minified */
+
 enum kw_script_fit {
-    KW_SCRIPT_PLAIN, /* it names no key but KEYS[n], behind a command with one key: with stored names it works as it is
-                      */
-    KW_SCRIPT_LINED, /* it needs the line, and one more key */
-    KW_SCRIPT_REFUSED, /* it calls code that the line does not reach; `why` names the function */
+    KW_SCRIPT_PLAIN, /* provably works with stored names in KEYS, and is sent unchanged */
+    KW_SCRIPT_LINED, /* needs the line and its additional arguments */
 };
 
-/*
- * Appends the script with its line to `out` when it needs one. `names`: see kw_families_lua(); the line then expects no
- * more key, but the application's names of all keys as the last arguments, so that no script has to find them. NULL:
- * for databases 1 to 15. `why` is static. Any thread.
- */
-enum kw_script_fit kw_script_add_line(const char *text, size_t len, const char *names, struct kw_str *out,
-                                      const char **why);
+/* Appends the script with its line to `out` if it needs one. */
+enum kw_script_fit kw_script_add_line(const char *text, size_t len, const struct kw_space *space, struct kw_str *out);
 
-/* Finds the line in a text that was sent to a node, so that it can be left out: `*line` bytes at `*at`. Any thread. */
+/*
+ * Appends a script that runs the SORT or SORT_RO command in its ARGV, which has the client's names. It needs the
+ * additional key of a database in one slot, and no additional arguments.
+ */
+void kw_script_put_sort(const struct kw_space *space, struct kw_str *out);
+
+/* Finds the line in a text that was sent to a node, so that it can be removed: `*line` bytes at `*at`. */
 bool kw_script_find_line(const char *text, size_t len, size_t *at, size_t *line);
 
 #endif

@@ -16,28 +16,26 @@ enum { TEXTS = 64, DIGESTS = 1024, KEPT_BYTES = 64 * 1024 };
 struct by_text {
     struct kw_str from, to;
     enum kw_script_fit fit;
-    const char *why;
     uint64_t generation;
 };
 
 struct by_digest {
     char from[KW_SHA1_HEX], to[KW_SHA1_HEX + 1];
     enum kw_script_fit fit;
-    const char *why;
     uint64_t generation; /* of the scripts, plus 1; 0: the row is free */
 };
 
 struct kw_script_mapper {
     struct kw_scripts *scripts; /* borrowed */
-    const char *names;          /* borrowed; NULL: for databases 1 to 15 */
+    const struct kw_space *space;
     struct by_text texts[TEXTS];
     struct by_digest digests[DIGESTS];
 };
 
-struct kw_script_mapper *kw_script_mapper_new(struct kw_scripts *scripts, const char *names) {
+struct kw_script_mapper *kw_script_mapper_new(struct kw_scripts *scripts, const struct kw_space *space) {
     struct kw_script_mapper *mapper = kw_calloc(1, sizeof(*mapper));
     mapper->scripts = scripts;
-    mapper->names = names;
+    mapper->space = space;
     return mapper;
 }
 
@@ -57,7 +55,7 @@ static size_t place_of(const struct kw_arg *text) {
     return hash % TEXTS;
 }
 
-enum kw_script_fit kw_script_map_text(struct kw_script_mapper *mapper, struct kw_arg *text, const char **why) {
+enum kw_script_fit kw_script_map_text(struct kw_script_mapper *mapper, struct kw_arg *text) {
     struct by_text *row = &mapper->texts[place_of(text)];
     uint64_t generation = kw_scripts_changes(mapper->scripts);
     bool known = row->from.data && row->from.len == text->len && row->generation == generation &&
@@ -66,13 +64,12 @@ enum kw_script_fit kw_script_map_text(struct kw_script_mapper *mapper, struct kw
         kw_str_clear(&row->from);
         kw_str_clear(&row->to);
         if (row->to.cap > KEPT_BYTES) kw_str_deinit(&row->to);
-        row->fit = kw_script_add_line(text->data, text->len, mapper->names, &row->to, &row->why);
+        row->fit = kw_script_add_line(text->data, text->len, mapper->space, &row->to);
         row->generation = generation;
         kw_scripts_remember(mapper->scripts, text->data, text->len);
         if (row->fit == KW_SCRIPT_LINED) kw_scripts_remember(mapper->scripts, row->to.data, row->to.len);
         if (text->len <= KEPT_BYTES) kw_str_append(&row->from, text->data, text->len);
     }
-    *why = row->why;
     if (row->fit == KW_SCRIPT_LINED) *text = (struct kw_arg){row->to.data, row->to.len};
     return row->fit;
 }
@@ -83,7 +80,7 @@ static bool learn(struct kw_script_mapper *mapper, struct by_digest *row, const 
     bool known = kw_scripts_find(mapper->scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(mapper->scripts), &text);
     if (known) {
         memcpy(row->from, sha1, KW_SHA1_HEX);
-        row->fit = kw_script_add_line(text.data ? text.data : "", text.len, mapper->names, &mapped, &row->why);
+        row->fit = kw_script_add_line(text.data ? text.data : "", text.len, mapper->space, &mapped);
         memcpy(row->to, sha1, KW_SHA1_HEX);
         if (row->fit == KW_SCRIPT_LINED) {
             kw_sha1_hex(mapped.data, mapped.len, row->to);
@@ -95,8 +92,7 @@ static bool learn(struct kw_script_mapper *mapper, struct by_digest *row, const 
     return known;
 }
 
-bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, enum kw_script_fit *fit,
-                          const char **why) {
+bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, enum kw_script_fit *fit) {
     char lower[KW_SHA1_HEX];
     if (sha1->len != KW_SHA1_HEX) return false;
     size_t place = 0;
@@ -113,7 +109,6 @@ bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, 
     }
     *sha1 = (struct kw_arg){row->to, KW_SHA1_HEX};
     *fit = row->fit;
-    *why = row->why;
     return true;
 }
 

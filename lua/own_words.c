@@ -61,7 +61,11 @@ static void restore_keys(struct kw_own_words *own, const struct kw_space *space,
             if (name.data) *key = name;
         }
     }
-    if (cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) cut_names(own, keys.count);
+    if (cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) {
+        if (space->families) cut_names(own, keys.count);
+        if (space->spread && keys.count == 0 && own->argc > 3 && kw_arg_is(&own->argv[own->argc - 1], space->tag))
+            own->argc--;
+    }
     kw_key_positions_deinit(&keys);
 }
 

@@ -43,17 +43,29 @@ static size_t end_of_item(const struct text *text, size_t at) {
     return at;
 }
 
+/* Whether an expression that has reached `at` ends there. */
+static bool ends_expression(const struct text *text, size_t at) {
+    if (is_kind(text, at, KW_LUA_SIGN)) return is(text, at, ",") || is(text, at, ")") || is(text, at, ";");
+    return !is(text, at, "and") && !is(text, at, "or");
+}
+
 /* What stands behind KEYS[...], where that is a whole expression; 0: it is none. */
 static size_t behind_key(const struct text *text, size_t at) {
     if (!is_keys(text, at) || !is(text, at + 1, "[")) return 0;
     at = end_of_item(text, at + 2) + 1;
-    bool ends = is(text, at, ",") || is(text, at, ")") || is(text, at, ";");
-    bool goes_on = is_kind(text, at, KW_LUA_SIGN) ? !ends : is(text, at, "and") || is(text, at, "or");
-    return goes_on ? 0 : at;
+    return ends_expression(text, at) ? at : 0;
 }
 
 static bool is_of_keys(const struct text *text, size_t at, const char *function) {
     return is(text, at, function) && is(text, at + 1, "(") && is_keys(text, at + 2) && is(text, at + 3, ")");
+}
+
+/* Whether the tokens in this range cannot be part of one list of expressions. */
+static bool spans_statements(const struct text *text, size_t at, size_t end) {
+    for (; at < end; at++) {
+        if (is(text, at, "local") || is(text, at, "return") || is(text, at, "for") || is(text, at, "=")) return true;
+    }
+    return false;
 }
 
 /* Whether the variable gets a value here that may be no key. */
@@ -63,12 +75,13 @@ static bool spoils(const struct text *text, size_t at) {
     while (is(text, last + 1, ",") && is_kind(text, last + 2, KW_LUA_NAME)) last += 2;
     size_t nth = (at - first) / 2, value = last + 2;
     if (is(text, last + 1, "in")) {
-        return nth != 1 || !(is_of_keys(text, value, "ipairs") || is_of_keys(text, value, "pairs"));
+        return nth != 1 || !is(text, value + 4, "do") ||
+               !(is_of_keys(text, value, "ipairs") || is_of_keys(text, value, "pairs"));
     }
     if (is(text, last + 1, "=") && !is(text, value, "=")) {
-        if (is_of_keys(text, value, "unpack")) return false;
+        if (is_of_keys(text, value, "unpack")) return !ends_expression(text, value + 4) || is(text, value + 4, ",");
         for (; nth > 0; nth--) value = end_of_item(text, value) + 1;
-        return !behind_key(text, value);
+        return !behind_key(text, value) || spans_statements(text, last + 2, value);
     }
     if (!is(text, first - 1, "(")) return false;
     size_t name = first - 2; /* of a function whose parameter it may be */
@@ -101,6 +114,13 @@ static bool covers_database(const struct kw_command *cmd) {
     return cmd->acl_categories & KW_ACL_KEYSPACE;
 }
 
+/* Whether the last argument of a call, from `at` to `end`, can be several values: a function call or "...". */
+static bool may_expand(const struct text *text, size_t at, size_t end) {
+    if (is(text, at, "tostring") || is(text, at, "tonumber") || is(text, at, "cjson") || end == at + 1) return false;
+    if (is_kind(text, end - 1, KW_LUA_STRING)) return !is(text, end - 2, ".");
+    return is(text, end - 1, ")") || is(text, end - 1, "}") || is(text, end - 1, ".");
+}
+
 /* Of one call. `at` is behind the name of its command. */
 static unsigned reach_of_call(const struct text *text, const struct kw_command *cmd, size_t at) {
     if (!cmd->container && cmd->key_spec_count == 0) return covers_database(cmd) ? KW_REACH_UNKNOWN : 0;
@@ -109,19 +129,45 @@ static unsigned reach_of_call(const struct text *text, const struct kw_command *
     for (int nth = 1; is(text, at, ",") && (cmd->last_key < 0 || nth <= cmd->last_key); nth++) {
         size_t first = at + 1;
         at = end_of_item(text, first);
-        if (nth < cmd->first_key || (nth - cmd->first_key) % cmd->key_step != 0) continue;
         bool all = is_of_keys(text, first, "unpack") && at == first + 4;
+        if (!all && !is(text, at, ",") && may_expand(text, first, at)) reach |= KW_REACH_UNKNOWN;
+        if (nth < cmd->first_key || (nth - cmd->first_key) % cmd->key_step != 0) continue;
         if (!all && !is_key(text, first, at)) reach |= KW_REACH_UNKNOWN;
     }
     return reach;
 }
 
-/* Returns true where the script changes KEYS, or gets at `redis` in a way that this analysis cannot follow. */
+static bool is_list_function(const struct text *text, size_t at) {
+    return is(text, at, "unpack") || is(text, at, "ipairs") || is(text, at, "pairs");
+}
+
+/* Whether the variable or table element that ends before `at` is a target of an assignment. */
+static bool is_assigned(const struct text *text, size_t at) {
+    while (is(text, at, ",") && is_kind(text, at + 1, KW_LUA_NAME)) {
+        for (at += 2; is(text, at, "[") || is(text, at, ".");) {
+            at = is(text, at, ".") ? at + 2 : end_of_item(text, at + 1) + 1;
+        }
+    }
+    return is(text, at, "=") && !is(text, at + 1, "=");
+}
+
+/* Returns true where the script may change KEYS, or gets at `redis` in a way that this analysis cannot follow. */
 static bool is_opaque(const struct text *text, size_t at) {
-    if (is(text, at, "_G") || is(text, at, "loadstring") || is(text, at, "load")) return true;
+    if (is(text, at, "_G") || is(text, at, "loadstring") || is(text, at, "load") || is(text, at, "getfenv") ||
+        is(text, at, "setfenv") || kw_lua_is_ambiguous(&text->tokens[at]))
+        return true;
+    if (is_list_function(text, at) && !is(text, at - 1, "=") && !is(text, at - 1, ".")) {
+        bool keeps_meaning = is(text, at + 1, "=") && (is_list_function(text, at + 2) || is(text, at + 2, "table"));
+        return is(text, at - 1, "function") || (!is(text, at + 1, "(") && !is(text, at - 1, "or") && !keeps_meaning);
+    }
     if (!is_keys(text, at)) return false;
-    size_t next = is(text, at + 1, "[") ? end_of_item(text, at + 2) + 1 : at + 1;
-    return (is(text, next, "=") && !is(text, next + 1, "=")) || (is(text, at - 1, "(") && is(text, at - 2, "insert"));
+    if (is(text, at - 1, ".") && !is(text, at - 2, ".")) return true;
+    if (is(text, at + 1, "[")) return is_assigned(text, end_of_item(text, at + 2) + 1);
+    if (is(text, at - 1, "#")) return false;
+    bool is_first_argument = is(text, at - 1, "(");
+    if (is_first_argument && (is_list_function(text, at - 2) || is(text, at - 2, "concat"))) return false;
+    /* Any other use can create an alias or another variable of that name. A library receives and passes on its keys. */
+    return !text->library || !is_first_argument || is(text, at - 2, "insert") || is(text, at - 2, "rawset");
 }
 
 static unsigned reach_of_text(const struct text *text) {

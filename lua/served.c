@@ -5,60 +5,15 @@
 
 #include "base/base.h"
 #include "cluster/names/space.h"
+#include "lua/mapped_line.h"
 
 #define MARK "--keyway\n"
-
-/* The comparisons are those of sortCompare() in Redis's sort.c. */
-static const char sort[] =
-    MARK "local p,k,call,pcall=KEYS[#KEYS],KEYS[1],redis.call,redis.pcall local dest=#KEYS==3 and KEYS[2]\n"
-         "local find,sub,upper=string.find,string.sub,string.upper\n"
-         "local function bad(e) return redis.error_reply('ERR '..e) end\n"
-         "local by,desc,alpha,from,most,get=nil,false,false,nil,nil,{}\n"
-         "local i,n=3,#ARGV while i<=n do local w=upper(ARGV[i])\n"
-         " if w=='ASC' then desc=false elseif w=='DESC' then desc=true elseif w=='ALPHA' then alpha=true\n"
-         " elseif w=='LIMIT' and i+2<=n then from,most=ARGV[i+1],ARGV[i+2] i=i+2\n"
-         "  if not find(from,'^%-?%d+$') or not find(most,'^%-?%d+$') then return bad('value is not an integer or out "
-         "of range') end\n"
-         "  from,most=tonumber(from),tonumber(most)\n"
-         " elseif w=='BY' and i<n then by=ARGV[i+1] i=i+1 elseif w=='GET' and i<n then get[#get+1]=ARGV[i+1] i=i+1\n"
-         " elseif w=='STORE' and i<n and dest then i=i+1 else return bad('syntax error') end i=i+1 end\n"
-         "local y,t=call('TYPE',k).ok,{}\n"
-         "if y=='list' then t=call('LRANGE',k,0,-1) elseif y=='set' then t=call('SMEMBERS',k) elseif y=='zset' then "
-         "t=call('ZRANGE',k,0,-1)\n"
-         "elseif y~='none' then return redis.error_reply('WRONGTYPE Operation against a key holding the wrong kind of "
-         "value') end\n"
-         "local function look(pat,e) if pat=='#' then return e end\n"
-         " local a=find(pat,'*',1,true) if not a then return false end\n"
-         " local h,f=find(pat,'->',a,true) if h and h<#pat-1 then f=sub(pat,h+2) pat=sub(pat,1,h-1) else f=nil end\n"
-         " local name=p..sub(pat,1,a-1)..e..sub(pat,a+1) local r if f then r=pcall('HGET',name,f) else "
-         "r=pcall('GET',name) end\n"
-         " if type(r)=='table' then return false end return r end\n"
-         "if by and y=='set' and dest and not find(by,'*',1,true) then by,alpha=nil,true end\n"
-         "if by and not find(by,'*',1,true) then\n"
-         " if desc and y=='zset' then local r={} for i=#t,1,-1 do r[#r+1]=t[i] end t=r end\n"
-         "else local w={} for i=1,#t do local v=t[i] if by then v=look(by,v) end\n"
-         "  if not alpha then v=v and v~='' and v or '0' local q=tonumber(v) if not q or q~=q then return bad(\"One or "
-         "more scores can't be converted into double\") end v=q end\n"
-         "  w[t[i]]=v end\n"
-         " table.sort(t,function(a,b) local x,z=w[a],w[b]\n"
-         "  if x==z then if alpha then return false end x,z=a,b elseif x==false then return not desc elseif z==false "
-         "then return desc end\n"
-         "  if desc then return z<x end return x<z end) end\n"
-         "local a,e=1,#t if from then a=math.max(from,0)+1 if most>=0 then e=math.min(e,a+most-1) end end\n"
-         "local r={} for i=a,e do if #get==0 then r[#r+1]=t[i] else for _,g in ipairs(get) do r[#r+1]=look(g,t[i]) end "
-         "end end\n"
-         "if dest then call('DEL',dest) for i=1,#r do call('RPUSH',dest,r[i] or '') end return #r end return r";
 
 static const struct {
     const char *command, *script;
 } scripts[] = {
-    {"dbsize", kw_served_dbsize},
-    {"flushdb", kw_served_flushdb},
-    {"keys", kw_served_keys},
-    {"randomkey", kw_served_randomkey},
-    {"scan", kw_served_scan},
-    {"sort", sort},
-    {"sort_ro", sort},
+    {"dbsize", kw_served_dbsize},       {"flushdb", kw_served_flushdb}, {"keys", kw_served_keys},
+    {"randomkey", kw_served_randomkey}, {"scan", kw_served_scan},
 };
 
 const char *kw_served_script(const struct kw_command *cmd) {
@@ -66,6 +21,11 @@ const char *kw_served_script(const struct kw_command *cmd) {
         if (strcmp(scripts[i].command, cmd->name) == 0) return scripts[i].script;
     }
     return NULL;
+}
+
+void kw_served_put_sort(const struct kw_space *space, struct kw_str *out) {
+    kw_str_append_text(out, MARK);
+    kw_script_put_sort(space, out);
 }
 
 size_t kw_served_words(const struct kw_arg *argv, size_t argc) {

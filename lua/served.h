@@ -43,6 +43,10 @@ extern const char kw_served_copy[], kw_served_dbsize[], kw_served_flushdb[], kw_
 void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count);
 
 struct kw_space;
+
+/* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
+void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
+
 void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
                      size_t count);
 

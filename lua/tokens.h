@@ -28,4 +28,13 @@ struct kw_lua_token kw_lua_next(struct kw_lua_scan *scan);
 /* Whether the token is this name or sign. */
 bool kw_lua_is(const struct kw_lua_token *token, const char *word);
 
+/*
+ * Returns true for a token after which Lua may read the text differently than this tokenizer. That is a NUL byte
+ * outside of strings and comments, which Lua takes for a part of a number or an operator. A caller that draws
+ * conclusions from the tokens must then assume that the script can do anything.
+ */
+static inline bool kw_lua_is_ambiguous(const struct kw_lua_token *token) {
+    return token->kind == KW_LUA_SIGN && token->data[0] == '\0';
+}
+
 #endif

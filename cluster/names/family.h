@@ -59,7 +59,7 @@ enum kw_family_fit kw_families_find(const struct kw_families *families, const ch
 /* The name and the rules of the family with this number. */
 const char *kw_families_name(const struct kw_families *families, size_t family);
 const struct kw_family_rules *kw_families_rules(const struct kw_families *families, size_t family);
-/* The strictest of all: the shortest time for scripts, and the most replicas. 0: no family has that rule. */
+/* The strictest of all: the shortest stream and script time, and the most replicas. 0: no family has that rule. */
 const struct kw_family_rules *kw_families_strictest(const struct kw_families *families);
 
 /* Appends the error for a name that was judged TAKEN or BARE. */
@@ -89,7 +89,10 @@ bool kw_families_widen(const struct kw_families *families, const struct kw_arg *
 /* Appends a text for people in which stored names become the application's. */
 void kw_families_clean(const struct kw_families *families, const char *text, size_t len, struct kw_str *out);
 
-/* An expression in Lua whose two values are functions: from a name to the stored one, and back. Borrowed. */
+/* Whether any family changes names or limits streams, so that a script's calls have to be translated. */
+bool kw_families_affect_scripts(const struct kw_families *families);
+
+/* The families as a Lua table on one line, for lua/scripts/names/families.lua. Borrowed. */
 const char *kw_families_lua(const struct kw_families *families);
 
 #endif

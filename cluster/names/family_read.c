@@ -208,6 +208,8 @@ static int add(void *ctx, const struct kw_arg *words, size_t count) {
 }
 
 static void note_strictest(struct kw_family_rules *most, const struct kw_family_rules *rules) {
+    if (rules->stream_maxlen && (!most->stream_maxlen || rules->stream_maxlen < most->stream_maxlen))
+        most->stream_maxlen = rules->stream_maxlen;
     if (rules->durable > most->durable) most->durable = rules->durable;
     if (rules->script_ms && (!most->script_ms || rules->script_ms < most->script_ms))
         most->script_ms = rules->script_ms;

@@ -76,11 +76,6 @@ void kw_space_spread(unsigned databases) {
 }
 
 /* K is KEYS, still with the stored names. */
-const char kw_space_spread_lua[] =
-    "(function() local p=string.match(K[1],'^<db%d+%l>') local l=#p+1 return function(k) local y=type(k) "
-    "return y=='string' and p..k or y=='number' and p..string.format('%.17g',k) or k end,"
-    "function(k) return k:sub(l) end end)()";
-
 bool kw_space_any_spread(void) {
     return spread != 0;
 }

@@ -50,9 +50,6 @@ bool kw_space_parse_spread(const char *list, unsigned *databases);
 void kw_space_spread(unsigned databases);
 bool kw_space_any_spread(void);
 
-/* The same as kw_families_lua(), for scripts in spread databases. Their first key says which one it is. */
-extern const char kw_space_spread_lua[];
-
 /* The number of the space that a database has now. */
 unsigned kw_space_number(unsigned database);
 

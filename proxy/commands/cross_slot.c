@@ -20,6 +20,7 @@
 #include "lua/rights.h"
 #include "lua/script_profile.h"
 #include "lua/scripts.h"
+#include "lua/served.h"
 #include "lua/shebang.h"
 #include "lua/uses.h"
 #include "proxy/commands/script_texts.h"
@@ -94,8 +95,10 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
     const struct kw_space *space = session->pipeline.space ? kw_space_of(session->pipeline.space) : NULL;
     if (!kw_cross_slot_is_on(session) || (space && kw_space_is_whole(space))) return false;
     if (!worker->topology || worker->topology->standalone) return false;
-    /* Where names are mapped, the keys that patterns produce would have to be mapped too. */
     if (!is_script(cmd)) return !space && kw_command_has_sort_patterns(cmd, argv, argc);
+    /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
+    size_t words = space ? kw_served_words(argv, argc) : 0;
+    if (words && (kw_arg_is(&argv[words], "sort") || kw_arg_is(&argv[words], "sort_ro"))) return true;
     const struct kw_arg *first_key = plan->slot >= 0 ? &argv[3] : NULL;
     const struct kw_script_use *use =
         worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;

@@ -12,6 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/acl/user.h"
+#include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "lua/calls.h"
 #include "lua/functions.h"
@@ -350,19 +351,25 @@ static uint64_t code_within_us(struct kw_session *session, const struct kw_comma
                                size_t argc) {
     const struct kw_space *space = kw_space_of(session->pipeline.space);
     if (session->user->restricts_scripts || kw_transaction_is_fenced(session)) return FUNCTIONS_US;
+    uint64_t native_us = 0;
     if (space && !kw_library_has(&argv[1])) {
         struct kw_family_found found;
         struct kw_str error = {0};
         bool maps =
             !space->families || kw_family_way(space->families, cmd, argv, argc, &found, &error) == KW_FAMILY_MAP;
         kw_str_deinit(&error);
-        if (maps) return FUNCTIONS_US;
+        if (maps || (kw_families_strictest(space->families)->stream_maxlen && found.family >= 0)) return FUNCTIONS_US;
+        /* A function that computes key names runs as a script, because one of them can belong to a family. */
+        if (kw_families_affect_scripts(space->families)) {
+            if (kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_ROAMS) return FUNCTIONS_US;
+            native_us = NATIVE_US;
+        }
     }
-    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return 0;
+    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return native_us;
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
     if (session->transaction || plan.crosses) return FUNCTIONS_US;
-    if (kw_library_has(&argv[1]) || (plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len))) return 0;
+    if (kw_library_has(&argv[1]) || (plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len))) return native_us;
     return kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_ROAMS ? FUNCTIONS_US : NATIVE_US;
 }
 

@@ -7,6 +7,7 @@
 #include "base/buffer.h"
 #include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
+#include "cluster/names/family.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
 #include "proxy/names/family.h"
@@ -36,10 +37,18 @@ static bool (*const ways[])(struct kw_mapping *mapping) = {
     [KW_NAMES_DATABASE] = kw_map_whole,    [KW_NAMES_FENCED] = pass,
 };
 
-/* A script that is not mapped could reach a family's key by its stored name, where the user's patterns match that. */
-static bool rights_need_mapping(const struct kw_mapping *mapping) {
+/* Whether a command can use a family's key, or needs one of its rules, although its declared keys keep their names. */
+static bool needs_mapping(const struct kw_mapping *mapping, const struct kw_family_found *found) {
     const struct kw_user *user = mapping->session->user;
-    return user->restricts_scripts && user->matches_braces && kw_name_rule(mapping->cmd) == KW_NAMES_SCRIPT;
+    const struct kw_families *families = mapping->space->families;
+    enum kw_name_rule rule = kw_name_rule(mapping->cmd);
+    if (rule == KW_NAMES_SORT) return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
+    if (!kw_name_rule_runs_script(rule)) return false;
+    /* A script that is not mapped could reach a family's key by its stored name, where the user's patterns match that.
+     */
+    if (rule == KW_NAMES_SCRIPT && user->restricts_scripts && user->matches_braces) return true;
+    if (found->family >= 0 && kw_families_strictest(families)->stream_maxlen) return true;
+    return kw_families_affect_scripts(families) && kw_script_may_use_undeclared_keys(mapping);
 }
 
 static bool map(struct kw_mapping *mapping) {
@@ -50,7 +59,7 @@ static bool map(struct kw_mapping *mapping) {
         enum kw_family_way way =
             kw_family_way(families, mapping->cmd, mapping->argv, mapping->argc, &found, mapping->error);
         if (found.family >= 0 && way != KW_FAMILY_REFUSE) way = kw_family_rules_apply(mapping, &found, way);
-        if (way == KW_FAMILY_PASS && rights_need_mapping(mapping)) way = KW_FAMILY_MAP;
+        if (way == KW_FAMILY_PASS && needs_mapping(mapping, &found)) way = KW_FAMILY_MAP;
         if (way != KW_FAMILY_MAP) return way != KW_FAMILY_REFUSE;
     }
     if (mapping->session->transaction && strcmp(mapping->cmd->name, "flushdb") == 0)

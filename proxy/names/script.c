@@ -10,6 +10,8 @@
 #include "lua/functions.h"
 #include "lua/library.h"
 #include "lua/mapper.h"
+#include "lua/reach.h"
+#include "proxy/commands/script_texts.h"
 #include "proxy/names/mapping.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
@@ -39,10 +41,7 @@ static struct kw_script_mapper *mapper_of(struct kw_mapping *mapping) {
     struct kw_script_mapper **mapper = is_spread  ? &worker->spread_mapper
                                        : families ? &worker->family_mapper
                                                   : &worker->script_mapper;
-    if (!*mapper) {
-        const char *names = is_spread ? kw_space_spread_lua : families ? kw_families_lua(families) : NULL;
-        *mapper = kw_script_mapper_new(worker->server->scripts, names);
-    }
+    if (!*mapper) *mapper = kw_script_mapper_new(worker->server->scripts, mapping->space);
     return *mapper;
 }
 
@@ -52,41 +51,42 @@ bool kw_map_script(struct kw_mapping *mapping) {
     struct kw_script_mapper *mapper = mapper_of(mapping);
     struct kw_arg script = mapping->argv[1];
     enum kw_script_fit fit;
-    const char *why;
     if (mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
-        fit = kw_script_map_text(mapper, &script, &why);
-    } else if (!kw_script_map_digest(mapper, &script, &fit, &why)) {
+        fit = kw_script_map_text(mapper, &script);
+    } else if (!kw_script_map_digest(mapper, &script, &fit)) {
         return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
-    }
-    if (fit == KW_SCRIPT_REFUSED) {
-        kw_str_resp_error(
-            mapping->error,
-            "ERR The script uses '%s', which is not supported %s because it would bypass key name translation", why,
-            mapping->space->families ? "for keys in a key family" : "in databases 1 to 15");
-        return false;
     }
     long long key_count = 0;
     (void)kw_arg_int(&mapping->argv[2], &key_count);
-    /* The line expects one more key, or the names of all keys once more: see lua/mapped_line.h. */
+    /* See lua/mapped_line.h for the additional arguments. */
     bool lined = fit == KW_SCRIPT_LINED && kw_space_is_whole(mapping->space);
-    size_t names = fit == KW_SCRIPT_LINED && !lined ? (size_t)key_count : 0;
-    if (fit == KW_SCRIPT_LINED && mapping->space->spread && key_count == 0) {
-        return kw_mapping_fail(mapping, "ERR In a distributed database ('databases-spread'), a script that accesses "
-                                        "keys must declare at least one key");
-    }
+    bool needs_prefix = fit == KW_SCRIPT_LINED && mapping->space->spread && key_count == 0;
+    size_t names = fit == KW_SCRIPT_LINED && mapping->space->families ? (size_t)key_count : 0;
     size_t behind_keys = 3 + (size_t)key_count;
     char count[24];
     struct kw_str text = {0};
     snprintf(count, sizeof(count), "%lld", key_count + lined);
-    kw_str_resp_array(&text, mapping->argc + lined + names);
+    kw_str_resp_array(&text, mapping->argc + lined + needs_prefix + names);
     kw_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
     kw_str_resp_text(&text, count);
     for (size_t i = 3; i < behind_keys; i++) kw_space_put_stored(mapping->space, &mapping->argv[i], &text);
     if (lined) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
     kw_mapping_put_args(mapping, behind_keys, &text);
+    if (needs_prefix) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
     for (size_t i = 0; i < names; i++) kw_mapping_put_arg(mapping, 3 + i, &text);
     return kw_mapping_replace(mapping, mapping->cmd, &text);
+}
+
+bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping) {
+    struct kw_worker *worker = mapping->worker;
+    const struct kw_arg *script = &mapping->argv[1];
+    if (!script->data) return true;
+    if (kw_name_rule(mapping->cmd) == KW_NAMES_FUNCTION)
+        return !kw_library_has(script) && kw_functions_reach(worker->functions, script) & KW_REACH_ROAMS;
+    bool is_unregistered = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT && !worker->script_use;
+    return (is_unregistered ? kw_script_reach(script->data, script->len) : kw_script_texts_reach(worker)) &
+           KW_REACH_ROAMS;
 }
 
 /* ---- Functions. */

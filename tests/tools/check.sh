@@ -34,6 +34,10 @@ case $1 in
             luacheck "build/lint/$script.lua" --std lua51 --max-line-length 150 --ignore 211 231 43. --globals EMBEDDED \
                 --read-globals redis KEYS ARGV bit cmsgpack struct SLOT_TAGS DATABASE_PREFIXES
         done
+        # The sections for different kinds of databases define the same names.
+        cmake -DIN=lua/scripts/names/line.lua -DOUT=build/lint/line.lua -P cmake/assemble_lua.cmake
+        luacheck build/lint/line.lua --std lua51 --max-line-length 150 --ignore 211 311 411 '113/PROXY_.*' \
+            --globals KEYS ARGV --read-globals redis
         ;;
     shell)
         require shellcheck

@@ -16,6 +16,8 @@
 #include "base/alloc.h"
 #include "base/glob.h"
 #include "cluster/names/family.h"
+#include "cluster/names/space.h"
+#include "lua/mapped_line.h"
 
 static struct kw_families *make(const char *lines) {
     char why[160] = "";
@@ -265,7 +267,11 @@ static void test_scripts_see_the_same(void **state) {
         lua_State *lua = luaL_newstate();
         struct kw_str text = {0};
         luaL_openlibs(lua);
-        kw_str_printf(&text, "m,u=%s", kw_families_lua(families));
+        /* This `redis` returns the key of GET, and the global `found` as a random key. */
+        static const char script[] = "function m(k) return redis.call('get', k) end "
+                                     "function u(k) found = k return redis.call('randomkey') end";
+        kw_str_append_text(&text, "KEYS, ARGV, redis = {}, {}, {pcall = function(_, k) return k or found end} ");
+        kw_script_add_line(script, sizeof(script) - 1, &(struct kw_space){.families = families}, &text);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {
             char name[LONGEST], stored[LONGEST + 2];

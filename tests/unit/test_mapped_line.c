@@ -1,4 +1,4 @@
-/* Which scripts of numbered databases need a line in front, which are refused, and how the line is found again. */
+/* Which scripts of numbered databases need a line in front, and how the line is found again. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -7,6 +7,7 @@
 
 #include <cmocka.h>
 
+#include "cluster/names/space.h"
 #include "lua/mapped_line.h"
 #include "lua/tokens.h"
 
@@ -18,7 +19,7 @@ static const struct {
     {KW_SCRIPT_PLAIN, "return 1"},
     {KW_SCRIPT_PLAIN, "return redis.call('get', KEYS[1])"},
     {KW_SCRIPT_PLAIN, "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"expire\",KEYS[1], 9) end"},
-    {KW_SCRIPT_PLAIN, "-- KEYS[2] and redis\nredis.pcall( 'SET' , KEYS [ 2 ] .. ':x', 1) return redis.call('TIME')"},
+    {KW_SCRIPT_PLAIN, "-- KEYS[2] and redis\nredis.call( 'SET' , KEYS [ 2 ] .. ':x', 1) return redis.call('TIME')"},
     {KW_SCRIPT_PLAIN, "return redis.status_reply('KEYS')"},
     {KW_SCRIPT_LINED, "return redis.call('get', 'a')"},
     {KW_SCRIPT_LINED, "return redis.call('get', KEYS[i])"},
@@ -30,22 +31,39 @@ static const struct {
     {KW_SCRIPT_LINED, "return redis.call('dbsize')"},
     {KW_SCRIPT_LINED, "local f = redis.call return f('get', 'a')"},
     {KW_SCRIPT_LINED, "#!lua flags=no-writes\nreturn redis.call('get', 'a')"},
-    {KW_SCRIPT_REFUSED, "return loadstring('return 1')()"},
-    {KW_SCRIPT_REFUSED, "return _G['redis'].call('get', 'a')"},
-    {KW_SCRIPT_REFUSED, "local t = {load} return t[1]('return 1')"},
-    {KW_SCRIPT_REFUSED, "return getfenv(0)"},
-    {KW_SCRIPT_PLAIN, "local t = {load = 1} return t.load"},
-    {KW_SCRIPT_PLAIN, "local function load(x) return x end return load(1)"},
+    {KW_SCRIPT_LINED, "return loadstring('return 1')()"},
+    {KW_SCRIPT_LINED, "return _G['redis'].call('get', 'a')"},
+    {KW_SCRIPT_LINED, "local t = {load} return t[1]('return 1')"},
+    {KW_SCRIPT_LINED, "return getfenv(0)"},
+    {KW_SCRIPT_LINED, "do local load end return load"},
+    {KW_SCRIPT_LINED, "local load = load return load"},
+    {KW_SCRIPT_LINED, "return 'a'.._G.KEYS[1]"},
+    {KW_SCRIPT_PLAIN, "local load local t = {} return load, t.loadstring"},
+    {KW_SCRIPT_LINED, "return redis.call('set', KEYS[1]:gsub('a', 'b') .. '', 1)"},
+    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] and 'a')"},
+    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] .. 'a' and 'b')"},
+    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] .. x)"},
+    {KW_SCRIPT_LINED, "return redis.call('echo' and 'get', 'a')"},
+    {KW_SCRIPT_LINED, "return redis.call('g\\101t', KEYS[1])"},
+    {KW_SCRIPT_LINED, "return 'a'..redis.call('get', 'a')"},
+    {KW_SCRIPT_LINED, "return 'a'..KEYS[1]"},
+    {KW_SCRIPT_LINED, "-- a\rreturn KEYS[1]"},
+    {KW_SCRIPT_LINED, "local KEYS = {'a'} return redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_LINED, "local redis = t return redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_LINED, "return t.redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_LINED, "return redis.pcall('xpending', KEYS[1], 'g').err"},
+    {KW_SCRIPT_LINED, "return pcall(function() redis.call('xpending', KEYS[1], 'g') end)"},
+    {KW_SCRIPT_PLAIN, "return 'a'..redis.call('get', KEYS[1])"},
     {KW_SCRIPT_PLAIN, "return 'loadstring' --[[ loadstring ]]"},
 };
 
 static void test_fit(void **state) {
     (void)state;
     for (size_t i = 0; i < sizeof(scripts) / sizeof(scripts[0]); i++) {
-        const char *text = scripts[i].text, *why = NULL;
+        const char *text = scripts[i].text;
         struct kw_str out = {0};
         size_t at = 0, line = 0, len = strlen(text);
-        enum kw_script_fit fit = kw_script_add_line(text, len, NULL, &out, &why);
+        enum kw_script_fit fit = kw_script_add_line(text, len, kw_space_of(3), &out);
         if (fit != scripts[i].fit) fail_msg("%s: %d", text, (int)fit);
         if (out.len) {
             assert_true(kw_script_find_line(out.data, out.len, &at, &line));
@@ -78,10 +96,9 @@ static void test_every_beginning(void **state) {
     static const char text[] = "#!lua\nlocal x = [==[a]=]]==] --[[c]] .. 'd\\\\' redis.call('get', KEYS[1]) -- e";
     for (size_t len = 0; len < sizeof(text); len++) {
         char copy[sizeof(text)];
-        const char *why;
         struct kw_str out = {0};
         memcpy(copy, text, len);
-        (void)kw_script_add_line(copy, len, NULL, &out, &why);
+        (void)kw_script_add_line(copy, len, kw_space_of(3), &out);
         kw_str_deinit(&out);
     }
 }

@@ -39,6 +39,17 @@ static const struct {
     {KW_REACH_UNKNOWN, "local call = redis.call call('GET', 'x')"},
     {KW_REACH_UNKNOWN, "redis['call']('GET', 'x')"},
     {KW_REACH_UNKNOWN, "return redis.call(unpack(ARGV))"},
+    {KW_REACH_UNKNOWN, "redis.call('MSET', KEYS[1], unpack(ARGV))"},
+    {KW_REACH_UNKNOWN, "redis.call('BITOP', unpack(ARGV))"},
+    {KW_REACH_UNKNOWN, "local t = KEYS t[1] = 'x' redis.call('GET', KEYS[1])"},
+    {KW_REACH_UNKNOWN, "rawset(KEYS, 1, 'x') redis.call('GET', KEYS[1])"},
+    {KW_REACH_UNKNOWN, "local a KEYS[1], a = 'x', 1 redis.call('GET', KEYS[1])"},
+    {KW_REACH_UNKNOWN, "local function f(KEYS) redis.call('GET', KEYS[1]) end f(ARGV)"},
+    {KW_REACH_UNKNOWN, "local k = unpack(KEYS) .. 'x' redis.call('GET', k)"},
+    {KW_REACH_UNKNOWN, "local function unpack() return 'x' end redis.call('GET', unpack(KEYS))"},
+    {KW_REACH_UNKNOWN, "local a, k = unpack(ARGV) if a then redis.call('GET', k) end return a, KEYS[1]"},
+    {0, "local unpack = unpack or table.unpack redis.call('MGET', unpack(KEYS))"},
+    {0, "redis.call('HSET', KEYS[1], unpack(ARGV)) redis.call('MSET', KEYS[1], tostring(#KEYS))"},
 };
 
 static void test_texts(void **state KW_UNUSED) {

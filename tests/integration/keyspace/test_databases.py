@@ -320,12 +320,6 @@ class Databases(harness.ProxyTest):
         loaded = self.other("SCRIPT", "LOAD", "return redis.call('GET', 'a')")
         self.assertEqual((c("EVALSHA", loaded, 0), self.other("EVALSHA", loaded, 1, "a")), (b"1", None))
 
-    def test_scripts_that_run_other_code(self):
-        for text in ("return loadstring('return 1')()", "return _G.redis.call('GET', 'a')", "local f = {load}"):
-            self.assertError(self.c("EVAL", text, 0), "ERR The script uses")
-        for text in ("local load = 1 return load", "return 'load' -- loadstring", "local t = {load = 2} return t.load"):
-            self.assertNotIsInstance(self.c("EVAL", text, 0), harness.ReplyError)
-
     def test_sort_by_other_keys(self):
         c = self.c
         c.ok("RPUSH", "l", 1, 2, 3)
@@ -451,7 +445,7 @@ class Spread(harness.ProxyTest):
         self.assertEqual(c("EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "{a}")[0], b"{a}")
         self.assertEqual(c("EVAL", "return redis.call('GET',KEYS[1])", 1, "{a}"), b"v")
         self.assertEqual(c("EVAL", "return 7", 0), 7)
-        self.assertError(c("EVAL", "return redis.call('GET','a'..'b')", 0), "ERR In a distributed database")
+        self.assertEqual(c("EVAL", "return {#KEYS, #ARGV, redis.call('KEYS', 'none')}", 0, "x"), [0, 1, []])
         self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", "0" * 40, 0), ("EXEC",)])[-1][0].text[:8], "NOSCRIPT")
 
     def test_names_in_news_and_logs(self):

@@ -104,7 +104,6 @@ class Families(harness.ProxyTest):
     def test_unknown_commands_are_refused(self):
         for key in ("a", "rq:a"):
             self.assertError(self.c("FCALL", "none", 1, key), "ERR Function not found")
-        self.assertError(self.c("SORT", "rq:l", "BY", "w*"), "ERR SORT with BY or GET patterns")
 
     # ---- transactions, scripts, databases
 
@@ -136,7 +135,7 @@ class Families(harness.ProxyTest):
                 self.assertEqual(c("EVALSHA", digest, *arguments), want)
                 self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", digest, *arguments), ("EXEC",)])[-1], [want])
         self.assertError(c("EVALSHA", "f" * 40, 1, "rq:a"), "NOSCRIPT")
-        self.assertError(c("EVAL", "return loadstring('return 1')()", 1, "rq:a"), "ERR The script uses 'loadstring'")
+        self.assertEqual(c("EVAL", "return loadstring('return KEYS[1]')()", 1, "rq:a"), b"rq:a")
         self.assertIn("cannot be used", c("EVAL", "return redis.call('GET', '{rq}:a')", 1, "rq:b").text)
 
     def test_other_databases(self):

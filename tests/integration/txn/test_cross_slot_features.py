@@ -70,8 +70,7 @@ class CrossSlotFeatures(harness.JudgedTest):
         self.c.ok("RPUSH", "list", 1)
         for function in ("call", "pcall"):
             script = "return redis.%s('SORT', KEYS[1], unpack(ARGV))" % function
-            for option in ("GET", "BY"):
-                self.assertError(self.c("EVAL", script, 1, "list", option, "weight:*"), "ERR %s option of SORT denied" % option)
+            self.assertEqual(self.c("EVAL", script, 1, "list", "GET", "weight:*"), [None])
             self.assertEqual(self.c("EVAL", script, 1, "list", "BY", "nosort"), [b"1"])
 
     def test_scripts_cannot_call_the_module(self):

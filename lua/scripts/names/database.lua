@@ -1,0 +1,125 @@
+-- Handlers for commands on the entire database. With families, DBSIZE and FLUSHDB need none.
+
+--#if prefix
+-- Returns the node's pattern for a client's pattern.
+local widen = to_stored
+
+-- Returns the client's names for those stored names that match the client's pattern.
+local function matching_names(names)
+  for i, name in ipairs(names) do
+    names[i] = to_client(name)
+  end
+  return names
+end
+
+function handlers.dbsize(args)
+  local names = args.n == 1 and try('KEYS', prefix .. '*') or run(args)
+  return names.err and names or #names
+end
+
+function handlers.randomkey(args)
+  local names = args.n == 1 and try('KEYS', prefix .. '*') or run(args)
+  if names.err then
+    return names
+  elseif names[1] then
+    return to_client(names[math.random(#names)])
+  end
+  return try('GET', prefix) -- a null in the script's protocol
+end
+
+function handlers.flushdb(args)
+  if args.n > 2 or args.n == 2 and option(args[2]) ~= 'SYNC' and option(args[2]) ~= 'ASYNC' then
+    return { err = 'ERR syntax error' }
+  end
+  local names = try('KEYS', prefix .. '*')
+  names[1] = names[1] or prefix -- a read-only script must fail even if the database is empty
+  for _, name in ipairs(names) do
+    local reply = try('UNLINK', name)
+    if type(reply) == 'table' then
+      return reply
+    end
+  end
+  return names.err and names or { ok = 'OK' }
+end
+--#end
+
+--#if families
+-- A stored name can have braces anywhere, so the node's pattern only requires the first few characters, in order.
+local function widen(pattern)
+  if type(pattern) ~= 'string' and type(pattern) ~= 'number' then
+    return pattern
+  end
+  return '*' .. tostring(pattern):sub(1, 8):match('^[^*?[\\]*'):gsub('.', '%0*')
+end
+
+-- Converts a glob-style pattern to a Lua pattern.
+local function convert_glob(glob)
+  local parts, at = { '^' }, 1
+
+  local function literal()
+    at = at + (glob:sub(at, at) == '\\' and at < #glob and 2 or 1)
+    return (glob:sub(at - 1, at - 1):gsub('%p', '%%%0'):gsub('%z', '%%z'))
+  end
+
+  local function class()
+    local negated, members = glob:sub(at + 1, at + 1) == '^', ''
+    at = at + (negated and 2 or 1)
+    while at <= #glob and glob:sub(at, at) ~= ']' do
+      local low, high = glob:match('^([^\\])%-(.)', at)
+      if low then
+        for code = math.min(low:byte(), high:byte()), math.max(low:byte(), high:byte()) do
+          members = members .. string.char(code):gsub('%p', '%%%0'):gsub('%z', '%%z')
+        end
+        at = at + 3
+      else
+        members = members .. literal()
+      end
+    end
+    at = at + 1
+    return members == '' and (negated and '.' or '[^%z%Z]') or (negated and '[^' or '[') .. members .. ']'
+  end
+
+  while at <= #glob do
+    local wildcard = glob:match('^%*+', at) or glob:match('^%?', at)
+    at = at + #(wildcard or '')
+    parts[#parts + 1] = wildcard == '?' and '.' or wildcard and '.*' or glob:sub(at, at) == '[' and class() or literal()
+  end
+  return table.concat(parts) .. '$'
+end
+
+local function matching_names(names, glob)
+  local pattern, matches = convert_glob(tostring(glob)), {}
+  for _, stored in ipairs(names) do
+    local name = to_client(stored)
+    matches[#matches + 1] = name:find(pattern) and name or nil
+  end
+  return matches
+end
+
+function handlers.randomkey(args)
+  local name = run(args)
+  return type(name) == 'string' and to_client(name) or name
+end
+--#end
+
+function handlers.keys(args)
+  local pattern = args[2]
+  args[2] = widen(pattern)
+  local names = run(args)
+  return names.err and names or matching_names(names, pattern)
+end
+
+function handlers.scan(args)
+  local pattern
+  for at = 3, args.n - 1, 2 do
+    if option(args[at]) == 'MATCH' then
+      pattern, args[at + 1] = args[at + 1], widen(args[at + 1])
+    end
+  end
+  if not pattern and args.n % 2 == 0 then
+    args[args.n + 1], args[args.n + 2], args.n = 'MATCH', widen('*'), args.n + 2
+  end
+  local reply = run(args)
+  reply[2] = reply[2] and matching_names(reply[2], pattern or '*')
+  return reply
+end

@@ -1,0 +1,73 @@
+-- The rules of key families. They must agree with cluster/names/family.c, and tests/unit/test_family.c checks that.
+--
+-- A family's pattern is `before`, the tag, and `after`. `tag` is nil if any text up to `after` is the tag. `open` means that
+-- more may follow, `tags` that Keyway adds braces around the tag, and `first` that no earlier family can match its names.
+
+local families = PROXY_FAMILIES
+local sub, byte = string.sub, string.byte
+local OPEN_BRACE, CLOSE_BRACE = 123, 125
+
+-- Returns the position of `after` if the name has the family's tag at `from`, followed by `gap` more bytes.
+local function match_tag(family, name, from, gap)
+  local tag, after, at = family.tag, family.after
+  if tag then
+    at = sub(name, from, from + #tag - 1) == tag and from + #tag + gap
+  elseif byte(name, from) ~= CLOSE_BRACE then
+    at = after == '' and #name + 1 or name:find(sub(after, 1, 1), from, true)
+    at = at and at > from + gap and at
+  end
+  return at and sub(name, at, at + #after - 1) == after and (family.open or #name == at + #after - 1) and at
+end
+
+-- Returns the name's family and its stored name, or nothing.
+local function find_family(name)
+  for _, family in ipairs(families) do
+    local before = family.before
+    local at = sub(name, 1, #before) == before and match_tag(family, name, #before + 1, 0)
+    if at then
+      return family, family.tags and before .. '{' .. sub(name, #before + 1, at - 1) .. '}' .. sub(name, at) or name, at
+    end
+  end
+end
+
+function to_client(stored)
+  for _, family in ipairs(families) do
+    local before = family.before
+    local at = family.tags and sub(stored, 1, #before) == before and byte(stored, #before + 1) == OPEN_BRACE
+      and match_tag(family, stored, #before + 2, 1)
+    if at and byte(stored, at - 1) == CLOSE_BRACE then
+      local name = before .. sub(stored, #before + 2, at - 2) .. sub(stored, at)
+      if family.first or find_family(name) == family then
+        return name
+      end
+    end
+  end
+  return stored
+end
+
+-- Most names in a script have the same tag. Names that begin like the last one need no second look.
+local last_head, last_stored_head
+
+function store(name)
+  if last_head and sub(name, 1, #last_head) == last_head then
+    return last_stored_head .. sub(name, #last_head + 1)
+  end
+  local family, stored, at = find_family(name)
+  if not (family and family.tags and family.first) then
+    stored = stored or name
+    if to_client(stored) ~= name then
+      error('the key ' .. name .. ' cannot be used: a key of a family is stored under this name')
+    end
+  elseif family.open and (family.tag or family.after ~= '') then
+    last_head, last_stored_head = sub(name, 1, at + #family.after - 1), sub(stored, 1, at + #family.after + 1)
+  end
+  stored_names[name] = stored
+  return stored
+end
+
+--#if limits
+function stream_limit(name)
+  local family = find_family(name)
+  return family and family.stream_maxlen
+end
+--#end
