@@ -25,7 +25,7 @@ case $1 in
         cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -
         for script in dbsize flushdb keys randomkey scan; do
             cat lua/database/slot.lua "lua/database/$script.lua" |
-                luacheck --std lua51 --read-globals redis KEYS ARGV --max-line-length 150 --ignore 211 -
+                luacheck - --std lua51 --read-globals redis KEYS ARGV --max-line-length 150 --ignore 211
         done
         luacheck lua/database/{copy,info}.lua --std lua51 --read-globals redis KEYS ARGV last owner size --max-line-length 150
         # The transaction scripts use different parts of the files that they include.
