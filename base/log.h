@@ -12,7 +12,13 @@
 
 #include "base/base.h"
 
-enum kw_log_level { KW_LOG_DEBUG, KW_LOG_VERBOSE, KW_LOG_NOTICE, KW_LOG_WARNING };
+enum kw_log_level {
+    KW_LOG_DEBUG,
+    KW_LOG_VERBOSE,
+    KW_LOG_NOTICE,
+    KW_LOG_WARNING,
+    KW_LOG_NOTHING /* only as a threshold */
+};
 
 /* KW_LOG_AUTO is KW_LOG_JOURNALD where systemd has connected the log to its journal, and text elsewhere. */
 enum kw_log_format { KW_LOG_AUTO, KW_LOG_TEXT, KW_LOG_JSON, KW_LOG_JOURNALD };

@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 
 enum { STATE_START, STATE_LEN, STATE_HEADER, STATE_PAYLOAD, STATE_BIG, STATE_INLINE };
 enum {
@@ -58,6 +59,20 @@ static enum kw_request_result fail(struct kw_request_parse *p, const char *text)
     snprintf(p->error, sizeof(p->error), "%s", text);
     return KW_REQUEST_ERROR;
 }
+
+static inline bool is_crlf(const char *at) {
+    return memcmp(at, "\r\n", 2) == 0;
+}
+
+/*
+ * Returns true if the two bytes at `at` are not a valid line ending. Requests are forwarded as they are, so accepting
+ * one that the node rejects would close a backend connection that other clients share.
+ */
+static bool ends_badly(const struct kw_request_limits *limits, const char *at) {
+    return !is_crlf(at) && limits->follows_dialect && kw_dialect_has(KW_DIALECT_STRICT_CRLF);
+}
+
+static const char invalid_crlf[] = "invalid CRLF in request";
 
 /* The rules of Redis's string2ll: the only sign is '-', and there are no leading zeros or blanks. */
 static bool parse_number(const char *text, size_t len, long long *out) {
@@ -132,6 +147,7 @@ static enum kw_request_result step_len(struct kw_request_parse *p, const struct 
                                        const char *buf, size_t len) {
     size_t cr = find_line(p, buf, len);
     if (cr == SIZE_MAX) return len > LINE_LIMIT ? fail(p, "too big mbulk count string") : KW_REQUEST_MORE;
+    if (ends_badly(limits, buf + cr)) return fail(p, invalid_crlf);
     long long count;
     if (!parse_number(buf + 1, cr - 1, &count) || count > INT_MAX) return fail(p, "invalid multibulk length");
     if (count > limits->max_multibulk) return fail(p, "unauthenticated multibulk length");
@@ -157,6 +173,7 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
         snprintf(p->error, sizeof(p->error), "expected '$', got '%c'", buf[p->pos]);
         return KW_REQUEST_ERROR;
     }
+    if (ends_badly(limits, buf + cr)) return fail(p, invalid_crlf);
     long long bulk;
     if (!parse_number(buf + p->pos + 1, cr - p->pos - 1, &bulk) || bulk < 0 || bulk > limits->max_bulk_len) {
         return fail(p, "invalid bulk length");
@@ -173,23 +190,27 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
     return KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_payload(struct kw_request_parse *p, size_t len) {
+static enum kw_request_result step_payload(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                           const char *buf, size_t len) {
     size_t want = p->pos + (size_t)p->bulk_len + 2;
     if (want > len) {
         p->need = want - len;
         return KW_REQUEST_MORE;
     }
+    if (ends_badly(limits, buf + want - 2)) return fail(p, invalid_crlf);
     if (!args_push(p, p->pos, (size_t)p->bulk_len, false)) return KW_REQUEST_NOMEM;
     p->pos = want;
     p->state = STATE_HEADER;
     return KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_big(struct kw_request_parse *p, size_t len) {
+static enum kw_request_result step_big(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                       const char *buf, size_t len) {
     if (p->pos + 2 > len) {
         p->need = p->pos + 2 - len;
         return KW_REQUEST_MORE;
     }
+    if (ends_badly(limits, buf + p->pos)) return fail(p, invalid_crlf);
     p->pos += 2;
     p->state = STATE_HEADER;
     return KW_REQUEST_COMPLETE;
@@ -226,7 +247,7 @@ static char unescape(const char *line, size_t len, size_t *i) {
  * Appends one word of an inline command, from line[*i] on, to p->unquoted, by the rules of sdssplitargs. False when
  * quotes are not balanced.
  */
-static bool inline_word(struct kw_request_parse *p, const char *line, size_t len, size_t *i) {
+static bool inline_word(struct kw_request_parse *p, const char *line, size_t len, size_t *i, bool adjacent_quotes) {
     char quote = 0;
     for (;; (*i)++) {
         if (*i >= len || line[*i] == '\0') return quote == 0;
@@ -237,6 +258,8 @@ static bool inline_word(struct kw_request_parse *p, const char *line, size_t len
         } else if (quote == '\'' && c == '\\' && *i + 1 < len && line[*i + 1] == '\'') {
             (*i)++;
             p->unquoted[p->unquoted_len++] = '\'';
+        } else if (quote && c == quote && adjacent_quotes) {
+            quote = 0;
         } else if (quote && c == quote) {
             /* A closing quote must be followed by a blank or the end. */
             (*i)++;
@@ -253,7 +276,8 @@ static bool inline_word(struct kw_request_parse *p, const char *line, size_t len
     }
 }
 
-static enum kw_request_result split_inline(struct kw_request_parse *p, const char *line, size_t len) {
+static enum kw_request_result split_inline(struct kw_request_parse *p, const char *line, size_t len,
+                                           bool adjacent_quotes) {
     kw_free(p->unquoted);
     p->unquoted = kw_malloc_try(len + 1);
     if (!p->unquoted) return KW_REQUEST_NOMEM;
@@ -263,14 +287,15 @@ static enum kw_request_result split_inline(struct kw_request_parse *p, const cha
         while (i < len && line[i] != '\0' && isspace((unsigned char)line[i])) i++;
         if (i >= len || line[i] == '\0') break;
         size_t start = p->unquoted_len;
-        if (!inline_word(p, line, len, &i)) return fail(p, "unbalanced quotes in request");
+        if (!inline_word(p, line, len, &i, adjacent_quotes)) return fail(p, "unbalanced quotes in request");
         if (!args_push(p, start, p->unquoted_len - start, false)) return KW_REQUEST_NOMEM;
     }
     p->argc = p->argc_seen;
     return p->argc == 0 ? KW_REQUEST_EMPTY : KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_inline(struct kw_request_parse *p, const char *buf, size_t len) {
+static enum kw_request_result step_inline(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                          const char *buf, size_t len) {
     const char *lf = memchr(buf + p->scanned, '\n', len - p->scanned);
     if (!lf) {
         p->scanned = len;
@@ -281,7 +306,7 @@ static enum kw_request_result step_inline(struct kw_request_parse *p, const char
     p->frame_len = line + 1;
     p->is_inline = true;
     if (line > 0 && buf[line - 1] == '\r') line--;
-    return split_inline(p, buf, line);
+    return split_inline(p, buf, line, limits->follows_dialect && kw_dialect_has(KW_DIALECT_ADJACENT_QUOTES));
 }
 
 /* Parses "<type><digits>\r\n" at `at`. Returns the offset behind it, or 0 when it is incomplete or unusual. */
@@ -298,7 +323,7 @@ static inline size_t whole_header(const char *buf, size_t at, size_t len, char t
         if (n == 0) return 0; /* a leading zero */
         n = n * 10 + digit;
     }
-    if (at + 2 > len || buf[at] != '\r' || buf[at + 1] != '\n') return 0;
+    if (at + 2 > len || !is_crlf(buf + at)) return 0;
     *out = n;
     return at + 2;
 }
@@ -320,6 +345,7 @@ static enum kw_request_result parse_whole(struct kw_request_parse *p, const stru
     for (uint32_t i = 0; i < argc; i++) {
         size_t at = whole_header(buf, pos, len, '$', &bulk);
         if (at == 0 || bulk > most || bulk >= limits->big_min || len - at < (size_t)bulk + 2) return KW_REQUEST_MORE;
+        if (!is_crlf(buf + at + bulk)) return KW_REQUEST_MORE;
         p->args[i] = (struct kw_request_arg){.off = at, .len = bulk};
         pos = at + bulk + 2;
     }
@@ -351,9 +377,9 @@ enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct
             }
             result = step_header(p, limits, buf, len);
             break;
-        case STATE_PAYLOAD: result = step_payload(p, len); break;
-        case STATE_BIG: result = step_big(p, len); break;
-        default: return step_inline(p, buf, len);
+        case STATE_PAYLOAD: result = step_payload(p, limits, buf, len); break;
+        case STATE_BIG: result = step_big(p, limits, buf, len); break;
+        default: return step_inline(p, limits, buf, len);
         }
         if (result != KW_REQUEST_COMPLETE) return result;
     }

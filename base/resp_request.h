@@ -30,6 +30,7 @@ struct kw_request_limits {
     long long max_multibulk;   /* arguments; INT_MAX, or 10 before authentication */
     long long max_bulk_unauth; /* bytes; 16384 before authentication, else max_bulk_len */
     size_t big_min;            /* bytes; SIZE_MAX: the caller never takes payloads itself */
+    bool follows_dialect;      /* apply the syntax of base/dialect.h instead of Redis 7.0's */
 };
 
 /* For parsing a request again that was accepted before. */

@@ -21,6 +21,7 @@
 #include "base/bind.h"
 #include "base/clock.h"
 #include "base/config.h"
+#include "base/dialect.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/notify.h"
@@ -192,6 +193,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_topology_unref(process->topology);
     process->topology = kw_topology_ref(topology);
     kw_status_set_topology(process->status, process->discovery, topology);
+    kw_dialect_select(topology->server_name, topology->server_version);
     kw_command_show_valkey(strcmp(topology->server_name, "valkey") == 0);
     /* All but Redis up to 7.0 may have the newer commands, unknown servers too. */
     const char *version = topology->server_version;

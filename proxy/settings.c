@@ -22,7 +22,7 @@ static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
 static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
-static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
+static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
 static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL};
 
@@ -200,11 +200,13 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .request = {{.max_bulk_len = settings->max_bulk_len,
                      .max_multibulk = 10, /* as Redis */
                      .max_bulk_unauth = 16384,
-                     .big_min = KW_BIG_MIN},
+                     .big_min = KW_BIG_MIN,
+                     .follows_dialect = true},
                     {.max_bulk_len = settings->max_bulk_len,
                      .max_multibulk = INT_MAX,
                      .max_bulk_unauth = settings->max_bulk_len,
-                     .big_min = KW_BIG_MIN}},
+                     .big_min = KW_BIG_MIN,
+                     .follows_dialect = true}},
         .query_buffer_max = (size_t)settings->query_buffer_limit,
         .clients_memory_max = (size_t)share_bytes(settings->clients_memory),
         .idle_timeout_s = (uint32_t)settings->timeout_s,

@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/error.h"
 #include "cluster/slot.h"
 
@@ -305,6 +306,10 @@ int kw_planner_plan_early(struct kw_planner *planner, const struct kw_command *c
 }
 
 void kw_planner_unknown_error(struct kw_str *out, const struct kw_arg *argv, size_t argc) {
+    if (argc == 1 && kw_dialect_has(KW_DIALECT_SHORT_UNKNOWN)) {
+        kw_str_resp_error(out, "ERR unknown command '%.*s'", shown(argv[0].len), argv[0].data);
+        return;
+    }
     struct kw_str args = {0};
     for (size_t i = 1; i < argc && args.len < NAME_SHOWN_BYTES; i++) {
         int room = (int)(NAME_SHOWN_BYTES - args.len);

@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config.h"
+#include "base/dialect.h"
 #include "base/glob.h"
 #include "base/secret.h"
 #include "cluster/topology/node_config.h"
@@ -337,11 +338,27 @@ static void set_nodes(struct kw_command_call *call, const struct args *theirs, s
     kw_str_deinit(&frame);
 }
 
+/* The proxy has the log level "nothing", but CONFIG SET offers it only if the shards do. */
+static bool rejects_loglevel(struct kw_command_call *call) {
+    for (size_t i = 2; i < call->argc && !kw_dialect_has(KW_DIALECT_LOGLEVEL_NOTHING); i += 2) {
+        const struct kw_arg *level = &call->argv[i + 1];
+        if (!kw_arg_is(&call->argv[i], "loglevel") || kw_arg_is(level, "debug") || kw_arg_is(level, "verbose") ||
+            kw_arg_is(level, "notice") || kw_arg_is(level, "warning")) {
+            continue;
+        }
+        kw_str_resp_error(call->out, "ERR CONFIG SET failed (possibly related to argument 'loglevel') - argument(s) "
+                                     "must be one of the following: debug, verbose, notice, warning");
+        return true;
+    }
+    return false;
+}
+
 void kw_cmd_config_set(struct kw_command_call *call) {
     if (call->argc % 2) {
         kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
+    if (rejects_loglevel(call)) return;
     struct args *ours = args_copy(NULL, 0);
     struct args theirs = {0};
     struct kw_config_error err;

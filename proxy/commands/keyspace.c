@@ -12,6 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "lua/served.h"
@@ -78,8 +79,8 @@ struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned wanted, bool *mo
 }
 
 /*
- * Parses a cursor as leniently as the servers. An empty text is 0, and signs are allowed. White space in front and a
- * number that is too large are not.
+ * Parses a cursor as the servers do. Redis 7.0 accepts an empty or negative cursor, but no leading white space. Newer
+ * servers do the opposite.
  */
 static bool parse_cursor(const struct kw_arg *arg, unsigned long long *out) {
     char text[64];
@@ -89,7 +90,9 @@ static bool parse_cursor(const struct kw_arg *arg, unsigned long long *out) {
     char *end;
     errno = 0;
     *out = strtoull(text, &end, 10);
-    return !isspace((unsigned char)text[0]) && *end == '\0' && errno != ERANGE;
+    if (*end != '\0' || errno == ERANGE) return false;
+    if (!kw_dialect_has(KW_DIALECT_UNSIGNED_CURSOR)) return !isspace((unsigned char)text[0]);
+    return text[0] != '\0' && (text[0] != '-' || *out == 0);
 }
 
 static void scan_free(void *context) {

@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/catalog/client_user.h"
@@ -136,6 +137,16 @@ static bool refuses_subscriber(struct kw_session *session, const struct kw_comma
     return true;
 }
 
+/* Sends the error in worker->scratch for an unknown command or a wrong argument count, or NOAUTH if that comes first.
+ */
+__attribute__((noinline)) static void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str noauth = {0};
+    bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
+                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_is_open(session, &noauth);
+    reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
+    kw_str_deinit(&noauth);
+}
+
 /* Finds the command or subcommand. NULL when an error has been sent. */
 static const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t have) {
     struct kw_worker *worker = session->worker;
@@ -154,21 +165,21 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
             return NULL;
         }
         kw_planner_unknown_error(text, argv, have);
-        reject(session, NULL, text);
+        reject_invalid(session, NULL);
         return NULL;
     }
     if (KW_UNLIKELY(cmd->container && have > 1)) {
         const struct kw_command *sub = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
         if (!sub || !kw_command_is_accepted(sub)) {
             kw_planner_unknown_sub_error(text, cmd, argv);
-            reject(session, cmd, text);
+            reject_invalid(session, cmd);
             return NULL;
         }
         cmd = sub;
     }
     if (KW_UNLIKELY(!kw_command_arity_ok(cmd, argc))) {
         kw_planner_arity_error(text, cmd);
-        reject(session, cmd, text);
+        reject_invalid(session, cmd);
         return NULL;
     }
     if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) && !kw_access_is_open(session, text)) {

@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/names/rules.h"
@@ -82,7 +83,7 @@ static void say_not_allowed(const struct kw_session *session, const struct kw_co
 
 void kw_transaction_refuse(struct kw_session *session, const struct kw_command *cmd, const char *text,
                            struct kw_str *out) {
-    if (kw_topology_generation(session->worker->topology) < KW_VALKEY_8_0) {
+    if (!kw_dialect_has(KW_DIALECT_NESTED_MULTI_FATAL)) {
         kw_str_resp_error(out, "ERR %s", text);
         return;
     }
@@ -279,9 +280,11 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         queue_implicit(session, cmd, argv, argc, frame);
         return true;
     }
-    if (cmd->traits & KW_TRAIT_MULTI_NOW) return false;
+    /* Where a nested MULTI is fatal, it is rejected like WATCH, before monitors see it. */
+    bool nested = cmd->serving->handler == KW_HANDLER_multi && kw_dialect_has(KW_DIALECT_NESTED_MULTI_FATAL);
+    if (cmd->traits & KW_TRAIT_MULTI_NOW && !nested) return false;
     struct kw_str reply = {0};
-    if (cmd->serving->how == KW_SERVE_WATCH) {
+    if (nested || cmd->serving->how == KW_SERVE_WATCH) {
         kw_transaction_refuse(session, cmd, "WATCH inside MULTI is not allowed", &reply);
         kw_command_answer(session, &reply);
         kw_str_deinit(&reply);

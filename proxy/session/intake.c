@@ -259,7 +259,14 @@ static void step_carried(struct kw_session *session, struct input *in) {
     case KW_REQUEST_COMPLETE: carried_frame_done(session, in); break;
     case KW_REQUEST_EMPTY: frame_clear(session); break;
     case KW_REQUEST_BIG: big_begin(session); break;
-    case KW_REQUEST_ERROR: protocol_error(session, intake->parse.error); break;
+    case KW_REQUEST_ERROR:
+        /* An error reply would wait forever behind a streamed request that the node has only partly received. */
+        if (intake->upload.request) {
+            kw_session_close(session);
+        } else {
+            protocol_error(session, intake->parse.error);
+        }
+        break;
     case KW_REQUEST_NOMEM: out_of_memory(session); break;
     case KW_REQUEST_MORE: break;
     }
