@@ -70,6 +70,10 @@ static void local_address(struct kw_session *session, char *host, size_t size, u
     }
 }
 
+void kw_local_address_of(struct kw_session *session, struct kw_local_address *address) {
+    local_address(session, address->host, sizeof(address->host), &address->port);
+}
+
 /*
  * Finds this proxy in the list: by the address that the client connected to, by the address in `bind`, or by its port
  * when no other proxy has it. -1 when none of these works.

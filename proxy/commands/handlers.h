@@ -45,6 +45,14 @@ bool kw_cluster_is_shown(const struct kw_session *session);
  */
 bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
+struct kw_local_address {
+    char host[64];
+    unsigned port;
+};
+
+/* cluster.c: returns the address that the client connected to. */
+void kw_local_address_of(struct kw_session *session, struct kw_local_address *address);
+
 /* Why a client is refused while the users are not final; behind the code of the error. */
 #define KW_USERS_UNKNOWN                                                                                               \
     " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."

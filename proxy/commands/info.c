@@ -47,6 +47,7 @@ struct info {
     struct kw_arg *words;         /* own, with their bytes: names of the servers' sections */
     size_t word_count;
     bool shows_cluster;
+    struct kw_local_address address;
     bool counts; /* the shards tell the sizes of their databases */
     struct database_size {
         long long keys, expires;
@@ -278,6 +279,8 @@ static void finish(struct kw_worker *worker, void *context, int resp, struct kw_
     struct info *info = context;
     struct kw_str text = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(setters); i++) setters[i](info);
+    /* A client that discovers replicas must not connect to a node. */
+    kw_info_merge_set_replica_address(&info->text, info->address.host, info->address.port);
     kw_info_merge_print(&info->text, &text);
     if (info->keyway) print_keyway(info, &text);
     if (info->metadata) print_metadata(info, &text);
@@ -307,7 +310,7 @@ static void take_skeleton(struct info *info, const struct kw_arg *words, size_t 
          "total_net_output_bytes:\r\nrejected_connections:\r\ntotal_error_replies:\r\npubsub_channels:\r\n"
          "pubsub_patterns:\r\npubsubshard_channels:\r\n",
          true},
-        {"replication", "# Replication\r\nrole:master\r\n", true},
+        {"replication", "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n", true},
         {"cpu", "# CPU\r\nused_cpu_sys:\r\nused_cpu_user:\r\n", true},
         {"commandstats", "# Commandstats\r\n", false},
         {"errorstats", "# Errorstats\r\n", true},
@@ -418,6 +421,7 @@ void kw_cmd_info(struct kw_command_call *call) {
     struct kw_worker *worker = session->worker;
     struct info *info = kw_calloc(1, sizeof(*info));
     info->server = worker->server;
+    kw_local_address_of(session, &info->address);
     info->shows_cluster = kw_cluster_is_shown(session);
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     take_words(info, call->argv + 1, call->argc - 1);

@@ -1,6 +1,6 @@
 /*
- * Merges INFO texts. A rule for the field's name says how two values become one. Without a rule their form decides:
- * numbers are added, "a=1,b=2" is merged name by name, and of other texts the first one stays.
+ * Merges INFO texts. The name of a field selects the rule that combines two values. A list such as "a=1,b=2" is merged
+ * entry by entry. Values that are not numbers come from the first text.
  */
 #include "proxy/commands/info_merge.h"
 
@@ -15,76 +15,139 @@
 #include "base/alloc.h"
 #include "base/base.h"
 
+enum combine {
+    NO_RULE, /* MAX for a number; in a list, the name of each entry selects its rule */
+    SUM,     /* ignores the marker -1 */
+    LIMIT,   /* the sum, but 0 (unlimited) if any shard has 0 */
+    MAX,
+    MIN,
+    FIRST,
+    SAME,  /* empty unless all shards agree */
+    WORST, /* any value other than "ok" or "none" wins */
+};
+
 struct kw_info_line {
     bool header; /* a line such as "# Memory"; `name` is "Memory" */
     char *name;  /* own */
+    enum combine rule;
     struct kw_str value;
 };
 
-enum combine { BY_LOOK, MAX, MIN, FIRST, SAME, WORST, DROP };
-
-/* A final * matches the rest of the name. */
+/*
+ * The first rule that matches applies. A pattern can start or end with a wildcard. Fields without a rule show the
+ * highest value: unlike a sum, that is a value which a shard really has, and it is right for flags, versions, settings,
+ * ratios and timestamps.
+ */
 static const struct {
-    const char *name;
+    const char *pattern;
     enum combine combine;
 } rules[] = {
-    {"active_defrag_running", MAX},
-    {"aof_enabled", MIN},
-    {"aof_last_bgrewrite_status", WORST},
-    {"aof_last_rewrite_time_sec", MAX},
-    {"aof_last_write_status", WORST},
-    {"aof_rewrite_in_progress", MAX},
-    {"aof_rewrite_scheduled", MAX},
-    {"arch_bits", FIRST},
-    {"async_loading", MAX},
-    {"availability_zone", SAME},
-    {"client_recent_max_*", MAX},
-    {"configured_hz", FIRST},
-    {"current_eviction_exceeded_time", MAX},
-    {"current_fork_perc", MAX},
-    {"current_save_*", MAX},
-    {"current_cow_size_age", MAX},
-    {"expired_stale_perc", MAX},
-    {"gcc_version", FIRST},
-    {"hz", FIRST},
-    {"instantaneous_eventloop_duration_usec", MAX},
-    {"io_threads_active", MAX},
-    {"latest_fork_usec", MAX},
+    /* Identity and configuration. */
+    {"module", FIRST},
     {"listener0", FIRST},
-    {"listener*", DROP},
-    {"loading", MAX},
-    {"lru_clock", FIRST},
-    {"module_fork_in_progress", MAX},
-    {"number_of_*", MAX},
-    {"rdb_bgsave_in_progress", MAX},
-    {"rdb_current_bgsave_time_sec", MAX},
-    {"rdb_last_bgsave_status", WORST},
-    {"rdb_last_bgsave_time_sec", MAX},
-    {"rdb_last_save_time", MIN},
-    {"redis_build_id", FIRST},
-    {"redis_git_*", FIRST},
-    {"redis_version", FIRST},
-    {"repl_backlog_active", MAX},
+    {"port", FIRST},
+    {"*_version", FIRST},
+    {"*_id", FIRST},
+    {"*_git_*", FIRST},
+    {"master_replid*", FIRST},
     {"second_repl_offset", FIRST},
-    {"slave*", DROP}, /* clients must not see replicas: some would connect to them */
+    {"lru_clock", FIRST},
+    {"availability_zone", SAME},
+    {"maxmemory", LIMIT},
     {"total_system_memory", MAX},
+    {"engines_count", MAX},
     {"tracking_total_prefixes", MAX},
-    {"valkey_version", FIRST},
+
+    /* A guarantee holds only as far as it does on every shard. */
+    {"*_status", WORST},
+    {"paused_reason", WORST},
+    {"paused_actions", WORST},
+    {"aof_enabled", MIN},
+    {"rdb_last_save_time", MIN},
+    {"min_slaves_good_slaves", MIN},
+    {"*_expires_in_seconds", MIN},
+
+    /* Exceptions to the sums below. */
+    {"latency_percentiles_*", MAX},
+    {"*_max", MAX},
+    {"*_max_*", MAX},
+    {"*_perc", MAX},
+    {"*_ratio", MAX},
+    {"*_peak_time", MAX},
+    {"*_age", MAX},
+    {"*_duration_usec", MAX},
+
+    /* Keys and operations. */
+    {"db*", SUM},
+    {"total_*", SUM},
+    {"*_total", SUM},
+    {"*_total_*", SUM},
+    {"*_count", SUM},
+    {"*_cnt", SUM},
+    {"*_sum", SUM},
+    {"*_processed", SUM},
+    {"*_hits", SUM},
+    {"*_misses", SUM},
+    {"*_keys", SUM},
+    {"*_keys_*", SUM},
+    {"*_objects", SUM},
+    {"expired_*", SUM},
+    {"evicted_*", SUM},
+    {"instantaneous_*", SUM},
+    {"sync_*", SUM},
+    {"eventloop_cycles*", SUM},
+    {"io_thread_*", SUM},
+    {"acl_access_denied_*", SUM},
+    {"reply_buffer_*", SUM},
+    {"*_disconnections", SUM},
+    {"*_replies", SUM},
+    {"*_sanitizations", SUM},
+    {"*_sockets", SUM},
+    {"*_clients", SUM},
+    {"clients_in_timeout_table", SUM},
+    {"rdb_changes_since_last_save", SUM},
+    {"aof_delayed_fsync", SUM},
+    {"aof_pending_bio_fsync", SUM},
+    {"expire_cycle_cpu_milliseconds", SUM},
+    {"hotkeys-cmd-cpu-time", SUM},
+
+    /* Bytes. */
+    {"*used_memory*", SUM},
+    {"*memory_overhead", SUM},
+    {"mem_*", SUM},
+    {"allocator_*", SUM},
+    {"*_bytes", SUM},
+    {"*_cow_*", SUM},
+    {"aof_current_size", SUM},
+    {"aof_base_size", SUM},
+    {"aof_buffer_length", SUM},
+    {"*offset", SUM},
 };
 
-/* A * behind '_' matches anything. Otherwise it matches only a number, as in slave0. */
-static bool rule_is_for(const char *rule, const char *name) {
-    size_t len = strlen(rule);
-    if (rule[len - 1] != '*') return strcmp(rule, name) == 0;
-    if (strncmp(rule, name, len - 1) != 0) return false;
-    return rule[len - 2] == '_' || isdigit((unsigned char)name[len - 1]);
+static bool matches(const char *pattern, const char *name) {
+    bool any_start = pattern[0] == '*';
+    pattern += any_start;
+    size_t len = strlen(pattern), name_len = strlen(name);
+    bool any_end = pattern[len - 1] == '*';
+    len -= any_end;
+    if (name_len < len) return false;
+    if (any_start && any_end) return memmem(name, name_len, pattern, len) != NULL;
+    if (any_start) return memcmp(name + name_len - len, pattern, len) == 0;
+    return memcmp(name, pattern, len) == 0 && (any_end || name_len == len);
 }
 
-static enum combine rule_of(const char *name) {
+static enum combine rule_of(const char *name, size_t len) {
+    char text[64];
+    snprintf(text, sizeof(text), "%.*s", (int)len, name);
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
-        if (rule_is_for(rules[i].name, name)) return rules[i].combine;
+        if (matches(rules[i].pattern, text)) return rules[i].combine;
     }
-    return BY_LOOK;
+    return NO_RULE;
+}
+
+/* Returns true for a name such as "slave0" or "listener1". */
+static bool is_numbered(const char *name, const char *prefix) {
+    return strncmp(name, prefix, strlen(prefix)) == 0 && isdigit((unsigned char)name[strlen(prefix)]);
 }
 
 /* Whether the servers may have different fields in this section. */
@@ -138,8 +201,11 @@ static bool combine_numbers(struct kw_str *out, enum combine how, const char *a,
     const char *tail, *other;
     struct number x = number_of(a, a_len, &tail), y = number_of(b, b_len, &other);
     if (x.decimals < 0 || y.decimals < 0) return false;
-    bool take_x = how == MAX ? x.value >= y.value : x.value <= y.value;
-    if (how == MAX || how == MIN) {
+    bool x_marker = x.whole == -1 && !x.decimals, y_marker = y.whole == -1 && !y.decimals;
+    bool adds = (how == SUM || (how == LIMIT && x.whole && y.whole)) && !x_marker && !y_marker;
+    bool lowest = how == MIN || how == LIMIT;
+    bool take_x = how == FIRST || (lowest ? x.value <= y.value : x.value >= y.value);
+    if (!adds) {
         kw_str_append(out, take_x ? a : b, take_x ? a_len : b_len);
     } else if (x.decimals || y.decimals) {
         kw_str_printf(out, "%.*f%s", x.decimals > y.decimals ? x.decimals : y.decimals, x.value + y.value, tail);
@@ -186,6 +252,7 @@ static double mean_ttl(const char *a, const char *b) {
 
 static void put_pair(struct kw_str *out, enum combine how, const struct pair *pair, const char *a, const char *b) {
     struct pair other;
+    if (how == NO_RULE) how = rule_of(pair->name, pair->name_len);
     if (out->len) kw_str_append(out, ",", 1);
     kw_str_append(out, pair->name, pair->name_len);
     kw_str_append(out, "=", 1);
@@ -225,11 +292,9 @@ static void combine_pairs(struct kw_str *out, enum combine how, const char *a, c
 }
 
 static void combine(struct kw_info_line *line, const char *value) {
-    enum combine how = rule_of(line->name);
+    enum combine how = line->rule;
     const char *have = line->value.data;
-    /* The highest value is an upper bound for all shards. */
-    if (strncmp(line->name, "latency_percentiles_", 20) == 0) how = MAX;
-    if (how == FIRST || (how == WORST && strcmp(value, "ok") == 0)) return;
+    if (how == FIRST || (how == WORST && (strcmp(value, "ok") == 0 || strcmp(value, "none") == 0))) return;
     struct kw_str out = {0};
     kw_str_append_text(&out, "");
     if (how == WORST) {
@@ -256,7 +321,8 @@ static void insert(struct kw_info_merge *all, size_t at, bool header, const char
     memmove(&all->lines[at + 1], &all->lines[at], (all->count - at) * sizeof(*all->lines));
     all->count++;
     struct kw_info_line *line = &all->lines[at];
-    *line = (struct kw_info_line){.header = header, .name = kw_strndup(name, name_len)};
+    *line =
+        (struct kw_info_line){.header = header, .name = kw_strndup(name, name_len), .rule = rule_of(name, name_len)};
     kw_str_append(&line->value, value, value_len);
 }
 
@@ -296,15 +362,22 @@ static void take_more(struct kw_info_merge *all, size_t section, const char *nam
     if (is_open(all->lines[section].name)) insert(all, end, false, name, name_len, value, value_len);
 }
 
-static void take_field(struct kw_info_merge *all, size_t section, const char *line, size_t len) {
+/* `replicas` counts the online replicas in the text so far. */
+static void take_field(struct kw_info_merge *all, size_t section, const char *line, size_t len, unsigned *replicas) {
     const char *colon = memchr(line, ':', len);
     char name[64];
     if (!colon || colon == line) return;
     size_t name_len = (size_t)(colon - line);
     snprintf(name, sizeof(name), "%.*s", (int)name_len, line);
-    if (rule_of(name) == DROP || is_other_database(name)) return;
+    if ((is_numbered(name, "listener") && strcmp(name, "listener0") != 0) || is_other_database(name)) return;
     const char *value = colon + 1;
     size_t value_len = len - name_len - 1;
+    if (is_numbered(name, "slave")) {
+        /* WAIT does not count a replica that is still synchronizing. */
+        if (!memmem(value, value_len, "state=online", strlen("state=online"))) return;
+        name_len = (size_t)snprintf(name, sizeof(name), "slave%u", (*replicas)++);
+        line = name;
+    }
     if (all->answered == 0) {
         insert(all, all->count, false, line, name_len, value, value_len);
     } else if (section < all->count) {
@@ -321,9 +394,27 @@ static bool is_about_keyway_module(const char *line, size_t len) {
     return false;
 }
 
+/* Keeps at most `count` replicas, so that the result has as many as the shard with the fewest. */
+static void limit_replicas(struct kw_info_merge *all, unsigned count) {
+    size_t kept = 0;
+    unsigned replicas = 0;
+    for (size_t i = 0; i < all->count; i++) {
+        bool is_replica = is_numbered(all->lines[i].name, "slave");
+        if (is_replica && replicas == count) {
+            line_free(&all->lines[i]);
+        } else {
+            replicas += is_replica;
+            all->lines[kept++] = all->lines[i];
+        }
+    }
+    all->count = kept;
+    kw_info_merge_set(all, "connected_slaves", "%u", replicas);
+}
+
 void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len) {
     const char *end = text + len;
     size_t section = all->count;
+    unsigned replicas = 0;
     while (text < end) {
         const char *stop = memchr(text, '\n', (size_t)(end - text));
         size_t line = (size_t)((stop ? stop : end) - text);
@@ -332,10 +423,11 @@ void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len) 
             if (all->answered == 0) insert(all, all->count, true, text + 2, shown - 2, "", 0);
             section = find_section(all, text + 2, shown - 2);
         } else if (!is_about_keyway_module(text, shown)) {
-            take_field(all, section, text, shown);
+            take_field(all, section, text, shown, &replicas);
         }
         text += line + (stop != NULL);
     }
+    limit_replicas(all, replicas);
     all->answered++;
 }
 
@@ -370,6 +462,18 @@ void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char 
     va_end(args);
     kw_str_clear(&line->value);
     kw_str_append_text(&line->value, text);
+}
+
+void kw_info_merge_set_replica_address(struct kw_info_merge *all, const char *host, unsigned port) {
+    for (size_t i = 0; i < all->count; i++) {
+        struct kw_info_line *line = &all->lines[i];
+        if (!is_numbered(line->name, "slave")) continue;
+        const char *rest = strstr(line->value.data, ",state=");
+        struct kw_str value = {0};
+        kw_str_printf(&value, "ip=%s,port=%u%s", host, port, rest ? rest : "");
+        kw_str_deinit(&line->value);
+        line->value = value;
+    }
 }
 
 void kw_info_merge_set_section(struct kw_info_merge *all, const char *section, const struct kw_str *lines) {
@@ -415,6 +519,7 @@ static const struct {
     {"allocator_rss_ratio", "allocator_resident", "allocator_active", ""},
     {"rss_overhead_ratio", "used_memory_rss", "allocator_resident", ""},
     {"mem_fragmentation_ratio", "used_memory_rss", "used_memory", ""},
+    {"avg_pipeline_length", "avg_pipeline_length_sum", "avg_pipeline_length_cnt", ""},
 };
 
 void kw_info_merge_derive(struct kw_info_merge *all) {

@@ -31,6 +31,8 @@ void kw_info_merge_deinit(struct kw_info_merge *all);
 const char *kw_info_merge_get(const struct kw_info_merge *all, const char *field);
 /* Sets the value of a field. Does nothing when the servers do not have that field. */
 void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char *fmt, ...) KW_PRINTF(3, 4);
+/* Replaces the address in each slaveN line. */
+void kw_info_merge_set_replica_address(struct kw_info_merge *all, const char *host, unsigned port);
 /*
  * Replaces all fields of a section, such as "Commandstats", by `lines` in the form "name:value\r\n". Does nothing when
  * there is no such section.

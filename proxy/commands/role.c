@@ -1,21 +1,57 @@
-/* ROLE: the proxy appears as one primary without replicas. Its offset is the sum of the shards' offsets, as in INFO. */
+/*
+ * ROLE: the proxy appears as one primary, with the same replicas as in INFO. There are as many as the shard with the
+ * fewest online replicas has. Offsets are sums over the shards. A replica has the proxy's own address, because a client
+ * that discovers replicas must not connect to a node.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
 #include <hiredis/hiredis.h>
 
+#include "base/alloc.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 
+static const redisReply *replicas_of(const redisReply *role) {
+    return kw_reply_at(role, 2, REDIS_REPLY_ARRAY);
+}
+
+/* Every shard must have at least `nth` + 1 replicas. */
+static void put_replica(struct kw_gathered *all, size_t nth) {
+    const struct kw_local_address *address = all->context;
+    long long offset = 0;
+    char text[24];
+    for (uint32_t i = 0; i < all->count; i++) {
+        const redisReply *own = kw_reply_at(replicas_of(all->replies[i])->element[nth], 2, REDIS_REPLY_STRING);
+        if (own) offset += strtoll(own->str, NULL, 10);
+    }
+    kw_str_resp_array(all->out, 3);
+    kw_str_resp_text(all->out, address->host);
+    snprintf(text, sizeof(text), "%u", address->port);
+    kw_str_resp_text(all->out, text);
+    snprintf(text, sizeof(text), "%lld", offset);
+    kw_str_resp_text(all->out, text);
+}
+
 static void finish_role(struct kw_gathered *all) {
     long long offset = 0;
+    size_t fewest = 0;
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *own = kw_reply_at(all->replies[i], 1, REDIS_REPLY_INTEGER);
+        const redisReply *replicas = replicas_of(all->replies[i]);
+        size_t count = replicas ? replicas->elements : 0;
         if (own) offset += own->integer;
+        if (i == 0 || count < fewest) fewest = count;
     }
     kw_str_resp_array(all->out, 3);
     kw_str_resp_text(all->out, "master");
     kw_str_resp_int(all->out, offset);
-    kw_str_resp_array(all->out, 0);
+    kw_str_resp_array(all->out, fewest);
+    for (size_t i = 0; i < fewest; i++) put_replica(all, i);
 }
 
 void kw_cmd_role(struct kw_command_call *call) {
-    kw_gather(call, finish_role, NULL);
+    struct kw_local_address *address = kw_malloc(sizeof(*address));
+    kw_local_address_of(call->session, address);
+    kw_gather(call, finish_role, &(struct kw_gather_options){.context = address, .free_context = kw_free});
 }

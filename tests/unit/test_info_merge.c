@@ -66,7 +66,18 @@ static void test_each_field_in_its_way(void **state KW_UNUSED) {
     assert_field("availability_zone", "eu-1", "eu-1", "eu-1");
     assert_field("availability_zone", "eu-1", "eu-2", "");
     assert_field("latency_percentiles_usec_get", "p50=1.003,p99=9.5", "p50=2.007,p99=3", "p50=2.007,p99=9.5");
-    assert_field("a_counter_of_tomorrow", "1", "2", "3");
+    assert_field("total_things_of_tomorrow", "1", "2", "3");
+    assert_field("total_things_of_tomorrow", "-1", "2", "2");
+    assert_field("a_number_of_tomorrow", "1", "2", "2");
+    assert_field("aof_current_rewrite_time_sec", "-1", "-1", "-1");
+    assert_field("used_memory_peak_time", "200", "100", "200");
+    assert_field("maxmemory", "100", "200", "300");
+    assert_field("maxmemory", "100", "0", "0");
+    assert_field("paused_reason", "none", "client_pause", "client_pause");
+    assert_field("tls_ca_cert_expires_in_seconds", "200", "100", "100");
+    assert_field("module", "name=a,ver=1,api=1", "name=b,ver=2,api=1", "name=a,ver=1,api=1");
+    assert_field("engine_0", "abi_version=4,used_memory=5", "abi_version=4,used_memory=6",
+                 "abi_version=4,used_memory=11");
     assert_field("a_text_of_tomorrow", "a,b", "c", "a,b");
 }
 
@@ -107,10 +118,10 @@ static void test_sizes_as_the_servers_print_them(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         struct kw_info_merge all = {0};
         struct kw_str text = {0}, want = {0};
-        kw_str_printf(&text, "# Memory\r\nmaxmemory:%s\r\nmaxmemory_human:x\r\n", rows[i].bytes);
-        kw_str_printf(&want, "# Memory\r\nmaxmemory:%s\r\nmaxmemory_human:%s\r\n", rows[i].bytes, rows[i].human);
+        kw_str_printf(&text, "# Memory\r\nused_memory:%s\r\nused_memory_human:x\r\n", rows[i].bytes);
+        kw_str_printf(&want, "# Memory\r\nused_memory:%s\r\nused_memory_human:%s\r\n", rows[i].bytes, rows[i].human);
         add(&all, text.data);
-        add(&all, "# Memory\r\nmaxmemory:0\r\nmaxmemory_human:0B\r\n");
+        add(&all, "# Memory\r\nused_memory:0\r\nused_memory_human:0B\r\n");
         kw_info_merge_derive(&all);
         assert_text(&all, want.data);
         kw_str_deinit(&text);
@@ -135,12 +146,16 @@ static void test_keysizes_go_where_they_belong(void **state KW_UNUSED) {
                       "db0_distrib_lists_items:4=1\r\n");
 }
 
-static void test_replicas_and_other_listeners_are_not_shown(void **state KW_UNUSED) {
+static void test_online_replicas_and_one_listener(void **state KW_UNUSED) {
     struct kw_info_merge all = {0};
-    add(&all, "# Server\r\nlistener0:name=tcp\r\nlistener1:name=tls\r\n\r\n# Replication\r\nconnected_slaves:1\r\n"
-              "slave0:ip=::1,port=1\r\nslave_expires_tracked_keys:0\r\n");
+    add(&all,
+        "# Server\r\nlistener0:name=tcp\r\nlistener1:name=tls\r\n\r\n# Replication\r\nconnected_slaves:2\r\n"
+        "slave0:ip=::1,port=1,state=online,offset=5,lag=1\r\nslave1:ip=::1,port=2,state=online,offset=5,lag=0\r\n");
+    add(&all, "# Replication\r\nconnected_slaves:2\r\nslave0:ip=::1,port=3,state=wait_bgsave,offset=0,lag=9\r\n"
+              "slave1:ip=::1,port=4,state=online,offset=6,lag=1\r\n");
+    kw_info_merge_set_replica_address(&all, "::2", 7);
     assert_text(&all, "# Server\r\nlistener0:name=tcp\r\n\r\n# Replication\r\nconnected_slaves:1\r\n"
-                      "slave_expires_tracked_keys:0\r\n");
+                      "slave0:ip=::2,port=7,state=online,offset=11,lag=1\r\n");
 }
 
 static void test_what_is_set(void **state KW_UNUSED) {
@@ -192,7 +207,7 @@ int main(void) {
         cmocka_unit_test(test_sizes_as_the_servers_print_them),
         cmocka_unit_test(test_keyspace),
         cmocka_unit_test(test_keysizes_go_where_they_belong),
-        cmocka_unit_test(test_replicas_and_other_listeners_are_not_shown),
+        cmocka_unit_test(test_online_replicas_and_one_listener),
         cmocka_unit_test(test_what_is_set),
         cmocka_unit_test(test_odd_texts_do_no_harm),
         cmocka_unit_test(test_names_of_sections),
