@@ -9,6 +9,7 @@
 #include <stdatomic.h>
 #include <strings.h>
 
+#include "base/dialect.h"
 #include "base/error.h"
 #include "cluster/catalog/command_internal.h"
 
@@ -168,7 +169,9 @@ bool kw_command_accepts_newer(void) {
 }
 
 bool kw_command_is_accepted(const struct kw_command *cmd) {
-    return cmd->origin != KW_COMMAND_VALKEY || kw_command_accepts_newer();
+    if (cmd->origin != KW_COMMAND_VALKEY) return true;
+    return kw_command_accepts_newer() &&
+           !(cmd->traits & KW_TRAIT_VALKEY_ONLY && kw_dialect_has(KW_DIALECT_REDIS_BRAND));
 }
 
 bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc) {

@@ -51,6 +51,7 @@ enum {
     KW_TRAIT_SCRIPT_WRAP = 1 << 14,
     KW_TRAIT_NEWER = 1 << 15,
     KW_TRAIT_CURSOR = 1 << 16,
+    KW_TRAIT_VALKEY_ONLY = 1 << 17,
 };
 
 /* Numbers for the functions of the rows ANSWERED. proxy/commands/handlers.c has the functions. */

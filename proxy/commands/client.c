@@ -25,6 +25,23 @@ void kw_cmd_client_no_evict(struct kw_command_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
+/* Backend connections switch to this mode as needed: see kw_link_set_no_touch(). */
+void kw_cmd_client_no_touch(struct kw_command_call *call) {
+    bool on = kw_arg_is(&call->argv[2], "on");
+    if (!on && !kw_arg_is(&call->argv[2], "off")) {
+        kw_str_resp_error(call->out, "ERR syntax error");
+        return;
+    }
+    call->session->pipeline.no_touch = on;
+    kw_str_resp_simple(call->out, "OK");
+}
+
+/* Like Valkey, ignores unknown capabilities. */
+void kw_cmd_client_capa(struct kw_command_call *call) {
+    for (size_t i = 2; i < call->argc; i++) call->session->capa_redirect |= kw_arg_is(&call->argv[i], "redirect");
+    kw_str_resp_simple(call->out, "OK");
+}
+
 void kw_cmd_client_reply(struct kw_command_call *call) {
     struct kw_session *session = call->session;
     if (kw_arg_is(&call->argv[2], "on")) {

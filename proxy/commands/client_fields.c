@@ -42,6 +42,7 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
         {now && now->bcast, 'B'},
         {session->pipeline.close_after_reply || session->pipeline.ended, 'c'},
         {session->no_evict, 'e'},
+        {session->pipeline.no_touch, 'T'},
     };
     char *at = out;
     for (size_t i = 0; i < KW_ARRAY_LEN(flags); i++) {
@@ -97,6 +98,10 @@ static void put_flags(struct kw_str *out, const struct kw_client_facts *facts) {
     char flags[KW_CLIENT_FLAGS_MAX];
     kw_client_flags(facts->session, flags);
     put_text(out, flags);
+}
+
+static void put_capa(struct kw_str *out, const struct kw_client_facts *facts) {
+    if (facts->session->capa_redirect) put_text(out, "r");
 }
 
 static void put_sub(struct kw_str *out, const struct kw_client_facts *facts) {
@@ -194,6 +199,7 @@ static const struct {
     {"tot-mem", put_tot_mem}, {"events", put_events},     {"cmd", put_cmd},           {"user", put_user},
     {"redir", put_redir},     {"resp", put_resp},         {"lib-name", put_lib_name}, {"lib-ver", put_lib_ver},
     {"worker", put_worker},   {"inflight", put_inflight}, {"waiting", put_parked},    {"held-mem", put_held},
+    {"capa", put_capa},
 };
 
 /* ---- A line. */

@@ -293,8 +293,8 @@ static bool holds(enum kw_client_subject subject, const struct kw_client_conditi
     case KW_BY_LIB_NAME: return rare && same(rare->lib_name, want->text);
     case KW_BY_LIB_VER: return rare && same(rare->lib_version, want->text);
     case KW_BY_FLAGS: return has_flags(session, want->text);
-    case KW_BY_DB: return want->number == 0;
-    case KW_BY_CAPA: return want->text[0] == '\0'; /* CLIENT CAPA is refused, so no client has any */
+    case KW_BY_DB: return want->number == session->pipeline.database;
+    case KW_BY_CAPA: return want->text[0] == '\0' || session->capa_redirect;
     case KW_BY_IP: return is_from(session, want->text);
     default: return same(session->user->name, want->text);
     }

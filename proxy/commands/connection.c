@@ -3,6 +3,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/dialect.h"
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
@@ -118,8 +119,8 @@ void kw_cmd_client_setinfo(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", (int)(what->len > 64 ? 64 : what->len),
                           what->data);
     } else if (!valid_name(&call->argv[3])) {
-        kw_str_resp_error(call->out, "ERR %s cannot contain spaces, newlines or special characters.",
-                          is_name ? "lib-name" : "lib-ver");
+        kw_str_resp_error(call->out, "ERR %.*s cannot contain spaces, newlines or special characters.", (int)what->len,
+                          what->data);
     } else {
         set_text(is_name ? &who->lib_name : &who->lib_version, &call->argv[3]);
         kw_str_resp_simple(call->out, "OK");
@@ -154,8 +155,11 @@ static void hello_reply(struct kw_command_call *call) {
     kw_str_resp_text(call->out, server->availability_zone);
 }
 
-/* Runs the option AUTH or SETNAME at argv[*i] immediately, as Redis does. False when an error has been written. */
-static bool hello_option(struct kw_command_call *call, size_t *i) {
+/*
+ * Runs the option AUTH or SETNAME at argv[*i]. Where the dialect defers SETNAME, only sets `*name`. Returns false after
+ * writing an error.
+ */
+static bool hello_option(struct kw_command_call *call, size_t *i, const struct kw_arg **name) {
     const struct kw_arg *word = &call->argv[*i];
     size_t more = call->argc - 1 - *i;
     if (kw_arg_is(word, "auth") && more >= 2) {
@@ -166,7 +170,8 @@ static bool hello_option(struct kw_command_call *call, size_t *i) {
             kw_str_resp_error(call->out, "%s", bad_name);
             return false;
         }
-        set_text(&kw_session_rare(call->session)->name, word + 1);
+        *name = word + 1;
+        if (!kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST)) set_text(&kw_session_rare(call->session)->name, *name);
         *i += 1;
     } else {
         kw_str_resp_error(call->out, "ERR Syntax error in HELLO option '%.*s'", (int)(word->len > 64 ? 64 : word->len),
@@ -189,15 +194,19 @@ void kw_cmd_hello(struct kw_command_call *call) {
             return;
         }
     }
+    const struct kw_arg *name = NULL;
     for (size_t i = 2; i < call->argc; i++) {
-        if (!hello_option(call, &i)) return;
+        if (!hello_option(call, &i, &name)) return;
     }
     if (!call->session->authenticated) {
-        kw_str_resp_error(call->out, "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
-                                     "HELLO AUTH <user> <pass> option can be used to authenticate the client and "
-                                     "select the RESP protocol version at the same time");
+        kw_str_resp_error(call->out,
+                          "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
+                          "HELLO %sAUTH <user> <pass> option can be used to authenticate the client and "
+                          "select the RESP protocol version at the same time",
+                          kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST) ? "<proto> " : "");
         return;
     }
+    if (name) set_text(&kw_session_rare(call->session)->name, name);
     bool other = kw_session_resp(call->session) != version;
     call->session->pipeline.resp3 = version == 3;
     if (other) kw_tracking_protocol(call->session);
@@ -216,7 +225,8 @@ void kw_cmd_reset(struct kw_command_call *call) {
         kw_free(session->rare->name);
         session->rare->name = NULL;
     }
-    session->pipeline.resp3 = false;
+    session->pipeline.resp3 = session->pipeline.no_touch = false;
+    if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
     kw_session_select(session, 0);
     kw_str_resp_simple(call->out, "RESET");
     kw_pubsub_reset(session, call->out);

@@ -118,6 +118,23 @@ void kw_gather_texts(struct kw_gathered *all) {
     kw_str_deinit(&text);
 }
 
+void kw_gather_first_status(struct kw_gathered *all) {
+    const redisReply *error = NULL;
+    for (uint32_t i = 0; i < all->count; i++) {
+        const redisReply *reply = all->replies[i];
+        if (reply->type == REDIS_REPLY_STATUS) {
+            kw_str_resp_simple(all->out, reply->str);
+            return;
+        }
+        if (!error && reply->type == REDIS_REPLY_ERROR) error = reply;
+    }
+    if (error) {
+        kw_str_resp_error(all->out, "%s", error->str);
+    } else {
+        kw_str_resp_null(all->out, all->resp);
+    }
+}
+
 size_t kw_reply_len(const struct redisReply *reply) {
     return reply->type == REDIS_REPLY_ARRAY ? reply->elements : 0;
 }

@@ -41,6 +41,9 @@ void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const str
  */
 void kw_gather_texts(struct kw_gathered *all);
 
+/* A `finish` function: replies with the first status reply of any shard, otherwise the first error, otherwise nil. */
+void kw_gather_first_status(struct kw_gathered *all);
+
 /* Parses a RESP2 reply. Own: free it with freeReplyObject. NULL when the bytes are not one RESP value. */
 struct redisReply *kw_reply_parse(const struct kw_outq *bytes);
 /* The n-th element, if it exists and has this type (REDIS_REPLY_*); else NULL. */

@@ -57,6 +57,28 @@ void kw_cmd_script_exists(struct kw_command_call *call) {
     kw_gather(call, finish_exists, &options);
 }
 
+/* ---- SCRIPT SHOW: from the proxy's cache, or from any shard that has the script. */
+
+static void finish_show(struct kw_gathered *all) {
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->replies[i]->type != REDIS_REPLY_STRING) continue;
+        kw_str_resp_bulk(all->out, all->replies[i]->str, all->replies[i]->len);
+        return;
+    }
+    kw_gather_first_status(all);
+}
+
+void kw_cmd_script_show(struct kw_command_call *call) {
+    struct kw_scripts *scripts = call->session->worker->server->scripts;
+    struct kw_str text = {0};
+    if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_moment(scripts), &text)) {
+        kw_str_resp_bulk(call->out, text.data ? text.data : "", text.len);
+    } else {
+        kw_gather(call, finish_show, &(struct kw_gather_options){.tolerant = true});
+    }
+    kw_str_deinit(&text);
+}
+
 /* ---- SCRIPT DEBUG */
 
 void kw_cmd_script_debug(struct kw_command_call *call) {

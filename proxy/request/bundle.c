@@ -86,7 +86,7 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
         guarded |= takes_guard(members[i]);
         if (members[i]->flags & KW_REQF_EVALSHA) kw_script_ensure(link, members[i], NULL, 0);
     }
-    if (kw_locked_reserve(link, members[0])) return NULL;
+    if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_locked_reserve(link, members[0])) return NULL;
     if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
     if (kw_link_send_internal(link, multi, sizeof(multi) - 1, KW_REQF_BUNDLE | script, &opener)) return NULL;
     opener->part_index = count;

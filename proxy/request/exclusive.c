@@ -43,7 +43,7 @@ static bool probe(struct kw_link *link, struct kw_request *req) {
     kw_str_resp_array(text, 2);
     kw_str_resp_text(text, "EXISTS");
     kw_str_resp_bulk(text, key.data, key.len);
-    if (kw_locked_reserve(link, req)) return false;
+    if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_locked_reserve(link, req)) return false;
     if (req->ask && kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL)) return false;
     req->sent_us = kw_worker_now_us(link->worker);
     return kw_link_send_internal(link, text->data, text->len, KW_REQF_PROBE, NULL) == 0;

@@ -56,6 +56,13 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
 void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
                        const struct kw_broadcast_options *options);
 
+/*
+ * Starts another round of a broadcast whose merge has returned false. Keeps the merge function and the context, and
+ * takes everything else from `options`. Do not call it from a merge function. The client must still be connected.
+ */
+void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len,
+                        const struct kw_broadcast_options *options);
+
 /* The function that merges the replies to `cmd`, by its row in the command table. */
 typedef bool (*kw_merge_fn)(struct kw_worker *worker, struct kw_request *parent);
 kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve);

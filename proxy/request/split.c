@@ -164,16 +164,13 @@ const char *kw_group_part_name(const struct kw_worker *worker, const struct kw_r
     return "(no longer in the cluster)";
 }
 
-void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
-                  const struct kw_broadcast_options *options) {
+/* Sends a part to each of the `count` nodes that `options` selects. */
+static void send_round(struct kw_request *parent, uint32_t count, const char *frame, size_t len,
+                       const struct kw_broadcast_options *options) {
+    struct kw_pipeline *pipeline = parent->pipeline;
     struct kw_worker *worker = pipeline->worker;
-    uint32_t count = count_meant(worker, options);
-    struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     struct kw_group *group = parent->group;
-    group->merge = options->merge;
     group->tolerant = options->tolerant;
-    group->context = options->context;
-    group->free_context = options->free_context;
     if (count == 0) {
         struct kw_request *part = part_new(pipeline, parent, 0, -1);
         kw_request_reply_error(worker, part,
@@ -197,6 +194,32 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
         if (!send_part(pipeline, part, &text)) fail_part(pipeline, part);
     }
     kw_str_deinit(&text);
+}
+
+void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
+                  const struct kw_broadcast_options *options) {
+    uint32_t count = count_meant(pipeline->worker, options);
+    struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
+    parent->group->merge = options->merge;
+    parent->group->context = options->context;
+    parent->group->free_context = options->free_context;
+    send_round(parent, count, frame, len, options);
+}
+
+void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len,
+                        const struct kw_broadcast_options *options) {
+    struct kw_worker *worker = parent->pipeline->worker;
+    struct kw_group *previous = parent->group;
+    uint32_t count = count_meant(worker, options);
+    KW_ASSERT(previous->pending == 0);
+    parent->group = kw_group_new(count ? count : 1, 0);
+    parent->group->merge = previous->merge;
+    parent->group->context = previous->context;
+    parent->group->free_context = previous->free_context;
+    previous->free_context = NULL;
+    kw_group_free(worker, previous);
+    parent->start_us = kw_worker_now_us(worker); /* request-timeout applies to each round */
+    send_round(parent, count, frame, len, options);
 }
 
 void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,

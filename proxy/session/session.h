@@ -73,6 +73,7 @@ struct kw_session {
     bool quiet : 1;           /* nothing came since the last tick; see linger.h */
     bool unsure : 1;          /* a copy is kept of the reply that is leaving: see delivery.h */
     bool no_evict : 1;
+    bool capa_redirect : 1;   /* CLIENT CAPA redirect */
     bool reply_skip_next : 1; /* CLIENT REPLY SKIP */
     bool intake_due : 1;      /* bytes that waited may be looked at now */
 };

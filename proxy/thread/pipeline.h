@@ -81,6 +81,7 @@ struct kw_pipeline {
     bool reply_off : 1;     /* CLIENT REPLY OFF */
     bool reply_skip : 1;    /* CLIENT REPLY SKIP: the command being handled is not answered */
     bool tracking : 1;      /* CLIENT TRACKING is on: see kw_pipeline_client.own_link */
+    bool no_touch : 1;      /* CLIENT NO-TOUCH is on */
     bool stalls_link : 1;   /* a link is paused until this client reads */
     bool close_after_reply : 1;
     bool ended : 1;   /* the client has sent all it will, or nothing more is received from it */

@@ -263,7 +263,9 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
     }
     bool replicates = durable || (transfer->call->replicate && has_live_replica(node, false));
     struct kw_link *link = choose_link(transfer, node, replicates);
-    if (!link || (transfer->loads_script && !load_script(link, transfer->call->script)) ||
+    bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
+    if (!link || kw_link_set_no_touch(link, no_touch) ||
+        (transfer->loads_script && !load_script(link, transfer->call->script)) ||
         (is_tracked(transfer) && !send_caching(link, run->client)) ||
         !kw_txn_send_script(link, transfer->call, false, &transfer->own)) {
         return false;

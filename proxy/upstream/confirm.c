@@ -40,6 +40,10 @@ int kw_confirm_barrier(struct kw_link *link) {
     return kw_link_send_internal(link, barrier, sizeof(barrier) - 1, 0, NULL);
 }
 
+void kw_confirm_append_barrier(struct kw_str *frame) {
+    kw_str_append(frame, barrier, sizeof(barrier) - 1);
+}
+
 static void put_wait(struct kw_str *out, unsigned replicas, uint64_t wait_ms) {
     char number[24];
     kw_str_resp_array(out, 3);
@@ -62,7 +66,7 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
         put_wait(&text, UNREACHABLE_COUNT, confirm->poll_ms);
         kw_str_append_text(&text, info);
     } else {
-        kw_str_append(&text, barrier, sizeof(barrier) - 1);
+        kw_confirm_append_barrier(&text);
         put_wait(&text, confirm->due, timeout_ms(link, now_us));
     }
     if (!err) err = kw_link_send_internal(link, text.data, text.len, KW_REQF_WAIT, &wait);

@@ -20,6 +20,7 @@
 
 struct kw_link;
 struct kw_request;
+struct kw_str;
 
 struct kw_confirm {
     struct kw_request *answered; /* list, see request/durable.h: their replies wait for WAIT to be answered */
@@ -41,6 +42,9 @@ bool kw_confirm_flush(struct kw_link *link);
 
 /* Queues a barrier for a WAIT that the caller sends itself. Its reply is dropped. Returns 0 or KW_ENOMEM. */
 int kw_confirm_barrier(struct kw_link *link);
+
+/* Appends the barrier command to a frame. It has one reply. */
+void kw_confirm_append_barrier(struct kw_str *frame);
 
 enum kw_confirm_result {
     KW_CONFIRM_COUNTED, /* the number of replicas that have the writes is known */

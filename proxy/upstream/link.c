@@ -375,6 +375,25 @@ int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struc
     return err;
 }
 
+/* A node that is running a long script rejects the switch. The next request then sends it again. */
+static void on_touch_reply(struct kw_own_call *call, char *text, size_t len) {
+    if (text && kw_node_busy_means(text, len))
+        KW_CONTAINER_OF(call, struct kw_link, touch_call)->touch = KW_TOUCH_UNKNOWN;
+    kw_free(text);
+}
+
+int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
+    static const char on[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nNO-TOUCH\r\n$2\r\nON\r\n";
+    static const char off[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nNO-TOUCH\r\n$3\r\nOFF\r\n";
+    uint8_t wanted = no_touch ? KW_TOUCH_DISABLED : KW_TOUCH_DEFAULT;
+    if (link->touch == wanted) return 0;
+    const char *command = no_touch ? on : off;
+    link->touch_call.answered = on_touch_reply;
+    int err = kw_link_send_call(link, command, strlen(command), &link->touch_call);
+    if (!err) link->touch = wanted;
+    return err;
+}
+
 int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len) {
     if (!kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK)) return KW_ENOMEM;
     link->enqueued += len;
@@ -437,6 +456,8 @@ __attribute__((always_inline)) static inline int begin_send(struct kw_link *link
     const uint32_t special =
         KW_REQF_EVALSHA | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO | KW_REQF_RUN | KW_REQF_DURABLE;
     expect_reply(link, req);
+    bool no_touch = req->pipeline && req->pipeline->no_touch;
+    if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
     return KW_UNLIKELY(req->ask) ? kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL) : 0;
 }

@@ -113,6 +113,8 @@ struct kw_link_owner {
     void (*lost)(struct kw_link *link);
 };
 
+enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
+
 struct kw_link {
     struct kw_stream stream;
     struct kw_worker *worker;
@@ -138,6 +140,7 @@ struct kw_link {
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID of this connection at its node; 0: not known (yet) */
     uint32_t run;                      /* names the node's process; 0: not known (yet). See node_run.h */
+    struct kw_own_call touch_call;     /* receives the replies to CLIENT NO-TOUCH */
     uint64_t connect_deadline_us;
     struct kw_handshake_turn turn;
     uint64_t last_read_us;
@@ -147,6 +150,7 @@ struct kw_link {
     unsigned credentials;      /* of struct kw_limits, when it logged in */
     uint32_t repeated;         /* requests in flight that may time out before those in front of them */
     uint8_t resp;              /* protocol in which the node answers what is sent next */
+    uint8_t touch;             /* enum kw_touch_mode, for the next command */
     bool connected;
     bool closing;
     bool set_up_late; /* part of the setup was refused at first: requests sent before its answer ran without it */
@@ -203,6 +207,11 @@ struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owne
  * and the request refers to the copy. NULL: req->frame is sent. 0 or KW_ENOMEM (nothing queued).
  */
 int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+/*
+ * Queues CLIENT NO-TOUCH if the connection is in the other mode. Clients in both modes share a connection, so
+ * kw_link_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
+ */
+int kw_link_set_no_touch(struct kw_link *link, bool no_touch);
 /* Queues a command of the proxy itself, whose reply no client gets. */
 int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags, struct kw_request **out);
 /* The same; `call` gets the whole reply. 0 or KW_ENOMEM: `call` is not used then. */

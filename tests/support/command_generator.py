@@ -29,9 +29,6 @@ NOT_SUPPORTED = "ERR '%s' is not supported through Keyway"
 NODE = "it would act on one node of the cluster, behind the back of whoever runs it"
 REPLICATION = "replication goes from node to node"
 REFUSED = {
-    "bgrewriteaof": NODE,
-    "bgsave": NODE,
-    "save": NODE,
     "debug": NODE,
     "shutdown": NODE,
     "failover": NODE,
@@ -52,6 +49,9 @@ REFUSED = {
 
 # What needs more than a reply to a call: the test of test_every_command.py that covers it.
 OWN_TEST = {
+    "bgrewriteaof": "test_server_commands: it forks the nodes",
+    "bgsave": "test_server_commands: it forks the nodes",
+    "save": "test_server_commands: it forks the nodes",
     "monitor": "test_monitor: the connection becomes a stream",
     "quit": "test_quit: the connection ends",
     "script|debug": "test_script_debug: a debugger session needs a node of its own",

@@ -34,7 +34,6 @@ from processes import HOST, at_end, end_process, free_port, hold_port, spawn, te
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
-NEWER_SERVERS = ("redis-8.0", "redis-8.8", "valkey-9.1")  # Debian 13 ships Redis 8.0
 
 
 # ---------------------------------------------------------------------------------------------- processes and time

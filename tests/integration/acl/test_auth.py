@@ -34,7 +34,6 @@ class Clients(harness.ProxyTest):
         self.same(["GET", "k"], ["SET", "k", "v"], ["PING"], ["ECHO", "x"], ["MULTI"], ["CONFIG", "GET", "port"], ["SELECT", "0"])
         self.same(["INFO"], ["CLIENT", "ID"], ["COMMAND", "COUNT"], ["EVAL", "return 1", "0"], ["SUBSCRIBE", "c"])
 
-    @pytest.mark.known_difference("redis-8.8", "valkey-9.1", reason="the proxy rejects invalid commands like Redis 7.0")
     def test_invalid_commands_before_noauth(self):
         self.same(["NOSUCH"], ["GET"], ["MGET"])
 
@@ -68,7 +67,6 @@ class Clients(harness.ProxyTest):
             self.assertEqual(c("QUIT"), b"OK")
             self.assertEqual(c.read_until_close(), b"")
 
-    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the NOAUTH message has Redis 7.0's wording")
     def test_hello_without_credentials(self):
         self.same(["HELLO"], ["HELLO", "2"])
 

@@ -166,7 +166,6 @@ class Settings(harness.ProxyTest):
         self.assertEqual(self.get(c, "proto-max-bulk-len"), {b"proto-max-bulk-len": b"536870912"})
 
     @pytest.mark.core
-    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the proxy does not support 'loglevel nothing'")
     def test_invalid_loglevel_lists_the_choices(self):
         with harness.Server() as judge, judge.client() as j:
             self.assertEqual(self.client()("CONFIG", "SET", "loglevel", "chatty"), j("CONFIG", "SET", "loglevel", "chatty"))

@@ -95,7 +95,6 @@ class Lines(MonitorTest):
             ["EVALSHA", "f" * 40, "1", "k"], ["FCALL", "nosuch", "1", "k"],
         )  # fmt: skip
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy treats a nested MULTI like Redis 7.0")
     def test_nested_multi(self):
         self.same(["MULTI"], ["MULTI"], ["EXEC"])
 

@@ -114,9 +114,8 @@ class Protocol(Judged):
             ]
         )
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses inline commands like Redis 7.0")
     def test_text_directly_after_a_closing_quote(self):
-        self.closes([b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n"])
+        self.same_all([b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n"])
 
     def test_unbalanced_quotes(self):
         self.closes([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"\"\r\n"])
@@ -161,14 +160,18 @@ class Protocol(Judged):
             ]
         )
 
-    @pytest.mark.known_difference("valkey-9.1", reason="the proxy parses malformed requests like Redis 7.0")
     def test_wrong_line_ends(self):
-        """Redis skips two bytes after a bulk whatever they are, and after a header's CR."""
+        """Redis skips two bytes after a bulk whatever they are, and after a header's CR. Valkey 9 rejects them."""
         self.same_all([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
 
     @pytest.mark.known_difference("redis-8.8", reason="the proxy limits bulk headers like Redis 7.0")
     def test_oversized_bulk_header(self):
         self.closes_without_more_input(b"*1\r\n$" + b"1" * 66000)
+
+    def test_protocol_error_after_a_streamed_value(self):
+        size = 2 << 20
+        data = b"*4\r\n$3\r\nSET\r\n$8\r\nstreamed\r\n$%d\r\n%s\r\n?\r\n" % (size, b"a" * size)
+        self.assertTrue(self.converse(self.proxy.port, data, mark=b"")[1])
 
     def test_oversized_lines(self):
         for data in (b"A" * 66000, b"*" + b"1" * 66000, b"PING\r\n" + b"B" * 66000):
@@ -265,7 +268,6 @@ class Protocol(Judged):
             c.sock.shutdown(harness.socket.SHUT_WR)
             self.assertEqual(c.read_until_close(), b"+OK\r\n" * 100 + b"+PONG\r\n")
 
-    @pytest.mark.known_difference("redis-8.8", reason="the error has Redis 7.0's wording")
     def test_unknown_commands_without_arguments(self):
         self.same_all([harness.encode("x" * 5000), harness.encode("no\x00such"), b"\"\"\r\n", b"*1\r\n$0\r\n\r\n"])
 

@@ -290,9 +290,6 @@ class Server(Wide):
             ["DEBUG", "OBJECT", "k"],
             ["SHUTDOWN"],
             ["SHUTDOWN", "NOSAVE"],
-            ["SAVE"],
-            ["BGSAVE"],
-            ["BGREWRITEAOF"],
             ["REPLICAOF", "NO", "ONE"],
             ["SLAVEOF", "NO", "ONE"],
             ["MIGRATE", "h", "1", "k", "0", "1"],
@@ -411,10 +408,9 @@ class Keyspace(Wide):
             found += some
         self.assertEqual(set(keys) - set(gone) - set(found), set())
 
-    @pytest.mark.known_difference(*harness.NEWER_SERVERS, reason="the proxy parses SCAN cursors like Redis 7.0")
     def test_unusual_scan_cursors(self):
         self.same(["SCAN", " 5"], ["SCAN", "-1"])
-        self.assertEqual(self.c[2].ok("SCAN", "")[1], [])
+        self.same(["SCAN", ""])
 
     def test_scan_errors(self):
         self.same(["SCAN", "x"], ["SCAN", "5x"], ["SCAN", "99999999999999999999999"], ["SCAN"])

@@ -1,0 +1,91 @@
+/*
+ * BGSAVE and SAVE on every primary. Each shard writes its own file, so the result is not a point-in-time snapshot.
+ *
+ * The nodes never get SAVE, because a primary that blocks for that long is taken for frozen and replaced. They get
+ * BGSAVE instead, and the client waits until every shard has finished.
+ */
+#include <string.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "proxy/commands/gather.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/request/group.h"
+#include "proxy/request/steps.h"
+#include "proxy/session/session.h"
+
+void kw_cmd_bgsave(struct kw_command_call *call) {
+    /* Some shards may have finished already when Valkey's BGSAVE CANCEL arrives. */
+    bool cancels = call->argc == 3 && kw_arg_is(&call->argv[2], "cancel");
+    kw_gather(call, kw_gather_first_status, &(struct kw_gather_options){.tolerant = cancels});
+}
+
+#define STATUS_QUERY "*3\r\n$4\r\nINFO\r\n$6\r\nserver\r\n$11\r\npersistence\r\n"
+
+enum { POLL_US = 20 * 1000 };
+
+struct save {
+    struct kw_steps steps;
+    struct kw_str run_ids; /* own; of the processes that started to save */
+};
+
+static void save_free(void *context) {
+    struct save *save = context;
+    kw_str_deinit(&save->run_ids);
+    kw_free(save);
+}
+
+/* Reads one shard's status. Returns true while it is saving. Writes to `error` if the save has failed. */
+static bool take_status(struct save *save, bool first, const redisReply *reply, struct kw_str *error) {
+    const char *line = reply && reply->type == REDIS_REPLY_STRING ? strstr(reply->str, "\nrun_id:") : NULL;
+    if (!line) {
+        bool rejected = reply && reply->type == REDIS_REPLY_ERROR;
+        kw_str_resp_error(error, "%s", rejected ? reply->str : "ERR Unexpected reply from a node to 'save'");
+        return false;
+    }
+    size_t len = strcspn(line, "\r");
+    if (first) kw_str_append(&save->run_ids, line, len);
+    if (!memmem(save->run_ids.data, save->run_ids.len, line, len)) {
+        kw_str_resp_error(error, "ERR A primary changed during SAVE, so its shard may not be saved. Try again.");
+    } else if (strstr(reply->str, "\nrdb_bgsave_in_progress:1")) {
+        return true;
+    } else if (!strstr(reply->str, "\nrdb_last_bgsave_status:ok")) {
+        kw_str_resp_error(error, "ERR SAVE failed on a shard. Check the logs of the Redis nodes.");
+    }
+    return false;
+}
+
+static bool merge_status(struct kw_worker *worker, struct kw_request *parent) {
+    struct kw_group *group = parent->group;
+    struct save *save = group->context;
+    struct kw_str out = {0};
+    bool first = save->run_ids.len == 0, saving = false;
+    for (uint32_t i = 0; i < group->part_count && !out.len; i++) {
+        redisReply *reply = kw_reply_parse(&group->parts[i]->reply);
+        saving |= take_status(save, first, reply, &out);
+        if (reply) freeReplyObject(reply);
+    }
+    if (saving && !out.len) return kw_steps_go_on(worker, parent);
+    if (!out.len) kw_str_resp_simple(&out, "OK");
+    kw_request_reply_text(worker, parent, out.data, out.len);
+    kw_str_deinit(&out);
+    return true;
+}
+
+static void poll_status(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
+    /* No shard has this many replicas, so WAIT is a pause of POLL_US. */
+    static const char frame[] = "*3\r\n$4\r\nWAIT\r\n$4\r\n9999\r\n$2\r\n20\r\n" STATUS_QUERY;
+    struct kw_broadcast_options options = {
+        .plain = true, .own_links = true, .blocks = true, .block_us = POLL_US, .skip = 1};
+    kw_broadcast_again(parent, frame, sizeof(frame) - 1, &options);
+}
+
+void kw_cmd_save(struct kw_command_call *call) {
+    static const char frame[] = "*1\r\n$6\r\nBGSAVE\r\n" STATUS_QUERY;
+    struct save *save = kw_calloc(1, sizeof(*save));
+    save->steps.next = poll_status;
+    struct kw_broadcast_options options = {
+        .merge = merge_status, .plain = true, .skip = 1, .context = save, .free_context = save_free};
+    kw_broadcast(&call->session->pipeline, call->cmd, frame, sizeof(frame) - 1, &options);
+}
