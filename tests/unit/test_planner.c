@@ -257,7 +257,8 @@ static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state
 }
 
 static void test_refused_commands_say_why(void **state KW_UNUSED) {
-    assert_refused("SAVE", "-ERR 'save' is not supported through Keyway: run it directly on the Redis node\r\n");
+    assert_refused("PFSELFTEST",
+                   "-ERR 'pfselftest' is not supported through Keyway: run it directly on the Redis node\r\n");
     assert_refused("SWAPDB 0 1",
                    "-ERR 'swapdb' is not supported through Keyway: stored key names include the database number "
                    "and cannot all be renamed atomically\r\n");

@@ -19,8 +19,9 @@
 #include "base/resp_request.h"
 #include "base/str.h"
 
-static const struct kw_request_limits open_limits = {512LL * 1024 * 1024, INT_MAX, 512LL * 1024 * 1024, SIZE_MAX};
-static const struct kw_request_limits unauth_limits = {512LL * 1024 * 1024, 10, 16384, SIZE_MAX};
+static const struct kw_request_limits open_limits = {512LL * 1024 * 1024, INT_MAX, 512LL * 1024 * 1024, SIZE_MAX,
+                                                     false};
+static const struct kw_request_limits unauth_limits = {512LL * 1024 * 1024, 10, 16384, SIZE_MAX, false};
 
 /* What came out of a frame; arguments as "<a><b>", large payloads included. */
 struct outcome {
@@ -435,7 +436,7 @@ static void test_strangers_get_little(void **state KW_UNUSED) {
 }
 
 static void test_the_bulk_limit_is_the_settings(void **state KW_UNUSED) {
-    struct kw_request_limits limits = {1024, INT_MAX, 1024, SIZE_MAX};
+    struct kw_request_limits limits = {1024, INT_MAX, 1024, SIZE_MAX, false};
     assert_result(BYTES("*1\r\n$1024\r\n"), &limits, KW_REQUEST_MORE, "");
     assert_result(BYTES("*1\r\n$1025\r\n"), &limits, KW_REQUEST_ERROR, "invalid bulk length");
 }
