@@ -33,6 +33,8 @@ static const char line_start[] = "--[[keyway]]", line_end[] = ";--[[/keyway]]";
     X(COMMANDS, "commands")                                                                                            \
     X(OPTIONS, "options")                                                                                              \
     X(DATABASE, "database")                                                                                            \
+    X(GLOB, "glob")                                                                                                    \
+    X(PUBLISH, "publish")                                                                                              \
     X(SORT, "sort")                                                                                                    \
     X(LOOKUP, "lookup")
 
@@ -43,13 +45,17 @@ enum { SECTION_MAP(X) };
 enum { SECTION_MAP(X) };
 #undef X
 
-enum { ANY_COMMAND = SECTION_COMMANDS | SECTION_OPTIONS | SECTION_DATABASE | SECTION_SORT | SECTION_LOOKUP };
+enum {
+    ANY_COMMAND =
+        SECTION_COMMANDS | SECTION_OPTIONS | SECTION_DATABASE | SECTION_PUBLISH | SECTION_SORT | SECTION_LOOKUP
+};
 
 struct line {
     const struct kw_space *space;
     struct kw_lua_scan body; /* the script after its shebang */
     size_t first_line;       /* the number of the body's first line */
     unsigned sections;
+    bool names_publish;
     bool uses_environments; /* getfenv or setfenv */
 };
 
@@ -78,6 +84,7 @@ static const char *handler_of(const struct line *line, const struct kw_command *
     }
     if (cmd->extractor == KW_EXTRACT_GEORADIUS) return "radius";
     if (line->sections & SECTION_LIMITS && is_named(cmd, "xadd")) return "append";
+    if (line->sections & SECTION_PUBLISH && is_named(cmd, "publish")) return "publish";
     bool leaves_database = is_named(cmd, "flushall") || is_named(cmd, "move") || is_named(cmd, "swapdb");
     return has_prefix && leaves_database ? "rejected" : NULL;
 }
@@ -199,9 +206,20 @@ static bool take_declared_key(const struct line *line, struct kw_lua_scan *scan)
     return true;
 }
 
-/* Selects the sections for a call whose arguments follow. Returns the command if it has one key or none, else NULL. */
-static const struct kw_command *analyze_call(struct line *line, struct kw_lua_scan *scan) {
+/* Returns true if a call after this token is probably a statement, whose result is unused. */
+static bool ends_statement(const struct kw_lua_token *token) {
+    if (token->kind == KW_LUA_SIGN) return IS_ONE_OF(token, ";", ")", "]", "}");
+    return !IS_ONE_OF(token, "return", "if", "elseif", "while", "until", "and", "or", "not");
+}
+
+/*
+ * Selects the sections for a call whose arguments follow, and whose function name comes after `before`. Returns the
+ * command if it has one key or none, and otherwise NULL.
+ */
+static const struct kw_command *analyze_call(struct line *line, const struct kw_lua_token *before,
+                                             struct kw_lua_scan *scan) {
     const struct kw_command *cmd = take_command(scan);
+    if (cmd && is_named(cmd, "publish") && !ends_statement(before)) line->sections |= SECTION_PUBLISH;
     unsigned sections = cmd ? sections_of(line, cmd) : ANY_COMMAND;
     line->sections |= sections;
     return sections ? NULL : cmd;
@@ -215,24 +233,25 @@ static bool take_alias(struct line *line, struct kw_lua_scan *scan) {
     struct kw_lua_scan rest = ahead;
     struct kw_lua_token token = kw_lua_next(&rest);
     if (!kw_lua_is(&token, ";") && (token.kind != KW_LUA_NAME || IS_ONE_OF(&token, "and", "or"))) return false;
-    for (; token.kind != KW_LUA_END; token = kw_lua_next(&rest)) {
+    for (struct kw_lua_token before = alias; token.kind != KW_LUA_END; before = token, token = kw_lua_next(&rest)) {
         struct kw_lua_scan arguments = rest;
         if (token.kind == KW_LUA_NAME && token.len == alias.len && memcmp(token.data, alias.data, alias.len) == 0)
-            (void)analyze_call(line, &arguments);
+            (void)analyze_call(line, &before, &arguments);
     }
     *scan = ahead;
     return true;
 }
 
 /* Analyzes what follows `redis`. Returns true if it is safe without the line. Sets `*uses_key` if it passes a key. */
-static bool analyze_use(struct line *line, struct kw_lua_scan *scan, bool *uses_key) {
+static bool analyze_use(struct line *line, const struct kw_lua_token *before, struct kw_lua_scan *scan,
+                        bool *uses_key) {
     struct kw_lua_scan ahead = *scan;
     bool has_field = take(&ahead, ".");
     struct kw_lua_token field = kw_lua_next(&ahead);
     if (!has_field || !kw_lua_is(&field, "call")) line->sections |= SECTION_API;
     if (has_field && field.kind == KW_LUA_NAME && !IS_ONE_OF(&field, "call", "pcall")) return true;
     if (!has_field) line->sections |= ANY_COMMAND;
-    const struct kw_command *cmd = has_field ? analyze_call(line, &ahead) : NULL;
+    const struct kw_command *cmd = has_field ? analyze_call(line, before, &ahead) : NULL;
     if (!cmd || !has_keys(cmd)) return cmd != NULL;
     if (!take_declared_key(line, &ahead)) return false;
     *scan = ahead;
@@ -270,7 +289,7 @@ static bool analyze(struct line *line) {
             token.len = 0; /* the next name does not follow `local` */
         }
         if (kw_lua_is(&token, "server")) line->sections |= SECTION_SERVER;
-        if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &scan, &uses_key);
+        if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &before, &scan, &uses_key);
         for (size_t i = 0; i < KW_ARRAY_LEN(escapes); i++) {
             if (shadowed[i] || !kw_lua_is(&token, escapes[i])) continue;
             /* A declaration without a value in the outermost block hides the global for good, as in rights.c. */
@@ -298,10 +317,11 @@ static void put_named_specs(struct line *line, struct kw_str *out) {
         while (i < count && (seen[i].len != token.len || memcmp(seen[i].data, token.data, token.len) != 0)) i++;
         if (!cmd || i < count) continue;
         if (count == MAX_NAMED_COMMANDS) {
-            line->sections |= ANY_COMMAND;
+            line->sections |= ANY_COMMAND | SECTION_GLOB;
             break;
         }
         seen[count++] = token;
+        line->names_publish |= is_named(cmd, "publish");
         kw_str_printf(out, "['%.*s']=", (int)token.len, token.data);
         (void)put_spec(line, cmd, out);
         kw_str_append_text(out, ",");
@@ -388,6 +408,8 @@ static void put_value(struct line *line, const struct kw_arg *name, struct kw_st
 /* Appends the line and the script's body. See cmake/minify_lua.cmake for the format of the template. */
 static void put_script(struct line *line, struct kw_str *out) {
     unsigned skipped_depth = 0;
+    if (line->sections & SECTION_PUBLISH || (line->sections & SECTION_DATABASE && line->space->families))
+        line->sections |= SECTION_GLOB;
     kw_str_append_text(out, line_start);
     for (const char *at = kw_mapped_line_template; *at; at += strspn(at, "\n")) {
         struct kw_arg piece = {at, strcspn(at, "\n")};
@@ -424,7 +446,8 @@ enum kw_script_fit kw_script_add_line(const char *text, size_t len, const struct
     line.first_line += from > 0;
     kw_str_append(out, text, from);
     put_script(&line, out);
-    return KW_SCRIPT_LINED;
+    if (!(line.sections & SECTION_PUBLISH)) return KW_SCRIPT_LINED;
+    return line.names_publish ? KW_SCRIPT_PUBLISHES : KW_SCRIPT_COMPUTED;
 }
 
 void kw_script_put_sort(const struct kw_space *space, struct kw_str *out) {

@@ -11,7 +11,8 @@
  *   distributed database   that prefix as the last argument, if there are no keys
  *   families               the client's names of all keys as the last arguments
  *
- * Any thread.
+ * A script that can publish accepts one more argument after all of these: KW_SCRIPT_SUBSCRIBERS, followed by the
+ * entries that scripts/names/publish.lua describes. Any thread.
  */
 #ifndef KW_LUA_MAPPED_LINE_H
 #define KW_LUA_MAPPED_LINE_H
@@ -25,9 +26,13 @@ struct kw_space;
 
 extern const char kw_mapped_line_template[]; /* scripts/names/line.lua, minified */
 
+#define KW_SCRIPT_SUBSCRIBERS "\0\0keyway:subscribers "
+
 enum kw_script_fit {
-    KW_SCRIPT_PLAIN, /* provably works with stored names in KEYS, and is sent unchanged */
-    KW_SCRIPT_LINED, /* needs the line and its additional arguments */
+    KW_SCRIPT_PLAIN,     /* provably works with stored names in KEYS, and is sent unchanged */
+    KW_SCRIPT_LINED,     /* needs the line and its additional arguments */
+    KW_SCRIPT_COMPUTED,  /* the same, and it can call a command that its text does not name, such as PUBLISH */
+    KW_SCRIPT_PUBLISHES, /* the same, and it may use the reply of a PUBLISH that its text names */
 };
 
 /* Appends the script with its line to `out` if it needs one. */

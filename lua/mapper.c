@@ -67,10 +67,10 @@ enum kw_script_fit kw_script_map_text(struct kw_script_mapper *mapper, struct kw
         row->fit = kw_script_add_line(text->data, text->len, mapper->space, &row->to);
         row->generation = generation;
         kw_scripts_remember(mapper->scripts, text->data, text->len);
-        if (row->fit == KW_SCRIPT_LINED) kw_scripts_remember(mapper->scripts, row->to.data, row->to.len);
+        if (row->fit != KW_SCRIPT_PLAIN) kw_scripts_remember(mapper->scripts, row->to.data, row->to.len);
         if (text->len <= KEPT_BYTES) kw_str_append(&row->from, text->data, text->len);
     }
-    if (row->fit == KW_SCRIPT_LINED) *text = (struct kw_arg){row->to.data, row->to.len};
+    if (row->fit != KW_SCRIPT_PLAIN) *text = (struct kw_arg){row->to.data, row->to.len};
     return row->fit;
 }
 
@@ -82,7 +82,7 @@ static bool learn(struct kw_script_mapper *mapper, struct by_digest *row, const 
         memcpy(row->from, sha1, KW_SHA1_HEX);
         row->fit = kw_script_add_line(text.data ? text.data : "", text.len, mapper->space, &mapped);
         memcpy(row->to, sha1, KW_SHA1_HEX);
-        if (row->fit == KW_SCRIPT_LINED) {
+        if (row->fit != KW_SCRIPT_PLAIN) {
             kw_sha1_hex(mapped.data, mapped.len, row->to);
             kw_scripts_remember(mapper->scripts, mapped.data, mapped.len);
         }
@@ -115,7 +115,7 @@ bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, 
 bool kw_script_own_digest(const struct kw_script_mapper *mapper, const struct kw_arg *sha1, struct kw_arg *own) {
     for (size_t i = 0; mapper && sha1->len == KW_SHA1_HEX && i < DIGESTS; i++) {
         const struct by_digest *row = &mapper->digests[i];
-        if (!row->generation || row->fit != KW_SCRIPT_LINED || memcmp(row->to, sha1->data, KW_SHA1_HEX) != 0) continue;
+        if (!row->generation || row->fit == KW_SCRIPT_PLAIN || memcmp(row->to, sha1->data, KW_SHA1_HEX) != 0) continue;
         *own = (struct kw_arg){row->from, KW_SHA1_HEX};
         return true;
     }

@@ -76,6 +76,11 @@ static void restore_names(struct kw_own_words *own, unsigned number, const struc
     *own = (struct kw_own_words){.argv = kw_calloc(argc + 1, sizeof(*own->argv)), .argc = argc - from};
     memcpy(own->argv, argv + from, own->argc * sizeof(*argv));
     if (from || !space) return;
+    if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && argc > 3) {
+        const struct kw_arg *last = &argv[argc - 1];
+        size_t mark = sizeof(KW_SCRIPT_SUBSCRIBERS) - 1;
+        if (last->data && last->len >= mark && memcmp(last->data, KW_SCRIPT_SUBSCRIBERS, mark) == 0) own->argc--;
+    }
     if (!kw_space_is_whole(space)) {
         if (cmd) restore_keys(own, space, cmd);
         return;

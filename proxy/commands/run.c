@@ -672,6 +672,8 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     worker->script_use = 0;
     enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
     if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
+    /* Name mapping reads the cached result. */
+    if (KW_UNLIKELY(session->pipeline.space == KW_SPACE_FAMILIES)) (void)kw_script_texts_reach(worker);
     bool queued = false;
     bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
                  : KW_UNLIKELY(session->checked)           ? run_restricted(session, cmd, frame, argc, &queued)

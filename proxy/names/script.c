@@ -11,8 +11,9 @@
 #include "lua/library.h"
 #include "lua/mapper.h"
 #include "lua/reach.h"
-#include "proxy/commands/script_texts.h"
+#include "lua/uses.h"
 #include "proxy/names/mapping.h"
+#include "proxy/pubsub/receivers.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -45,6 +46,21 @@ static struct kw_script_mapper *mapper_of(struct kw_mapping *mapping) {
     return *mapper;
 }
 
+static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
+    kw_str_printf(out, "%c %ld %zu ", kind == KW_TOPIC_PATTERN ? 'p' : 'c', clients, name->len);
+    kw_str_append(out, name->data, name->len);
+}
+
+/* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
+static void describe_subscribers(const struct kw_mapping *mapping, enum kw_script_fit fit, struct kw_str *out) {
+    bool publishes = fit == KW_SCRIPT_PUBLISHES;
+    for (size_t i = 3; fit == KW_SCRIPT_COMPUTED && !publishes && i < mapping->argc; i++)
+        publishes = kw_arg_is(&mapping->argv[i], "publish");
+    if (!publishes) return;
+    kw_str_append(out, KW_SCRIPT_SUBSCRIBERS, sizeof(KW_SCRIPT_SUBSCRIBERS) - 1);
+    kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
+}
+
 bool kw_map_script(struct kw_mapping *mapping) {
     /* A node refuses a wrong number of keys before it looks at the script. */
     if (!kw_script_takes_text(&mapping->argv[2], mapping->argc)) return true;
@@ -59,14 +75,15 @@ bool kw_map_script(struct kw_mapping *mapping) {
     long long key_count = 0;
     (void)kw_arg_int(&mapping->argv[2], &key_count);
     /* See lua/mapped_line.h for the additional arguments. */
-    bool lined = fit == KW_SCRIPT_LINED && kw_space_is_whole(mapping->space);
-    bool needs_prefix = fit == KW_SCRIPT_LINED && mapping->space->spread && key_count == 0;
-    size_t names = fit == KW_SCRIPT_LINED && mapping->space->families ? (size_t)key_count : 0;
+    bool lined = fit != KW_SCRIPT_PLAIN && kw_space_is_whole(mapping->space);
+    bool needs_prefix = fit != KW_SCRIPT_PLAIN && mapping->space->spread && key_count == 0;
+    size_t names = fit != KW_SCRIPT_PLAIN && mapping->space->families ? (size_t)key_count : 0;
     size_t behind_keys = 3 + (size_t)key_count;
     char count[24];
-    struct kw_str text = {0};
+    struct kw_str text = {0}, subscribers = {0};
+    describe_subscribers(mapping, fit, &subscribers);
     snprintf(count, sizeof(count), "%lld", key_count + lined);
-    kw_str_resp_array(&text, mapping->argc + lined + needs_prefix + names);
+    kw_str_resp_array(&text, mapping->argc + lined + needs_prefix + names + (subscribers.len > 0));
     kw_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
     kw_str_resp_text(&text, count);
@@ -75,6 +92,8 @@ bool kw_map_script(struct kw_mapping *mapping) {
     kw_mapping_put_args(mapping, behind_keys, &text);
     if (needs_prefix) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
     for (size_t i = 0; i < names; i++) kw_mapping_put_arg(mapping, 3 + i, &text);
+    if (subscribers.len) kw_str_resp_bulk(&text, subscribers.data, subscribers.len);
+    kw_str_deinit(&subscribers);
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
@@ -84,9 +103,11 @@ bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping) {
     if (!script->data) return true;
     if (kw_name_rule(mapping->cmd) == KW_NAMES_FUNCTION)
         return !kw_library_has(script) && kw_functions_reach(worker->functions, script) & KW_REACH_ROAMS;
-    bool is_unregistered = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT && !worker->script_use;
-    return (is_unregistered ? kw_script_reach(script->data, script->len) : kw_script_texts_reach(worker)) &
-           KW_REACH_ROAMS;
+    const struct kw_script_use *use =
+        worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+    if (use && use->reach) return use->reach & KW_REACH_ROAMS;
+    return !(mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) ||
+           kw_script_reach(script->data, script->len) & KW_REACH_ROAMS;
 }
 
 /* ---- Functions. */

@@ -10,6 +10,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/arg.h"
+
 /* The kinds of topics. */
 enum kw_topic_kind { KW_TOPIC_CHANNEL, KW_TOPIC_PATTERN, KW_TOPIC_SHARD, KW_TOPIC_KINDS };
 
@@ -50,6 +52,16 @@ long long kw_receivers_subscribers(struct kw_receivers *receivers, enum kw_topic
  * this process knows. Any thread.
  */
 bool kw_receivers_may_show(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len);
+
+/*
+ * Calls `visit` for the channels and patterns that our clients are subscribed to, with the number of clients. The work
+ * is bounded: of more than KW_RECEIVERS_SAMPLE channels, it visits only those among the first so many `candidates`, and
+ * it visits at most that many patterns. `visit` runs under the lock. Any thread.
+ */
+enum { KW_RECEIVERS_SAMPLE = 64 };
+void kw_receivers_sample(struct kw_receivers *receivers, const struct kw_arg *candidates, size_t count,
+                         void (*visit)(void *ctx, enum kw_topic_kind kind, const struct kw_arg *name, long clients),
+                         void *ctx);
 
 /* How many names of that kind our clients are subscribed to. Any thread. */
 size_t kw_receivers_count(struct kw_receivers *receivers, enum kw_topic_kind kind);

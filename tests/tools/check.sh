@@ -36,7 +36,7 @@ case $1 in
         done
         # The sections for different kinds of databases define the same names.
         cmake -DIN=lua/scripts/names/line.lua -DOUT=build/lint/line.lua -P cmake/assemble_lua.cmake
-        luacheck build/lint/line.lua --std lua51 --max-line-length 150 --ignore 211 311 411 '113/PROXY_.*' \
+        luacheck build/lint/line.lua --std lua51 --max-line-length 150 --ignore 211 311 411 431 '113/PROXY_.*' \
             --globals KEYS ARGV --read-globals redis
         ;;
     shell)

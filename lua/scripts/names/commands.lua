@@ -26,6 +26,12 @@ end
 
 --#include handlers
 --#end
+--#if glob
+--#include glob
+--#end
+--#if publish
+--#include publish
+--#end
 --#if database
 --#include database
 --#end

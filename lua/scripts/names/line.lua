@@ -8,6 +8,13 @@ local redis = (function()
   -- `specs` maps command names to true (one key, in the first argument), false (no keys), or a spec of commands.lua.
   local try, type, select, specs = redis.pcall, type, select, PROXY_SPECS
 
+  --#if publish
+  local subscribers = ARGV[1] and ARGV[#ARGV]:match('^%z%zkeyway:subscribers (.*)')
+  if subscribers then
+    ARGV[#ARGV] = nil
+  end
+  --#end
+
   --#if whole
   local prefix = KEYS[#KEYS]
   KEYS[#KEYS] = nil

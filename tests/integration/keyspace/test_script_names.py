@@ -209,6 +209,30 @@ class ScriptNames(harness.JudgedTest):
             commands = [("MULTI",), ("SET", "fam:3:w", 20), ("SORT", "set", "BY", "fam:*:w"), ("EXEC",)]
             self.assertEqual(self.c.pipeline(commands), self.plain.pipeline(commands))
 
+    def test_publish_counts_subscribers(self):
+        def subscribe(*command):
+            for server in (self.proxy, self.judge):
+                client = server.client()
+                self.addCleanup(client.close)
+                client.send(harness.encode(*command))
+                for _ in command[1:]:
+                    client.read()
+
+        def publish(key, channel):
+            self.check("EVAL", "return {redis.call('PUBLISH', ARGV[1], 1), #ARGV, KEYS[1]}", 1, key, channel)
+            self.check("EVAL", "return redis.call(unpack(ARGV))", 1, key, "publish", channel, 1)
+
+        for command in (("SUBSCRIBE", "news"), ("SUBSCRIBE", "news", "c 1 1 x"), ("PSUBSCRIBE", "n[a-f]*")):
+            subscribe(*command)
+        for head in self.spaces():
+            for channel in ("news", "near", "none"):
+                publish(head, channel)
+            self.check("EVAL", "return redis.call('PUBLISH', 'ne' .. 'ws', 1)", 1, head)
+        subscribe("SUBSCRIBE", *range(100))
+        for database in range(1, 16):  # they are on all shards
+            self.check("SELECT", database)
+            publish("news", "news")
+
     def test_stream_maxlen(self):
         self.c.ok("FLUSHALL")
         text = "for i = 1, 500 do redis.call('XADD', KEYS[1], unpack(ARGV)) end return redis.call('XLEN', KEYS[1])"
