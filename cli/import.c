@@ -16,11 +16,24 @@
 #include "cli/link.h"
 #include "cli/reply.h"
 #include "cli/report.h"
+#include "cluster/catalog/command.h"
 #include "cluster/topology/lock_module.h"
 
 enum { ANSWER_MS = 30000 };
 
 /* ---- both ends */
+
+/* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
+static void learn_commands(struct kw_import *import) {
+    redisReply *reply = kw_cli_link_command(import->source, "COMMAND");
+    if (reply != NULL) (void)kw_command_learn_reply(reply);
+    freeReplyObject(reply);
+    /* A server that has the command rejects this call for its arguments. */
+    reply = kw_cli_link_command(import->source, "HPEXPIRETIME");
+    import->has_field_ttls =
+        reply != NULL && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL;
+    freeReplyObject(reply);
+}
 
 static bool source_open(struct kw_import *import) {
     const struct kw_import_options *options = import->options;
@@ -44,6 +57,7 @@ static bool source_open(struct kw_import *import) {
     if (info != NULL) freeReplyObject(info);
     if (strcmp(run_id, import->run_id) != 0) import->again = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
+    learn_commands(import);
     char error[128];
     if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %llu",
                              (unsigned long long)options->database))
@@ -177,8 +191,8 @@ unsigned kw_import_suspects_look(struct kw_import *import) {
     if (count > 0) kw_import_compare(import, page, count, same);
     if (count > 0) kw_import_feed_read(import, 0);
     for (unsigned i = 0; i < count; i++) {
-        if (!same[i]) {
-            different += kw_table_find(&import->changed.table, page[i]->name, page[i]->len) == NULL;
+        if (!same[i] && !kw_import_set_has(&import->rejected, page[i])) {
+            different += !kw_import_set_has(&import->changed, page[i]);
             kw_import_owe(import, page[i]);
             kw_import_set_add(&import->suspects, page[i]->name, page[i]->len);
         }
@@ -191,7 +205,7 @@ unsigned kw_import_suspects_look(struct kw_import *import) {
 
 bool kw_import_is_complete(struct kw_import *import) {
     bool primary;
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL) return false;
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->again) return false;
     if (!import->has_goal) import->has_goal = kw_import_offset_ask(import, &import->goal, &primary);
     bool sure = import->suspects.first == NULL || (import->looks > 0 && import->doubts == 0);
     return import->has_goal && import->safe_offset >= import->goal && sure;
@@ -200,7 +214,10 @@ bool kw_import_is_complete(struct kw_import *import) {
 void kw_import_step(struct kw_import *import, unsigned idle_ms) {
     kw_import_feed_read(import, kw_import_is_level(import) ? idle_ms : 0);
     if (import->trouble[0] != '\0') return;
-    if (import->again) phase_begin(import, KW_IMPORT_COPY);
+    if (import->again) {
+        phase_begin(import, KW_IMPORT_COPY);
+        kw_import_set_clear(&import->rejected);
+    }
     import->again = false;
     kw_import_changes_copy(import);
     if (import->phase != KW_IMPORT_FOLLOW && import->trouble[0] == '\0') phase_go(import);
@@ -242,5 +259,6 @@ void kw_import_free(struct kw_import *import) {
     kw_import_set_clear(&import->changed);
     kw_import_set_clear(&import->round);
     kw_import_set_clear(&import->suspects);
+    kw_import_set_clear(&import->rejected);
     kw_free(import);
 }

@@ -5,7 +5,8 @@
  * The stream loses no change and no place: after an interruption it goes on at the byte where it was. What it says is
  * not repeated at the cluster. Each key that it names is copied again (DUMP, RESTORE), whole and with its TTL, so that
  * a copy that is made twice does no harm, whatever dies when. Once no key is left that has changed, both sides are the
- * same. Main thread.
+ * same. If the cluster cannot read the source's DUMP format, keys are rebuilt with ordinary commands instead (see
+ * import_rebuild.h). Main thread.
  */
 #ifndef KW_CLI_IMPORT_H
 #define KW_CLI_IMPORT_H
@@ -19,11 +20,15 @@
 #include "cli/redis_node.h"
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
+enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* of the keys that are copied together */
+enum { KW_IMPORT_REASON = 200 };                        /* size of a buffer for the reason why a key was rejected */
+enum { KW_IMPORT_NO_TTL = -1, KW_IMPORT_MISSING = -2 }; /* replies to PEXPIRETIME and HPEXPIRETIME */
 
 /* A key that is to be copied, or looked at again. */
 struct kw_import_key {
     struct kw_table_node node; /* of a set */
     struct kw_import_key *next;
+    char *reason; /* own; why the cluster rejected the key. NULL outside the set `rejected`. */
     size_t len;
     char name[];
 };
@@ -61,6 +66,8 @@ struct kw_import {
     redisContext *source, *proxy;            /* own */
     redisContext *feed;                      /* own: the replication stream; NULL: it is interrupted */
     bool expires_at;                         /* the source knows PEXPIRETIME (Redis 7) */
+    bool has_field_ttls;                     /* the source supports HPEXPIRETIME */
+    bool formats_differ;                     /* a shard has rejected the source's DUMP format */
     char state[PATH_MAX];
 
     char run_id[KW_IMPORT_REPLID + 1]; /* of the source's process: another one gives keys in another order */
@@ -74,6 +81,7 @@ struct kw_import {
     struct kw_import_set changed;  /* to be copied in the next round */
     struct kw_import_set round;    /* to be copied now */
     struct kw_import_set suspects; /* were different when they were compared */
+    struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the cluster */
     /* Whether `changed`, or `round`, has keys that the stream will not name again: until they are copied no later place
      * is remembered. */
     bool owes, owes_round;
@@ -86,9 +94,8 @@ struct kw_import {
     char cursor[24];
     bool again; /* the source was flushed, or changes were missed: all phases have to be gone through once more */
 
-    unsigned long long keys, seen, copied, refused; /* seen: of this phase */
-    char trouble[512];                              /* "" none; why it cannot go on */
-    char refusal[400];                              /* the first key that the cluster does not take, and why */
+    unsigned long long keys, seen, copied; /* seen: of this phase */
+    char trouble[512];                     /* "" none; why it cannot go on */
 };
 
 /* ---- one source */
@@ -113,6 +120,7 @@ void kw_import_keys_count(struct kw_import *import);
 
 struct kw_import_key *kw_import_key_new(const char *name, size_t len); /* kw_free ends it */
 void kw_import_set_add(struct kw_import_set *set, const char *name, size_t len);
+bool kw_import_set_has(const struct kw_import_set *set, const struct kw_import_key *key);
 void kw_import_set_clear(struct kw_import_set *set);
 /* Takes up to KW_IMPORT_PAGE keys out, which the caller frees. */
 unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]);
@@ -136,7 +144,17 @@ void kw_import_feed_read(struct kw_import *import, unsigned wait_ms);
  * it makes no sense to go on. */
 bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);
 
-/* Whether each is the same at both sides: type, length, TTL, and for streams their groups. */
+/* Returns the next reply on `link`, which the caller frees. Sets `trouble` and returns NULL if the connection is lost.
+ */
+redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link);
+
+/* Handles an error reply from the source: queues the key again if the error is temporary, or sets `trouble`. */
+void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error);
+
+/* Records the outcome of writing a key to the cluster. `error` is an error reply or another reason; NULL is success. */
+void kw_import_record_result(struct kw_import *import, const struct kw_import_key *key, const char *error);
+
+/* Sets `same` for each key that has the same type, length and TTL on both sides, and the same stream state. */
 void kw_import_compare(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, bool *same);
 
 /* Adds those that the source no longer has to `changed`, by which they are removed. */

@@ -43,6 +43,7 @@ enum {
     SAY_MS = 5000,
     AGAIN_MS = 10000,
     DOUBTS_MAX = 50,
+    REJECTED_SHOWN = 20,
     DEFAULT_SHARE = 30,
     DATABASES = 16
 };
@@ -93,7 +94,6 @@ static void sum(const struct imports *imports, struct kw_import *out, size_t *ch
         out->keys += one->keys;
         out->seen += one->phase > out->phase ? one->keys : one->seen;
         out->copied += one->copied;
-        out->refused += one->refused;
         *changed += one->changed.table.count + one->round.table.count;
     }
 }
@@ -136,14 +136,25 @@ static void progress(struct imports *imports) {
 static bool complain(const struct kw_import *import, bool switched) {
     char shown[KW_IMPORT_SHOWN];
     if (import->trouble[0] != '\0') kw_report_error("%s", import->trouble);
-    if (import->refused > 0)
-        kw_report_error("The cluster rejected %llu %s, so the import is incomplete. The first was %s", import->refused,
-                        keys_noun(import->refused), import->refusal);
+    const struct kw_import_key *key = import->rejected.first;
+    for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
+        kw_report_error("Cannot import key %s: %s", kw_import_key_show(key, shown), key->reason);
+    if (import->rejected.first != NULL)
+        kw_report_error(
+            "%zu %s of %s could not be imported. Change or delete each of them on the source, or use a server "
+            "version that supports it. Then run the same command again.",
+            import->rejected.table.count, keys_noun(import->rejected.table.count), import->options->source);
     if (!switched && import->doubts > 0 && import->suspects.first != NULL)
         kw_report_error("The source and the cluster still differ in %zu %s, including %s.",
                         import->suspects.table.count, keys_noun(import->suspects.table.count),
                         kw_import_key_show(import->suspects.first, shown));
-    return import->trouble[0] != '\0' || import->refused > 0;
+    return import->trouble[0] != '\0' || import->rejected.first != NULL;
+}
+
+static unsigned long long count_rejected(const struct imports *imports) {
+    unsigned long long count = 0;
+    for (unsigned i = 0; i < imports->count; i++) count += imports->all[i]->rejected.table.count;
+    return count;
 }
 
 static int tell(struct imports *imports, bool level, bool switched) {
@@ -159,11 +170,12 @@ static int tell(struct imports *imports, bool level, bool switched) {
     sum(imports, &all, &changed);
     if (options->json)
         (void)printf("{\"keys\": %llu, \"copied\": %llu, \"refused\": %llu, \"complete\": %s, \"switched\": %s}\n",
-                     all.keys, all.copied, all.refused, level ? "true" : "false", switched ? "true" : "false");
+                     all.keys, all.copied, count_rejected(imports), level ? "true" : "false",
+                     switched ? "true" : "false");
     else if (switched)
         (void)printf("Imported %llu %s. Point your clients at a proxy, such as %s.\n", all.keys, keys_noun(all.keys),
                      options->proxy);
-    else if (!stuck)
+    else if (!stuck && !wrong)
         (void)puts(level ? "All keys have been copied. Run the same command again to copy later changes, or add "
                            "--switch to cut over."
                          : "The import is incomplete. Run the same command again to resume.");
@@ -242,6 +254,10 @@ static int run(struct imports *imports) {
         if (kw_clock_ms() - saved_ms >= SAVE_MS) {
             save(imports);
             saved_ms = kw_clock_ms();
+        }
+        if (level && count_rejected(imports) > 0) {
+            level = false;
+            break;
         }
         if (level && may_switch(imports, tried_ms)) {
             switched = switch_all(imports);

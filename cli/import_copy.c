@@ -9,11 +9,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cli/import.h"
+#include "cli/import_rebuild.h"
 #include "cli/keys.h"
 #include "cli/reply.h"
 #include "cluster/topology/lock_module.h"
 
-enum { BATCH_BYTES = 4 * 1024 * 1024, UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000, GONE = -2 };
+enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000 };
 
 /* ---- sets */
 
@@ -46,9 +47,27 @@ unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *pag
     return count;
 }
 
+bool kw_import_set_has(const struct kw_import_set *set, const struct kw_import_key *key) {
+    return kw_table_find(&set->table, key->name, key->len) != NULL;
+}
+
+static void set_remove(struct kw_import_set *set, const struct kw_import_key *key) {
+    const struct kw_table_node *node = kw_table_find(&set->table, key->name, key->len);
+    struct kw_import_key *previous = NULL, **link = &set->first;
+    if (node == NULL) return;
+    for (; &(*link)->node != node; link = &previous->next) previous = *link;
+    struct kw_import_key *found = *link;
+    *link = found->next;
+    if (set->last == found) set->last = previous;
+    kw_table_remove(&set->table, &found->node);
+    kw_free(found->reason);
+    kw_free(found);
+}
+
 void kw_import_set_clear(struct kw_import_set *set) {
     for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
         next = key->next;
+        kw_free(key->reason);
         kw_free(key);
     }
     kw_table_deinit(&set->table);
@@ -74,8 +93,7 @@ static void append(redisContext *link, const char *command, const struct kw_impo
     (void)redisAppendCommand(link, command, key->name, key->len);
 }
 
-/* The next reply; NULL when the connection is lost, which is `trouble`. */
-static redisReply *reply_of(struct kw_import *import, redisContext *link) {
+redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link) {
     void *reply = NULL;
     if (link->err == 0 && redisGetReply(link, &reply) == REDIS_OK && reply != NULL) return reply;
     if (import->trouble[0] == '\0')
@@ -130,25 +148,34 @@ static bool passes(const char *error) {
     return kw_module_is_rejection(error);
 }
 
-static void result_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *reply) {
-    const char *error = is_type(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
-    if (is_type(reply, REDIS_REPLY_STATUS) && strcmp(reply->str, "PONG") == 0) return; /* nothing was copied */
+static bool has_code(const char *error, const char *code) {
+    return strncmp(error, code, strlen(code)) == 0;
+}
+
+void kw_import_record_result(struct kw_import *import, const struct kw_import_key *key, const char *error) {
     if (error == NULL && import->trouble[0] == '\0') {
         import->copied++;
-    } else if (error == NULL || passes(error)) {
+        set_remove(&import->rejected, key);
+    } else if (error == NULL || passes(error) || has_code(error, "NOGROUP")) {
         kw_import_owe(import, key);
-    } else if (strstr(error, "payload version") != NULL) {
-        (void)snprintf(import->trouble, sizeof(import->trouble),
-                       "The cluster cannot read the data format of %s. Upgrade the cluster's Redis nodes to the "
-                       "source's version or later.",
-                       import->options->source);
-    } else if (strncmp(error, "OOM", 3) == 0 || strncmp(error, "NO", 2) == 0) {
+    } else if (has_code(error, "OOM") || has_code(error, "NO")) {
+        kw_import_owe(import, key);
         (void)snprintf(import->trouble, sizeof(import->trouble),
                        "The import stopped because the cluster is rejecting writes: %.200s", error);
-    } else if (import->refused++ == 0) {
-        char shown[KW_IMPORT_SHOWN];
-        (void)snprintf(import->refusal, sizeof(import->refusal), "%s: %.128s", kw_import_key_show(key, shown), error);
+    } else if (!kw_import_set_has(&import->rejected, key)) {
+        kw_import_set_add(&import->rejected, key->name, key->len);
+        import->rejected.last->reason = kw_strdup(error);
     }
+}
+
+void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error) {
+    const char *text = is_type(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
+    bool changed = has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key");
+    if (is_elsewhere(import, error)) return;
+    kw_import_owe(import, key);
+    if (!changed && !is_locked(error) && import->trouble[0] == '\0')
+        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
+                       import->options->source, text);
 }
 
 /* RESTORE with the time at which the key expires; a source before Redis 7 only tells how long it still has. */
@@ -167,51 +194,78 @@ static void value_take(struct kw_import *import, const struct kw_import_key *key
                        const redisReply *ttl) {
     bool told =
         is_type(ttl, REDIS_REPLY_INTEGER) && (is_type(value, REDIS_REPLY_STRING) || is_type(value, REDIS_REPLY_NIL));
-    bool elsewhere = !told && is_elsewhere(import, value);
-    bool locked = is_locked(value) || is_locked(ttl);
-    if (locked) kw_import_owe(import, key);
-    if (!told && !elsewhere && !locked && import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
-                       import->options->source, is_type(value, REDIS_REPLY_ERROR) ? value->str : ttl->str);
+    if (!told) kw_import_record_read_error(import, key, is_type(value, REDIS_REPLY_ERROR) ? value : ttl);
     if (!told)
         (void)redisAppendCommand(import->proxy, "PING");
-    else if (value->type == REDIS_REPLY_STRING && ttl->integer != GONE)
+    else if (value->type == REDIS_REPLY_STRING && ttl->integer != KW_IMPORT_MISSING)
         restore_append(import, key, value, ttl->integer);
     else
         append(import->proxy, "UNLINK %b", key);
 }
 
-static void batch_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+/* Copies keys with DUMP and RESTORE. Returns the number of keys in `unreadable`, whose payload the cluster rejected. */
+static unsigned restore_batch(struct kw_import *import, struct kw_import_key *const *keys, unsigned count,
+                              struct kw_import_key **unreadable) {
+    unsigned unreadable_count = 0;
     for (unsigned i = 0; i < count; i++) {
         append(import->source, "DUMP %b", keys[i]);
         append(import->source, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", keys[i]);
     }
     for (unsigned i = 0; i < count; i++) {
-        redisReply *value = reply_of(import, import->source);
-        redisReply *ttl = reply_of(import, import->source);
+        redisReply *value = kw_import_next_reply(import, import->source);
+        redisReply *ttl = kw_import_next_reply(import, import->source);
         value_take(import, keys[i], value, ttl);
         reply_free(value);
         reply_free(ttl);
     }
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = reply_of(import, import->proxy);
-        result_take(import, keys[i], reply);
+        redisReply *reply = kw_import_next_reply(import, import->proxy);
+        const char *error = is_type(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
+        if (error != NULL && strstr(error, "payload version") != NULL) {
+            import->formats_differ = true;
+            unreadable[unreadable_count++] = keys[i];
+        } else if (strcmp(kw_cli_reply_text(reply), "PONG") != 0) { /* PONG: nothing was copied */
+            kw_import_record_result(import, keys[i], error);
+        }
         reply_free(reply);
     }
+    return unreadable_count;
+}
+
+/* A partial or outdated copy of a rejected key could pass the comparison after a restart, so it is removed. */
+static void remove_rejected(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned i = 0; i < count && import->trouble[0] == '\0'; i++) {
+        if (!kw_import_set_has(&import->rejected, keys[i])) continue;
+        append(import->proxy, "UNLINK %b", keys[i]);
+        redisReply *reply = kw_import_next_reply(import, import->proxy);
+        if (reply == NULL || (reply->type == REDIS_REPLY_ERROR && passes(reply->str))) kw_import_owe(import, keys[i]);
+        reply_free(reply);
+    }
+}
+
+static void batch_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, long long bytes) {
+    if (import->formats_differ) {
+        kw_import_rebuild(import, keys, count, bytes);
+    } else {
+        struct kw_import_key *unreadable[KW_IMPORT_PAGE];
+        unsigned unreadable_count = restore_batch(import, keys, count, unreadable);
+        if (unreadable_count > 0) kw_import_rebuild(import, unreadable, unreadable_count, bytes);
+    }
+    remove_rejected(import, keys, count);
 }
 
 bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     long long sizes[KW_IMPORT_PAGE];
     for (unsigned i = 0; i < count; i++) append(import->source, "MEMORY USAGE %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = reply_of(import, import->source);
+        redisReply *reply = kw_import_next_reply(import, import->source);
         sizes[i] = kw_cli_reply_int(reply, is_type(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
         reply_free(reply);
     }
     for (unsigned from = 0, to; from < count && import->trouble[0] == '\0'; from = to) {
         long long bytes = sizes[from];
-        for (to = from + 1; to < count && bytes + sizes[to] <= BATCH_BYTES; to++) bytes += sizes[to];
-        batch_copy(import, keys + from, to - from);
+        for (to = from + 1; to < count && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++) bytes += sizes[to];
+        batch_copy(import, keys + from, to - from, bytes);
     }
     return import->trouble[0] == '\0';
 }
@@ -242,6 +296,27 @@ static bool equal(const redisReply *a, const redisReply *b) {
     return true;
 }
 
+/*
+ * Compares two replies. For XINFO STREAM and XINFO GROUPS, ignores the fields that the source lacks, and those that
+ * depend on the server version, such as the lag and the size of the radix tree.
+ */
+static bool fact_equal(const redisReply *source, const redisReply *copy) {
+    static const char *const fields[] = {
+        "length",    "last-generated-id", "max-deleted-entry-id", "entries-added", "name",
+        "consumers", "pending",           "last-delivered-id",    "entries-read"};
+    if (!is_type(source, REDIS_REPLY_ARRAY) || !is_type(copy, REDIS_REPLY_ARRAY)) return equal(source, copy);
+    if (source->elements == 0 || is_type(source->element[0], REDIS_REPLY_ARRAY)) {
+        bool same = source->elements == copy->elements;
+        for (size_t i = 0; same && i < source->elements; i++) same = fact_equal(source->element[i], copy->element[i]);
+        return same;
+    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
+        const redisReply *value = kw_cli_map_get(source, fields[i]);
+        if (value != NULL && !equal(value, kw_cli_map_get(copy, fields[i]))) return false;
+    }
+    return true;
+}
+
 /* A source before Redis 7 is asked for the rest, which is shorter when the second one is asked. */
 static bool ttl_equal(const struct kw_import *import, const redisReply *a, const redisReply *b) {
     long long one = kw_cli_reply_int(a, 0), other = kw_cli_reply_int(b, 0);
@@ -253,14 +328,15 @@ static void facts_ask(const struct kw_import *import, redisContext *link, const 
     append(link, "TYPE %b", key);
     append(link, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", key);
     append(link, length_of(type), key);
-    append(link, strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XLEN %b" : "EXISTS %b", key);
+    append(link, strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XINFO STREAM %b" : "EXISTS %b", key);
 }
 
 static bool facts_equal(struct kw_import *import) {
     bool same = true;
     for (unsigned i = 0; i < 4; i++) {
-        redisReply *one = reply_of(import, import->source), *other = reply_of(import, import->proxy);
-        bool equals = i == 1 ? ttl_equal(import, one, other) : equal(one, other);
+        redisReply *one = kw_import_next_reply(import, import->source),
+                   *other = kw_import_next_reply(import, import->proxy);
+        bool equals = i == 1 ? ttl_equal(import, one, other) : fact_equal(one, other);
         same = (equals || is_elsewhere(import, one)) && same;
         reply_free(one);
         reply_free(other);
@@ -271,7 +347,7 @@ static bool facts_equal(struct kw_import *import) {
 void kw_import_compare(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, bool *same) {
     for (unsigned i = 0; i < count; i++) append(import->source, "TYPE %b", keys[i]);
     redisReply *type[KW_IMPORT_PAGE];
-    for (unsigned i = 0; i < count; i++) type[i] = reply_of(import, import->source);
+    for (unsigned i = 0; i < count; i++) type[i] = kw_import_next_reply(import, import->source);
     for (unsigned i = 0; i < count; i++) {
         facts_ask(import, import->source, keys[i], type[i]);
         facts_ask(import, import->proxy, keys[i], type[i]);
@@ -283,7 +359,7 @@ void kw_import_compare(struct kw_import *import, struct kw_import_key *const *ke
 void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     for (unsigned i = 0; i < count; i++) append(import->source, "EXISTS %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = reply_of(import, import->source);
+        redisReply *reply = kw_import_next_reply(import, import->source);
         if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_owe(import, keys[i]);
         reply_free(reply);
     }

@@ -3,7 +3,7 @@
  *
  * Happy path: PSYNC with the source's own history and offset, so that it sends no snapshot but goes on from there. A
  * source that never had a replica keeps no history yet: asking for a snapshot makes it begin one, and the connection is
- * closed before it is sent. Commands with keys that the table does not know are asked for at the source.
+ * closed before it is sent. The command catalog, which has learned the source's commands, finds the keys.
  *
  * What can fail: the source has forgotten the place (its backlog is too small, or it was restarted). Then changes were
  * missed, and `again` has all keys gone over once more.
@@ -145,6 +145,10 @@ static void keys_take(struct kw_import *import, const struct kw_arg *argv, size_
     for (int i = 0; i < count; i++) kw_import_set_add(&import->changed, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
     kw_key_positions_deinit(&keys);
     if (count < 0) keys_ask(import, argv, argc);
+    /* A command such as SFLUSH deletes keys without naming them. */
+    if (command != NULL && !kw_command_has_keys(command) && command->flags & KW_CMD_WRITE &&
+        command->acl_categories & KW_ACL_KEYSPACE)
+        import->again = true;
 }
 
 /* A key too many is copied for nothing; one too few would be lost. */

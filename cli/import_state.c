@@ -36,8 +36,9 @@ bool kw_import_state_load(struct kw_import *import) {
 void kw_import_state_save(struct kw_import *import) {
     char fresh[PATH_MAX + 8];
     if (import->owes || import->owes_round || import->replid[0] == '\0') return;
-    /* Keys that were different are not remembered: they are found once more. */
-    bool doubts = import->phase == KW_IMPORT_FOLLOW && import->suspects.first != NULL;
+    /* Keys that differed or were rejected are not saved. A new comparison finds them again. */
+    bool doubts =
+        import->phase >= KW_IMPORT_COMPARE && (import->suspects.first != NULL || import->rejected.first != NULL);
     (void)snprintf(fresh, sizeof(fresh), "%s.new", import->state);
     FILE *file = fopen(fresh, "we");
     if (file != NULL) {

@@ -45,7 +45,7 @@ static bool rest_copy(struct kw_import *import, unsigned long long offset, uint6
     unsigned tries = 0;
     while (import->trouble[0] == '\0' && kw_clock_ms() < deadline_ms && !import->again) {
         if (import->offset >= offset && kw_import_is_level(import)) {
-            if (import->suspects.first == NULL) return true;
+            if (import->suspects.first == NULL) return import->rejected.first == NULL;
             if (kw_import_suspects_look(import) > 0 && ++tries > TRIES) return differs(import);
             continue;
         }
