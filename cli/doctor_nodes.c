@@ -12,6 +12,7 @@
 #include "cli/info.h"
 #include "cli/paragraph.h"
 #include "cli/reply.h"
+#include "cluster/topology/node_info.h"
 
 enum {
     FULL_PERCENT = 90,
@@ -194,17 +195,36 @@ static void version_read(const char *info, char out[TEXT_SIZE]) {
     (void)snprintf(out, TEXT_SIZE, "%s %.*s", valkey != NULL ? "valkey" : "redis", (int)strcspn(at, "\r\n"), at);
 }
 
+/* Compares the server of one node with those of all others. `servers` has the parsed INFO of each node. */
+static void check_version(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *servers) {
+    char version[TEXT_SIZE], other[TEXT_SIZE], unreadable[TEXT_SIZE] = "", detail[3 * TEXT_SIZE];
+    const char *address = doctor->fleet.nodes[node].at->addr;
+    bool valkey = servers[node].valkey[0] != '\0', older = false, mixed = false;
+    version_read(kw_cli_doctor_info(doctor, node), version);
+    for (unsigned i = 0; version[0] != '\0' && i < doctor->fleet.count; i++) {
+        version_read(kw_cli_doctor_info(doctor, i), other);
+        if (other[0] == '\0') continue;
+        if (valkey != (servers[i].valkey[0] != '\0'))
+            mixed = true;
+        else if (strverscmp(other, version) > 0)
+            older = true;
+        if (!kw_node_info_reads_dumps(&servers[node], &servers[i])) memcpy(unreadable, other, sizeof(unreadable));
+    }
+    if (mixed && valkey) kw_cli_doctor_add(doctor, KW_FAULT_MIXED_PRODUCTS, address, version, NULL);
+    if (older) kw_cli_doctor_add(doctor, KW_FAULT_SERVER_VERSION, address, version, NULL);
+    if (unreadable[0] == '\0') return;
+    (void)snprintf(detail, sizeof(detail), "%s cannot read %s", version, unreadable);
+    kw_cli_doctor_add(doctor, KW_FAULT_DUMP_FORMAT, address, detail, NULL);
+}
+
 static void versions_judge(struct kw_cli_doctor *doctor) {
-    char newest[TEXT_SIZE] = "", version[TEXT_SIZE];
+    struct kw_node_info *servers = kw_calloc(doctor->fleet.count + 1, sizeof(*servers));
     for (unsigned i = 0; i < doctor->fleet.count; i++) {
-        version_read(kw_cli_doctor_info(doctor, i), version);
-        if (strverscmp(version, newest) > 0) memcpy(newest, version, sizeof(newest));
+        const char *info = kw_cli_doctor_info(doctor, i);
+        (void)kw_node_info_parse(&servers[i], info, strlen(info));
     }
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
-        version_read(kw_cli_doctor_info(doctor, i), version);
-        if (version[0] != '\0' && strcmp(version, newest) != 0)
-            kw_cli_doctor_add(doctor, KW_FAULT_SERVER_VERSION, doctor->fleet.nodes[i].at->addr, version, NULL);
-    }
+    for (unsigned i = 0; i < doctor->fleet.count; i++) check_version(doctor, i, servers);
+    kw_free(servers);
 }
 
 void kw_cli_doctor_look_at_nodes(struct kw_cli_doctor *doctor) {

@@ -51,6 +51,14 @@ static const struct words {
     [KW_FAULT_MODULE_ADVISED] =
         {"no-module", "has not loaded the Keyway module", "have not loaded the Keyway module",
          "Cross-slot writes need the metadata service, and the module on every node. " KW_MODULE_FIX},
+    [KW_FAULT_MIXED_PRODUCTS] =
+        {"mixed-servers", "runs Valkey in a cluster with Redis nodes", "run Valkey in a cluster with Redis nodes",
+         "Valkey reports unusable addresses for Redis 8 nodes, so Keyway must find them through "
+         "a Redis node. Run the same product on all nodes."},
+    [KW_FAULT_DUMP_FORMAT] = {"dump-format", "cannot read the DUMP format of another node",
+                              "cannot read the DUMP format of other nodes",
+                              "Slot migrations, full synchronizations and commands that copy values fail in that "
+                              "direction. Upgrade all nodes to the same server version."},
     [KW_FAULT_SETTING_DRIFT] = {"setting-drift", "differs from a stored setting", "differ from the stored settings",
                                 "The shard's behavior will change after a failover or restart. Apply the stored value, "
                                 "or run `KEYWAY NODECONFIG DEL name` on a proxy to forget it."},

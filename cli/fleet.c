@@ -210,8 +210,9 @@ static int address_look(struct kw_cli_fleet *fleet, const char *address) {
     return rc;
 }
 
-/* What a node that the metadata service named says of the cluster; NULL: nothing. The service says who is silent. */
-static struct kw_topology *named_ask(const struct kw_cli_login *login, const char *address) {
+/* What a node that the metadata service named says of the cluster; NULL: nothing. The service says who is silent.
+ * With `complete`, a view that has unusable addresses counts as nothing. */
+static struct kw_topology *named_ask(const struct kw_cli_login *login, const char *address, bool complete) {
     char error[128];
     struct kw_seed *at = NULL;
     struct kw_topo_view *view = NULL;
@@ -221,7 +222,8 @@ static struct kw_topology *named_ask(const struct kw_cli_login *login, const cha
                                              error, sizeof(error));
     redisReply *reply = link != NULL ? kw_cli_link_command(link, "CLUSTER NODES") : NULL;
     const char *text = kw_cli_reply_text(reply);
-    if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0)
+    if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0 &&
+        !(complete && kw_topo_view_unusable_address(view, 0)))
         topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     else if (reply != NULL && reply->type == REDIS_REPLY_ERROR &&
              strstr(reply->str, "cluster support disabled") != NULL)
@@ -233,13 +235,15 @@ static struct kw_topology *named_ask(const struct kw_cli_login *login, const cha
     return topology;
 }
 
-/* First those that the service reaches itself. */
+/* Prefers the nodes that the service reaches, and among them those that know every address. */
 static bool service_look(struct kw_cli_fleet *fleet, const redisReply *nodes) {
-    for (int reachable = 1; reachable >= 0; reachable--) {
+    enum { COMPLETE, REACHABLE, UNREACHABLE };
+    for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
         for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
             const redisReply *node = kw_cli_list_at(nodes, i);
-            if ((kw_cli_map_int(node, "reachable", 0) == 1) != reachable) continue;
-            struct kw_topology *topology = named_ask(&fleet->target->login, kw_cli_map_text(node, "address"));
+            if ((kw_cli_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
+            struct kw_topology *topology =
+                named_ask(&fleet->target->login, kw_cli_map_text(node, "address"), pass == COMPLETE);
             if (topology == NULL) continue;
             topology_take(fleet, topology);
             if (!topology->standalone) views_merge(fleet);

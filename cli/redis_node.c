@@ -45,6 +45,7 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed 
     (void)snprintf(node->name, sizeof(node->name), strchr(at->host, ':') != NULL ? "[%s]:%u" : "%s:%u", at->host,
                    at->port);
     node->port = at->port;
+    node->login = *login;
     node->link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, timeout_ms, error,
                                      sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
@@ -122,13 +123,82 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
+/* Replaces the host of the node `id` in the output of CLUSTER NODES. Each line begins with "id host:port@". */
+static void replace_host(struct kw_str *text, const char *id, const char *host) {
+    struct kw_str result = {0};
+    for (const char *line = text->data, *end; *line != '\0'; line = end) {
+        end = strchrnul(line, '\n');
+        end += *end == '\n';
+        const char *port = strncmp(line, id, KW_TOPO_ID_LEN) == 0 ? memrchr(line, ':', strcspn(line, "@\n")) : NULL;
+        if (port != NULL) kw_str_printf(&result, "%s %s", id, host);
+        const char *rest = port != NULL ? port : line;
+        kw_str_append(&result, rest, (size_t)(end - rest));
+    }
+    kw_str_deinit(text);
+    *text = result;
+}
+
+static struct kw_topology *parse_topology(const char *text, size_t len, const char *host, struct kw_topo_view **view) {
+    *view = NULL;
+    if (kw_topo_view_parse(view, text, len, host) != 0) return NULL;
+    return kw_topology_merge((const struct kw_topo_view *const *)view, 1, NULL);
+}
+
+/* Replaces the unusable addresses of `view` in `text` with those that `peer` reports. Returns true if none is left. */
+static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_login *login,
+                           const struct kw_topo_view *view, struct kw_str *text) {
+    enum { PEER_TIMEOUT_MS = 2000 };
+    char error[128];
+    struct kw_topo_view *peer_view;
+    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, peer->host, peer->port, login->user, login->password,
+                                             PEER_TIMEOUT_MS, error, sizeof(error));
+    if (link == NULL) return false;
+    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
+    const char *lines = kw_cli_reply_text(reply), *id;
+    struct kw_topology *known = parse_topology(lines, strlen(lines), peer->host, &peer_view);
+    bool complete = known != NULL;
+    for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
+        int index = kw_topology_find_id(known, id);
+        if (index >= 0) replace_host(text, id, known->nodes[index].host);
+        complete = complete && index >= 0;
+    }
+    kw_topology_unref(known);
+    kw_topo_view_free(peer_view);
+    freeReplyObject(reply);
+    redisFree(link);
+    return complete;
+}
+
+/* Repairs the unusable addresses in a node's output of CLUSTER NODES. Returns false after reporting an error. */
+static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str *text) {
+    struct kw_topo_view *view;
+    struct kw_topology *topo = parse_topology(text->data, text->len, node->host, &view);
+    bool complete = topo == NULL || kw_topo_view_unusable_address(view, 0) == NULL;
+    for (unsigned i = 0; !complete && i < topo->node_count; i++)
+        complete = copy_addresses(&topo->nodes[i], &node->login, view, text);
+    if (!complete)
+        kw_report_error("Node %s reports unusable addresses because the cluster mixes Valkey and Redis nodes. Pass the "
+                        "address of a Redis node instead.",
+                        node->name);
+    kw_topology_unref(topo);
+    kw_topo_view_free(view);
+    return complete;
+}
+
 struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
                                                struct kw_str *text) {
     redisReply *reply = kw_cli_redis_node_text(node, "CLUSTER NODES");
     if (reply == NULL) return NULL;
+    struct kw_str lines = {0};
+    kw_str_append(&lines, reply->str, reply->len);
+    freeReplyObject(reply);
+    if (lines.len > 0 && !repair_addresses(node, &lines)) {
+        kw_str_deinit(&lines);
+        return NULL;
+    }
     struct kw_topo_view *view = NULL;
     struct kw_topology *topo = NULL;
-    int rc = kw_topo_view_parse(&view, reply->str, reply->len, node->host);
+    int rc = kw_topo_view_parse(&view, lines.len > 0 ? lines.data : "", lines.len, node->host);
     if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
     if (index < 0) {
@@ -138,10 +208,10 @@ struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *n
         topo = NULL;
     } else {
         *self = (unsigned)index;
-        if (text != NULL) kw_str_append(text, reply->str, reply->len);
+        if (text != NULL) kw_str_append(text, lines.data, lines.len);
     }
     kw_topo_view_free(view);
-    freeReplyObject(reply);
+    kw_str_deinit(&lines);
     return topo;
 }
 

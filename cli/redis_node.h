@@ -27,6 +27,7 @@ struct kw_cli_redis_node {
     char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as it was named */
     char host[INET6_ADDRSTRLEN];      /* in numbers, as connected to */
     unsigned port;
+    struct kw_cli_login login; /* its strings are borrowed from the caller that opened the node */
 };
 
 /*
@@ -62,7 +63,8 @@ int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
 
 /*
  * What the node says of its cluster, and its own index there. The caller gets the only reference; NULL when it says
- * nothing that can be understood. `text` (may be NULL) gets its words.
+ * nothing that can be understood. `text` (may be NULL) gets its words. Addresses that the node reports in an unusable
+ * form are taken from the other nodes, also in `text`.
  */
 struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
                                                struct kw_str *text);

@@ -17,6 +17,7 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/status.h"
+#include "cluster/topology/node_info.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
 enum { OPT_REPLICA = KW_CLI_MOVES_OPT_LAST + 1, OPT_USER, OPT_EMPTY };
@@ -60,9 +61,43 @@ static int rebalance(struct kw_cli_meta_link *link, struct kw_cli_moves_order *o
     return kw_cli_moves_run(link, order);
 }
 
+static bool read_info(const char *address, const struct kw_cli_login *login, struct kw_node_info *info) {
+    struct kw_cli_redis_node node;
+    if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return false;
+    redisReply *reply = kw_cli_redis_node_text(&node, "INFO");
+    bool answered = reply != NULL;
+    if (answered) (void)kw_node_info_parse(info, reply->str, reply->len);
+    freeReplyObject(reply);
+    kw_cli_redis_node_close(&node);
+    return answered;
+}
+
+/* Checks that the new primary can receive keys from every shard. Returns false after reporting an error. */
+static bool check_dump_formats(struct kw_cli_meta_link *link, const struct request *request) {
+    struct kw_cli_cluster cluster = {0};
+    struct kw_node_info added, existing;
+    bool good = kw_cli_cluster_read(&cluster, link, &request->node.target, "shard add") &&
+                read_info(request->name, &request->node.login, &added);
+    for (size_t i = 0; good && i < kw_cli_list_len(cluster.nodes); i++) {
+        const redisReply *node = kw_cli_list_at(cluster.nodes, i);
+        const char *address = kw_cli_map_text(node, "address");
+        if (kw_cli_map_int(node, "slots", 0) == 0 || kw_cli_map_int(node, "reachable", -1) == 0) continue;
+        /* The metadata service checks again before it migrates a slot. */
+        if (!read_info(address, &request->node.login, &existing) || kw_node_info_reads_dumps(&added, &existing))
+            continue;
+        kw_report_error("Cannot add %s: it cannot read the DUMP format of %s, so slots cannot be migrated to it. "
+                        "Install the same server version on it. Nothing was changed.",
+                        request->name, address);
+        good = false;
+    }
+    kw_cli_cluster_deinit(&cluster);
+    return good;
+}
+
 static int add(struct kw_cli_meta_link *link, struct request *request) {
     struct kw_cli_node_options options = request->node;
     options.address = request->name;
+    if (!request->empty && !check_dump_formats(link, request)) return KW_EXIT_FAILED;
     if (kw_cli_node_add(link, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     options.replica_of = request->name;
     for (unsigned i = 0; i < request->replica_count; i++) {

@@ -47,6 +47,9 @@ static void prepare(struct kw_move_next *next, const struct kw_move_world *world
         wait_for(next, LOOK_AGAIN_MS, "a primary is unreachable");
     } else if (world->target_lacks_module) {
         finish(next, "the target primary has not loaded the Keyway module (see docs/deploy/module.md)");
+    } else if (world->formats_differ) {
+        finish(next, "a target shard cannot read the DUMP format of its source shard. Upgrade the shards to the same "
+                     "server version first");
     } else if (world->target_full) {
         finish(next, "the target primary has less than 10% of its maxmemory free");
     } else {

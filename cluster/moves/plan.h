@@ -39,6 +39,7 @@ struct kw_move_world {
     bool source_up, target_up;   /* their primaries */
     bool target_full;            /* it has hardly any memory left */
     bool target_lacks_module;    /* it would ignore the locks of cross-slot writes */
+    bool formats_differ;         /* the target of some leg cannot read its source's DUMP format */
     bool owned;                  /* by the map the target has the window already: somebody else did it */
     bool failover, of_target;    /* one runs; it is the target's */
     unsigned break_ms;           /* for so long the source is left to its clients (pace.h) */

@@ -107,6 +107,14 @@ static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
         complain(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
         return set_view(peer, NULL);
     }
+    if (kw_topo_view_unusable_address(view, 0) && !(peer->view && kw_topo_view_unusable_address(peer->view, 0))) {
+        kw_log(
+            KW_LOG_WARNING,
+            "Node %s:%u reports unusable addresses because the cluster mixes Valkey and Redis nodes. The Redis nodes "
+            "can only be found through another Redis node. Include one in 'cluster-nodes', or run one product on all "
+            "nodes.",
+            peer->host, peer->port);
+    }
     recovered(peer);
     bool changed = set_standalone(peer, false);
     return set_view(peer, view) || changed;

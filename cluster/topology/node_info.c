@@ -7,6 +7,8 @@
 #include "base/base.h"
 #include "cluster/topology/lock_module.h"
 
+enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */
+
 struct field {
     const char *name;
     size_t at;
@@ -24,6 +26,7 @@ static const struct field fields[] = {
     TEXT("master_replid", replid),
     TEXT("master_replid2", replid2),
     TEXT("valkey_version", valkey),
+    TEXT("redis_version", redis),
     TEXT("role", role),
     TEXT("master_link_status", link),
     NUMBER("slave_repl_offset", offset),
@@ -76,4 +79,28 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         }
     }
     return out->role[0] != '\0';
+}
+
+/* Returns the first release with the node's RDB format, as major * 100 + minor, or 0 if its version is unknown. */
+static long format_release(const struct kw_node_info *info) {
+    static const struct {
+        bool valkey;
+        long first, last, format;
+    } shared[] = {{false, 704, 804, 704}, {true, 702, 899, LAST_COMMON_FORMAT}, {true, 900, 901, 900}};
+    bool valkey = info->valkey[0] != '\0';
+    char *end;
+    long release = 100L * (uint16_t)strtol(valkey ? info->valkey : info->redis, &end, 10);
+    if (*end == '.') release += (uint16_t)strtol(end + 1, NULL, 10);
+    for (size_t i = 0; i < KW_ARRAY_LEN(shared); i++) {
+        if (shared[i].valkey == valkey && release >= shared[i].first && release <= shared[i].last)
+            return shared[i].format;
+    }
+    return release;
+}
+
+bool kw_node_info_reads_dumps(const struct kw_node_info *reader, const struct kw_node_info *writer) {
+    long readable = format_release(reader), written = format_release(writer);
+    bool same_product = (reader->valkey[0] != '\0') == (writer->valkey[0] != '\0');
+    if (readable == 0 || written == 0) return true;
+    return written <= readable && (same_product || written <= LAST_COMMON_FORMAT);
 }

@@ -22,6 +22,7 @@ struct kw_node_info {
     char replid[KW_RUN_ID_LEN + 1];  /* names the history that `offset` counts in */
     char replid2[KW_RUN_ID_LEN + 1]; /* of a promoted node: the history that it went on from, ... */
     char valkey[16];                 /* its version, where it is a Valkey; "": it is a Redis */
+    char redis[16];                  /* redis_version, which Valkey fixes at 7.2.4 */
     char role[8];                    /* "master" or "slave", as INFO says */
     char link[8];                    /* of a replica, to its primary: "up" or "down" */
     long long offset;                /* bytes of that history: sent by a primary, applied by a replica */
@@ -41,6 +42,12 @@ struct kw_node_info {
 
 /* Reads the text of INFO. False when it has no role. What is missing is 0, link_down_s is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);
+
+/*
+ * Returns true if `reader` can load the DUMP payloads and snapshots of `writer`, or if either version is unknown.
+ * Every release after the known ones is assumed to have a new format.
+ */
+bool kw_node_info_reads_dumps(const struct kw_node_info *reader, const struct kw_node_info *writer);
 
 static inline bool kw_node_info_is_replica(const struct kw_node_info *info) {
     return info->role[0] == 's';

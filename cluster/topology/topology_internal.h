@@ -14,6 +14,7 @@ struct kw_topo_view_node {
     bool primary;
     bool fail;
     bool nofailover;
+    bool unusable_address; /* see kw_topo_view_unusable_address() */
     uint64_t epoch;
     unsigned slot_count;
 };

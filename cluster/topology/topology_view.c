@@ -7,6 +7,7 @@
  * The bytes come from a peer, so the length of every field is limited. One malformed line makes the whole view invalid,
  * because half a view is worse than an old one. Fields that newer servers may add at the end are ignored.
  */
+#include <ctype.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -75,6 +76,16 @@ static bool span_host(struct span s, char host[KW_TOPO_HOST_MAX + 1]) {
     return true;
 }
 
+/* Valkey reports 40 hexadecimal digits instead of the IP address of a Redis 8 node. They must never be logged. */
+static bool is_unusable_host(struct span host) {
+    enum { DIGITS = 40 };
+    if (host.len < DIGITS) return false;
+    for (size_t i = 0; i < DIGITS; i++) {
+        if (!isxdigit((unsigned char)host.at[i])) return false;
+    }
+    return memchr(host.at, '.', host.len) == NULL;
+}
+
 /* Parses ip:port@cport[,hostname][,name=value...]. The ip may be empty, or IPv6 without brackets. */
 static bool parse_address(struct span field, struct kw_topo_view_node *node) {
     struct span address = cut(&field, ',');
@@ -87,6 +98,8 @@ static bool parse_address(struct span field, struct kw_topo_view_node *node) {
     struct span host = {address.at, (size_t)(colon - address.at)};
     struct span port = {colon + 1, address.len - host.len - 1};
     uint64_t number;
+    node->unusable_address = is_unusable_host(host);
+    if (node->unusable_address) host.len = 0;
     if (!span_number(port, UINT16_MAX, &number) || !span_host(host, node->host)) return false;
     node->port = (unsigned)number;
     if (hostname.len == 0 || memchr(hostname.at, '=', hostname.len)) return true;
@@ -258,6 +271,14 @@ uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view) {
 
 const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot) {
     return view->owner[slot] >= 0 ? view->nodes[view->owner[slot]].id : NULL;
+}
+
+const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsigned nth) {
+    for (unsigned i = 0; i < view->node_count; i++) {
+        const struct kw_topo_view_node *node = &view->nodes[i];
+        if (node->unusable_address && node->host[0] == '\0' && nth-- == 0) return node->id;
+    }
+    return NULL;
 }
 
 bool kw_topo_view_self_primary(const struct kw_topo_view *view) {

@@ -147,6 +147,10 @@ static bool answered(struct kw_worker *worker, struct kw_request *parent) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node");
     } else if (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSYKEY", 7) == 0) {
         complete = answer(worker, parent, 0);
+    } else if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "payload version")) {
+        kw_request_reply_error(worker, parent,
+                               "ERR Cannot copy a value between shards whose DUMP formats differ. The command changed "
+                               "nothing. Upgrade all shards to the same server version.");
     } else if (reply->type == REDIS_REPLY_ERROR) {
         kw_outq_splice(&parent->reply, &part->reply);
         parent->reply_type = '-';

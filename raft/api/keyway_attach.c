@@ -23,7 +23,10 @@ static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg 
     const struct kw_topo_view *views[] = {view};
     struct kw_topology *topology = kw_topology_merge(views, 1, NULL);
     struct kw_map *map = NULL;
-    if (!topology || topology->owned_slots == 0) {
+    if (kw_topo_view_unusable_address(view, 0)) {
+        kw_str_resp_error(call->out, "ERR the CLUSTER NODES output has unusable addresses because the cluster mixes "
+                                     "Valkey and Redis nodes. Use the output of a Redis node");
+    } else if (!topology || topology->owned_slots == 0) {
         kw_str_resp_error(call->out, "ERR the cluster has no assigned slots. Create the cluster before you attach it");
     } else {
         map = kw_map_from_topology(topology);

@@ -272,6 +272,23 @@ static const char *source_of(const struct kw_moves *moves) {
     return gone ? map->nodes[now].id : leg->from;
 }
 
+/* Returns the probe of the current primary of the shard that the node `id` belongs to, or NULL. */
+static const struct kw_probe *primary_probe(const struct kw_moves *moves, const char *id) {
+    const struct kw_map *map = kw_moves_map(moves);
+    int primary = kw_handover_primary(map, id);
+    return primary >= 0 ? kw_failover_probe(moves->options.failover, map->nodes[primary].id) : NULL;
+}
+
+/* Checks all legs, so that an operation that cannot finish is rejected before it moves the first slot. */
+static bool formats_differ(const struct kw_moves *moves) {
+    for (unsigned i = 0; i < moves->op.leg_count; i++) {
+        const struct kw_probe *source = primary_probe(moves, moves->op.legs[i].from);
+        const struct kw_probe *target = primary_probe(moves, moves->op.legs[i].to);
+        if (source && target && !kw_node_info_reads_dumps(&target->info, &source->info)) return true;
+    }
+    return false;
+}
+
 /* No move runs. Whoever has asked for the last one gets time to read how it ended. */
 static void bring_together(struct kw_moves *moves) {
     struct kw_move_op op = {0};
@@ -302,6 +319,7 @@ static void look(struct kw_moves *moves) {
         .target_up = is_up(moves, &moves->to),
         .target_full = is_full(kw_moves_probe(moves, &moves->to)),
         .target_lacks_module = kw_cross_slot_excludes(moves->options.failover, moves->to.id),
+        .formats_differ = runs && op->step == KW_MOVE_READY && formats_differ(moves),
         .owned = runs && target_owns(moves),
         .failover = moves->failover != 0,
         .of_target = fails_over(moves, &moves->to),

@@ -51,6 +51,17 @@ def redis_server():
 
 
 @functools.cache
+def newer_server(name):
+    """The path of "redis-8.8" or "valkey-9.1", installed if necessary. Skips the test if the server is not available."""
+    script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tools", "servers.sh")
+    result = subprocess.run(["bash", "-c", '. "$0" && server_path "$1"', script, name], capture_output=True, text=True)
+    if result.returncode == 1:
+        raise unittest.SkipTest(result.stderr.strip())
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
+
+
+@functools.cache
 def server_release():
     """The product and release of redis_server(), such as "redis-7.0" or "valkey-9.1"."""
     banner = subprocess.check_output([redis_server(), "--version"], text=True)
@@ -613,7 +624,7 @@ class Cluster:
     """
     N primaries, each with R replicas: nodes[0..N-1] begin as primaries with even shares of the slots, and
     replicas_of(primary) are theirs. Roles change in tests; owner(slot) and primary_of(shard) ask the nodes.
-    Every node loads keyway.so unless `module` is False.
+    Every node loads keyway.so unless `module` is False. `program` can be a list with the server of each node.
     """
 
     def __init__(
@@ -629,11 +640,12 @@ class Cluster:
         settings["cluster-allow-replica-migration"] = "no"
         settings["cluster-replica-validity-factor"] = "0"
         settings.update(config or {})
+        programs = program if isinstance(program, list) else [program] * (primaries * (1 + replicas))
         for i in range(primaries * (1 + replicas)):
             directory = os.path.join(self.dir, str(i))
             os.mkdir(directory)
             machine = machines[i] if machines else LOCAL
-            self.nodes.append(Server(program, directory, settings, password, cluster=True, machine=machine, module=module))
+            self.nodes.append(Server(programs[i], directory, settings, password, cluster=True, machine=machine, module=module))
         for node in self.nodes:
             node.spawn()
         for node in self.nodes:

@@ -7,7 +7,11 @@ local function with_temporary_keys(slot, replicated, action)
   local function name_for(payload)
     names[#names + 1] = slot .. 'tmp:' .. #names + 1
     if payload then
-      check(try('RESTORE', names[#names], 0, payload, 'REPLACE'))
+      local reply = try('RESTORE', names[#names], 0, payload, 'REPLACE')
+      check(is_error(reply) and find(reply.err, 'payload version', 1, true) and {
+        err = 'ERR Cannot copy a value between shards whose DUMP formats differ. The command changed nothing. '
+          .. 'Upgrade all shards to the same server version.',
+      } or reply)
     end
     return names[#names]
   end
