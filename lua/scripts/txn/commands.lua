@@ -78,10 +78,17 @@ end
 
 -- Commands of a client --------------------------------------------------------------------------------------------
 
+local function describe(spec, args)
+  return { spec and keys_of(spec, args) or {}, spec and sub(spec, 1, 1) == 'w' }
+end
+
 local function run_emulated_frame(frame)
   local args = parse_frame(frame)
   local spec = spec_of(args)
-  local keys, writes = declare(spec and keys_of(spec, args) or {}), spec and sub(spec, 1, 1) == 'w'
+  -- The server's answer is journaled, so that a shard whose server lacks the command can continue its emulation.
+  local needs_server = not spec or find(spec, 'movable', 1, true)
+  local description = needs_server and invoke('GETKEYS', nil, nil, false, describe, spec, args) or describe(spec, args)
+  local keys, writes = declare(description[1]), description[2]
   if not keys[1] then
     return invoke(args[1], nil, nil, false, run_frame, frame, writes) -- the server reports what is wrong
   end

@@ -97,10 +97,17 @@ class RollingUpgrade(MixedTest):
         self.assertIn("unknown command", str(self.c("HEXPIRE", self.on_old, 1000, "FIELDS", 1, "a")))
         for key in (self.on_new, self.on_old):
             commands = [("HINCRBY", self.on_old, "a", 1), ("HPERSIST", key, "FIELDS", 1, "a"), ("HINCRBY", self.on_new, "a", 1)]
-            print(self.c.pipeline([("MULTI",), *commands, ("EXEC",)]))
-            print(self.c.pipeline([("MULTI",), commands[1], ("EXEC",)]))
-            self.assertEqual(self.c.ok("HGET", self.on_old, "a"), self.c.ok("HGET", self.on_new, "a"))
-        print(self.c("MSETEX", 2, self.on_new, 1, self.on_old, 1), self.c("MGET", self.on_new, self.on_old))
+            replies = self.c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+            self.assertEqual([isinstance(reply, ReplyError) for reply in replies], [False, key == self.on_old, False])
+
+    def test_a_newer_cross_slot_command_is_atomic(self):
+        wait_until(lambda: self.c("MSETEX", 1, self.on_new, 1) == 1, what="the proxy to learn MSETEX")
+        for first, second in ((self.on_new, self.on_old), (self.on_old, self.on_new)):
+            self.c.ok("DEL", first, second)
+            reply = self.c("MSETEX", 2, first, 1, second, 1)
+            if reply != 1:
+                self.assertIn("unknown command", str(reply))
+            self.assertEqual(self.c.ok("EXISTS", first, second), 2 if reply == 1 else 0)
 
     def test_slots_migrate_only_to_the_newer_shard(self):
         key = self.cluster.key(0, n=1)
