@@ -172,8 +172,12 @@ void kw_import_record_read_error(struct kw_import *import, const struct kw_impor
     const char *text = is_type(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
     bool changed = has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key");
     if (is_elsewhere(import, error)) return;
+    if (changed) { /* The replication stream reports the change too, so the saved position can advance. */
+        kw_import_set_add(&import->changed, key->name, key->len);
+        return;
+    }
     kw_import_owe(import, key);
-    if (!changed && !is_locked(error) && import->trouble[0] == '\0')
+    if (!is_locked(error) && import->trouble[0] == '\0')
         (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
                        import->options->source, text);
 }

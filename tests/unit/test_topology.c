@@ -227,7 +227,7 @@ static void hosts_are_bounded(void **state) {
     for (int len = KW_TOPO_HOST_MAX - 1; len <= KW_TOPO_HOST_MAX + 1; len++) {
         struct kw_str text = {0};
         struct kw_topo_view *view = NULL;
-        kw_str_printf(&text, "%s %0*d:65535@17000 myself,master - 0 0 1 connected\n", id_of('a'), len, 0);
+        kw_str_printf(&text, "%s h%0*d:65535@17000 myself,master - 0 0 1 connected\n", id_of('a'), len - 1, 0);
         int rc = kw_topo_view_parse(&view, text.data, text.len, "h");
         assert_int_equal(rc, len <= KW_TOPO_HOST_MAX ? 0 : KW_EPROTOCOL);
         if (rc == 0) {

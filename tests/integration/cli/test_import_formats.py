@@ -1,5 +1,6 @@
 """keyway-cli import between servers that cannot read each other's DUMP payloads."""
 
+import itertools
 import json
 import os
 import subprocess
@@ -179,6 +180,42 @@ class RedisToValkey(ImportChecks, unittest.TestCase):
 
 class ValkeyToRedis(ImportChecks, unittest.TestCase):
     SOURCE, DESTINATION = "valkey-9.1", "redis-8.8"
+
+    def test_keys_that_change_during_the_copy(self):
+        def write_until_read_only():
+            with self.source.client() as c:
+                for i in itertools.count():
+                    commands = [
+                        ("LMOVE", "queue", "queue", "LEFT", "RIGHT"),
+                        ("ZINCRBY", "ranks", 1000.1, i % 3000),
+                        ("XADD", "events", "MAXLEN", 1500, "*", "i", i),
+                        ("XREADGROUP", "GROUP", "all", "reader", "STREAMS", "events", ">"),
+                        ("DEL", "changes type"),
+                        (("SADD", "RPUSH", "SET")[i % 3], "changes type", i),
+                    ]
+                    if any("NOREPLICAS" in str(reply) for reply in c.pipeline(commands)):
+                        return
+
+        self.write([("RPUSH", "queue", *range(3000)), ("ZADD", "ranks", *range(6000)), *stream_commands("events", 1500)])
+        writer = harness.Worker(write_until_read_only)
+        try:
+            self.run_import(0, "--switch")
+        finally:
+            self.old.ok("CONFIG", "SET", "min-replicas-to-write", 1000)
+            writer.finish()
+        self.assert_same_data()
+
+    def test_cluster_source(self):
+        source = Cluster(2, node_timeout=15000, program=newer_server(self.SOURCE), module=False)
+        self.addCleanup(source.stop)
+        reader = Proxy(source)
+        self.addCleanup(reader.stop)
+        self.old = reader.client()
+        self.addCleanup(self.old.close)
+        self.write(every_type() + self.EXTRA_DATA)
+        self.argv[2] = source.nodes[0].addr
+        self.run_import(0, "--cluster", "--switch")
+        self.assert_same_data()
 
 
 class NewerToOlderRedis(ImportChecks, unittest.TestCase):
