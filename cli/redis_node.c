@@ -126,7 +126,7 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
 /* Replaces the host of the node `id` in the output of CLUSTER NODES. Each line begins with "id host:port@". */
 static void replace_host(struct kw_str *text, const char *id, const char *host) {
     struct kw_str result = {0};
-    for (const char *line = text->data, *end; *line != '\0'; line = end) {
+    for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
         end = strchrnul(line, '\n');
         end += *end == '\n';
         const char *port = strncmp(line, id, KW_TOPO_ID_LEN) == 0 ? memrchr(line, ':', strcspn(line, "@\n")) : NULL;
