@@ -16,6 +16,8 @@ add_custom_command(OUTPUT ${template}
   DEPENDS ${parts} ${assembler} ${PROJECT_SOURCE_DIR}/cmake/minify_lua.cmake VERBATIM)
 kw_embed(kw_lua kw_mapped_line_template lua/mapped_line.h ${template})
 
+kw_embed(kw_lua kw_events_text lua/events.h ${CMAKE_CURRENT_SOURCE_DIR}/events.lua)
+
 # Embed the parts of the scripts for FENCED (see fence.h).
 foreach(name check gate record)
   kw_embed(kw_lua kw_fence_${name}_text lua/fence.h ${CMAKE_CURRENT_SOURCE_DIR}/fence/${name}.lua)
@@ -23,8 +25,13 @@ endforeach()
 
 # Embed the scripts that serve commands on numbered databases (see served.h).
 set(database ${CMAKE_CURRENT_SOURCE_DIR}/database)
-foreach(name dbsize flushdb keys randomkey scan)
+foreach(name dbsize keys randomkey scan)
   kw_embed(kw_lua kw_served_${name} lua/served.h ${database}/slot.lua ${database}/${name}.lua)
+endforeach()
+set(events ${CMAKE_CURRENT_SOURCE_DIR}/events.lua)
+kw_embed(kw_lua kw_served_flushdb lua/served.h ${database}/slot.lua ${events} ${database}/flushdb.lua)
+foreach(name copy_step flush_shard)
+  kw_embed(kw_lua kw_served_${name} lua/served.h ${events} ${database}/${name}.lua)
 endforeach()
 foreach(name copy info)
   kw_embed(kw_lua kw_served_${name} lua/served.h ${database}/${name}.lua)

@@ -77,28 +77,6 @@ const char kw_served_randomkey_0[] =
                 "local at='0' repeat local r=redis.call('SCAN',at,'COUNT',1000) at=r[1]\n"
                 " for _,k in ipairs(r[2]) do if mine(k) then return {n,k} end end until at=='0' return {0,false}";
 
-/*
- * A step that meets a lock fails, and the proxy repeats it. It first reserves the slot for 20 ms, with the priority
- * that the module gives to FLUSHALL, so that a slot that always has some lock cannot starve it.
- */
-#define UNLINK                                                                                                         \
-    "local function unlink(key)\n"                                                                                     \
-    " local reply = redis.pcall('UNLINK', key)\n"                                                                      \
-    " if type(reply) ~= 'table' then return nil end\n"                                                                 \
-    " if sub(reply.err, 1, 7) == 'LOCKED ' then redis.call('KW.ENTER', 1, 20, redis.call('CLUSTER', 'KEYSLOT', key)) " \
-    "end\n"                                                                                                            \
-    " return reply\n"                                                                                                  \
-    "end\n"
-
-const char kw_served_flush_0[] =
-    MARK OTHERS UNLINK "local at=ARGV[last+2]\n"
-                       "if own=='' and type(redis.pcall('CLUSTER','KEYSLOT',''))=='number' and "
-                       "exact() and others()==0 then redis.call('FLUSHDB','ASYNC') return '0' "
-                       "end\n"
-                       "for i=1,5 do local r=redis.call('SCAN',at,'COUNT',1000) at=r[1]\n"
-                       " for _,k in ipairs(r[2]) do local err=mine(k) and unlink(k) if err then return err end "
-                       "end if at=='0' then break end end return at";
-
 const char kw_served_sizes_0[] =
     MARK OTHERS "local t={redis.call('DBSIZE')} for i=1,last do t[i+1]=size(i) end return t";
 
@@ -115,6 +93,14 @@ void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_s
     }
     kw_str_resp_text(frame, is_spread ? own->tag : "");
     for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, more[i].data, more[i].len);
+}
+
+void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor) {
+    struct kw_str script = {0};
+    kw_str_append_text(&script, MARK OTHERS);
+    kw_str_append_text(&script, kw_served_flush_shard);
+    kw_served_put_0(frame, script.data, own, cursor, 1);
+    kw_str_deinit(&script);
 }
 
 void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count) {

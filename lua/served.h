@@ -32,12 +32,9 @@ extern const char kw_served_randomkey_0[]; /* that number, and a key or nil */
 
 extern const char kw_served_sizes_0[]; /* the number of all keys, and those of database 1, 2... */
 
-/* Deletes some keys of one shard. Takes a cursor, at first "0", and returns the next one, or "0" at the end. */
-extern const char kw_served_flush_0[];
-
 /* The scripts in lua/database/, which describe their arguments and replies. */
-extern const char kw_served_copy[], kw_served_dbsize[], kw_served_flushdb[], kw_served_info[], kw_served_keys[],
-    kw_served_randomkey[], kw_served_scan[];
+extern const char kw_served_copy[], kw_served_copy_step[], kw_served_flush_shard[], kw_served_dbsize[],
+    kw_served_flushdb[], kw_served_info[], kw_served_keys[], kw_served_randomkey[], kw_served_scan[];
 
 /* Appends a call of lua/database/info.lua for these sections of INFO. Any thread. */
 void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count);
@@ -46,6 +43,9 @@ struct kw_space;
 
 /* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
 void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
+
+/* Appends a call of lua/database/flush_shard.lua for database `own`, or NULL for 0. The first cursor is "0". */
+void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor);
 
 void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
                      size_t count);

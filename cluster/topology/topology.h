@@ -147,6 +147,8 @@ void kw_topo_view_self_claims(const struct kw_topo_view *view, unsigned *slots, 
 uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view);
 /* The id of the node that owns the slot, as that node has heard; NULL: it knows of none. Borrowed from the view. */
 const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot);
+/* Returns true if the node that sent the view owns the slot, or is importing it key by key. */
+bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot);
 /*
  * Returns the ID of the `nth` node (from 0) that the view lists with an unusable address, or NULL if there are fewer.
  * Valkey lists Redis 8 nodes that way. A merge takes their addresses from other views, and otherwise omits the nodes.

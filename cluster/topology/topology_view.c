@@ -273,6 +273,10 @@ const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot) {
     return view->owner[slot] >= 0 ? view->nodes[view->owner[slot]].id : NULL;
 }
 
+bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot) {
+    return view->owner[slot] == (int)view->self || (view->open_slots[slot / 64] >> (slot % 64)) & 1U;
+}
+
 const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsigned nth) {
     for (unsigned i = 0; i < view->node_count; i++) {
         const struct kw_topo_view_node *node = &view->nodes[i];

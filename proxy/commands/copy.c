@@ -51,9 +51,6 @@ static void copy_free(void *context) {
 
 static const char read_script[] = "local v=redis.call('DUMP',KEYS[1]) if not v then return false end "
                                   "return {v,redis.call('PEXPIRETIME',KEYS[1]),redis.sha1hex(v)}";
-static const char delete_script[] =
-    "local v=redis.call('DUMP',KEYS[1]) if not v then return 1 end "
-    "if redis.sha1hex(v)~=ARGV[1] then return 0 end return redis.call('UNLINK',KEYS[1])";
 
 static void put_read(struct copy *copy) {
     copy->step = READ;
@@ -70,9 +67,18 @@ static void put_write(struct copy *copy, const redisReply *value, long long expi
     snprintf(expires, sizeof(expires), "%lld", expires_ms > 0 ? expires_ms : 0);
     copy->step = WRITE;
     kw_str_clear(&copy->frame);
-    kw_str_resp_array(&copy->frame, copy->replace ? 6 : 5);
-    kw_str_resp_text(&copy->frame, "RESTORE");
+    kw_str_resp_array(&copy->frame, (copy->moves ? 8U : 9U) + copy->replace);
+    kw_str_resp_text(&copy->frame, "EVAL");
+    kw_str_resp_text(&copy->frame, kw_served_copy_step);
+    kw_str_resp_text(&copy->frame, copy->moves ? "1" : "2");
     kw_str_resp_bulk(&copy->frame, copy->to.data, copy->to.len);
+    if (!copy->moves) {
+        char temporary[32];
+        const char *tag = kw_slot_tag(kw_slot_of_key(copy->to.data, copy->to.len));
+        snprintf(temporary, sizeof(temporary), "keyway:{%.*s}tmp:1", (int)KW_SLOT_TAG_LEN, tag);
+        kw_str_resp_text(&copy->frame, temporary);
+    }
+    kw_str_resp_text(&copy->frame, copy->moves ? "move_to" : "copy_to");
     kw_str_resp_text(&copy->frame, expires);
     kw_str_resp_bulk(&copy->frame, value->str, value->len);
     kw_str_resp_text(&copy->frame, "ABSTTL");
@@ -82,11 +88,12 @@ static void put_write(struct copy *copy, const redisReply *value, long long expi
 static void put_delete(struct copy *copy) {
     copy->step = DELETE;
     kw_str_clear(&copy->frame);
-    kw_str_resp_array(&copy->frame, 5);
+    kw_str_resp_array(&copy->frame, 6);
     kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, delete_script);
+    kw_str_resp_text(&copy->frame, kw_served_copy_step);
     kw_str_resp_text(&copy->frame, "1");
     kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
+    kw_str_resp_text(&copy->frame, "move_from");
     kw_str_resp_text(&copy->frame, copy->sha1);
 }
 

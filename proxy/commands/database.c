@@ -42,7 +42,7 @@ static void put_call(struct flush *flush, struct kw_worker *worker, struct kw_st
     bool more;
     if (!is_whole(flush)) {
         struct kw_arg cursor = {flush->cursor, strlen(flush->cursor)};
-        kw_served_put_0(frame, kw_served_flush_0, space, &cursor, 1);
+        kw_served_put_flush_shard(frame, space, &cursor);
         options->only = kw_nth_shard(worker, flush->shard, &more);
         return;
     }

@@ -7,6 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/table.h"
+#include "lua/events.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
 #include "proxy/pubsub/pubsub.h"
@@ -101,7 +102,9 @@ static void add_names(struct kw_table *names, struct kw_receivers *receivers, en
     for (long long i = 0; i < count; i++) {
         long long size = take_number(&at, end);
         if (size < 0 || end - at < size + 2) return;
-        if (!kw_table_find(names, at, (size_t)size) && kw_receivers_may_show(receivers, kind, at, (size_t)size)) {
+        bool internal = (size_t)size == strlen(KW_EVENTS_CHANNEL) && memcmp(at, KW_EVENTS_CHANNEL, (size_t)size) == 0;
+        if (!internal && !kw_table_find(names, at, (size_t)size) &&
+            kw_receivers_may_show(receivers, kind, at, (size_t)size)) {
             struct name *name = kw_calloc(1, sizeof(*name) + (size_t)size + 1);
             memcpy(name->bytes, at, (size_t)size);
             kw_table_add(names, &name->node, name->bytes, (size_t)size);

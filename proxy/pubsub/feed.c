@@ -2,13 +2,19 @@
  * Feeds. A feed is the link that carries all subscriptions of this worker at one node. Each command names one topic,
  * and the node answers it with one push or one error, in order, so that a refusal can be assigned to its topic. When a
  * feed is lost its sources are lost too, and their topics subscribe again.
+ *
+ * A feed that carries notifications also subscribes to Keyway's markers and queries the node's slots. Both are inputs
+ * of its event filter, and must use this connection to arrive in order with the notifications.
  */
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp_cursor.h"
 #include "cluster/names/space.h"
+#include "lua/events.h"
+#include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/dispatch.h"
@@ -27,6 +33,7 @@ struct op {
     uint64_t sent_us;
     enum kw_topic_kind kind;
     bool subscribe;
+    bool slots_query;                       /* CLUSTER NODES; the other members do not apply */
     struct kw_unsubscribing *unsubscribing; /* borrowed; told when the reply has come */
     bool uncount;                           /* the reply ends a subscription that kw_receivers counts */
     size_t len;
@@ -41,6 +48,11 @@ struct kw_feed {
     struct op *head, *tail;
     unsigned users; /* how many sources use this feed */
     bool broken;    /* a command could not be sent; the feed is closed at the next tick */
+    struct kw_event_filter filter;
+    bool filtering;         /* the feed has carried a subscription to notifications */
+    bool wants_markers;     /* it still has to subscribe to the markers */
+    bool querying_slots;    /* CLUSTER NODES is in flight */
+    uint64_t slots_version; /* of the topology when it was last sent */
 };
 
 static const struct {
@@ -67,33 +79,65 @@ void kw_feed_use(struct kw_feed *feed, int change) {
     feed->users += (unsigned)change;
 }
 
-uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe) {
-    struct op *op = kw_calloc(1, sizeof(*op) + topic->node.len + 1);
-    op->serial = ++feed->pubsub->next_serial;
-    op->kind = topic->kind;
-    op->subscribe = subscribe;
+static void send_op(struct kw_feed *feed, struct op *op, const char *command, const char *argument, size_t len) {
     op->sent_us = kw_worker_now_us(feed->pubsub->worker);
-    op->uncount = !subscribe;
-    op->unsubscribing = subscribe ? NULL : feed->pubsub->unsubscribing;
-    if (op->unsubscribing) op->unsubscribing->pending++;
-    op->len = topic->node.len;
-    memcpy(op->name, topic->name, op->len);
     if (feed->tail) {
         feed->tail->next = op;
     } else {
         feed->head = op;
     }
     feed->tail = op;
+    struct kw_str text = {0};
+    kw_str_resp_array(&text, 2);
+    kw_str_resp_text(&text, command);
+    kw_str_resp_bulk(&text, argument, len);
+    if (kw_link_send_unanswered(feed->link, text.data, text.len)) feed->broken = true;
+    kw_str_deinit(&text);
+}
+
+static struct op *op_new(enum kw_topic_kind kind, const char *name, size_t len) {
+    struct op *op = kw_calloc(1, sizeof(*op) + len + 1);
+    op->kind = kind;
+    op->len = len;
+    memcpy(op->name, name, len);
+    return op;
+}
+
+/* Sends the commands whose replies the event filter needs. */
+static void update_filter(struct kw_feed *feed) {
+    const struct kw_topology *topology = feed->pubsub->worker->topology;
+    if (!feed->filtering || !topology) return;
+    if (feed->wants_markers) {
+        struct op *op = op_new(KW_TOPIC_CHANNEL, KW_EVENTS_CHANNEL, strlen(KW_EVENTS_CHANNEL));
+        op->subscribe = true;
+        feed->wants_markers = false;
+        send_op(feed, op, "subscribe", op->name, op->len);
+    }
+    bool outdated = feed->filter.needs_slots || feed->slots_version != topology->version;
+    if (outdated && !feed->querying_slots && !topology->standalone) {
+        struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
+        op->slots_query = feed->querying_slots = true;
+        feed->slots_version = topology->version;
+        send_op(feed, op, "cluster", "nodes", strlen("nodes"));
+    }
+}
+
+uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe) {
+    if (subscribe && topic->everywhere) {
+        feed->wants_markers |= !feed->filtering;
+        feed->filtering = true;
+        update_filter(feed);
+    }
+    struct op *op = op_new(topic->kind, topic->name, topic->node.len);
+    uint64_t serial = op->serial = ++feed->pubsub->next_serial;
+    op->subscribe = subscribe;
+    op->uncount = !subscribe;
+    op->unsubscribing = subscribe ? NULL : feed->pubsub->unsubscribing;
+    if (op->unsubscribing) op->unsubscribing->pending++;
     if (subscribe) {
         kw_receivers_add_upstream(topics_of(feed), op->kind, op->name, op->len, feed->node->addr, 1);
     }
-    struct kw_str text = {0};
-    kw_str_resp_array(&text, 2);
-    kw_str_resp_text(&text, subscribe ? words[op->kind].subscribe : words[op->kind].unsubscribe);
-    kw_str_resp_bulk(&text, op->name, op->len);
-    uint64_t serial = op->serial;
-    if (kw_link_send_unanswered(feed->link, text.data, text.len)) feed->broken = true;
-    kw_str_deinit(&text);
+    send_op(feed, op, subscribe ? words[op->kind].subscribe : words[op->kind].unsubscribe, op->name, op->len);
     return serial;
 }
 
@@ -139,7 +183,7 @@ static bool arg_is(const struct kw_arg *arg, const char *word) {
 static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subscribe, const struct kw_arg *name) {
     struct op *op = feed->head;
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
-    bool expected = op && op->kind == kind && op->subscribe == subscribe && op->len == name->len &&
+    bool expected = op && !op->slots_query && op->kind == kind && op->subscribe == subscribe && op->len == name->len &&
                     memcmp(op->name, name->data, name->len) == 0;
     if (!expected) {
         if (subscribe || !topic) return;
@@ -154,26 +198,85 @@ static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subs
     op_free(op);
 }
 
-static bool is_notification(const struct kw_arg *channel) {
-    return channel->len > 11 &&
-           (memcmp(channel->data, "__keyspace@", 11) == 0 || memcmp(channel->data, "__keyevent@", 11) == 0);
+static void deliver_notifications(struct kw_feed *feed) {
+    for (struct kw_notification *next; (next = kw_event_filter_next(&feed->filter)); kw_notification_free(next)) {
+        struct kw_topic *topic = kw_topic_find(feed->pubsub, next->kind, next->topic.data, next->topic.len);
+        if (topic) kw_pubsub_notify(topic, next);
+    }
+}
+
+/* Returns the string at `index` among the elements of a frame, in a copy that the caller frees. `out` may be empty. */
+static char *copy_element(const struct kw_outq *frame, unsigned index, struct kw_arg *out) {
+    char *copy = kw_malloc(frame->bytes + 1);
+    struct kw_resp_cursor cursor = {copy, copy + kw_outq_peek(frame, copy, frame->bytes)};
+    struct kw_resp_item item;
+    bool found = true;
+    for (unsigned i = 0; found && i <= index; i++) found = kw_resp_next(&cursor, &item);
+    *out = found && !item.null && (item.type == '$' || item.type == '=') ? item.at : (struct kw_arg){copy, 0};
+    return copy;
+}
+
+/* Markers of the other nodes arrive too, through the cluster bus. */
+static bool is_own_node(const struct kw_feed *feed, const struct kw_arg *id) {
+    const struct kw_topology *topology = feed->pubsub->worker->topology;
+    int index = topology ? kw_topology_find_addr(topology, feed->node->host, feed->node->port) : -1;
+    return index >= 0 && arg_is(id, topology->standalone ? "-" : topology->nodes[index].id);
+}
+
+static void take_marker(struct kw_feed *feed, const struct kw_outq *frame) {
+    struct kw_arg payload;
+    char *copy = copy_element(frame, 3, &payload);
+    const char *space = memchr(payload.data, ' ', payload.len);
+    struct kw_arg id = {payload.data, space ? (size_t)(space - payload.data) : 0};
+    if (space && is_own_node(feed, &id)) {
+        struct kw_arg marker = {space + 1, payload.len - id.len - 1};
+        kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
+        deliver_notifications(feed);
+    }
+    kw_free(copy);
+}
+
+/* Completes the oldest command, which is CLUSTER NODES. `view` is NULL if it failed. */
+static void take_slots(struct kw_feed *feed, const struct kw_topo_view *view) {
+    op_free(pop(feed));
+    feed->querying_slots = false;
+    kw_event_filter_set_slots(&feed->filter, view);
+    deliver_notifications(feed);
+}
+
+static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
+    struct kw_feed *feed = link->owner_ref;
+    if (!feed->head || !feed->head->slots_query) return;
+    struct kw_topo_view *view = NULL;
+    struct kw_arg text;
+    char *copy = copy_element(reply, 0, &text);
+    size_t format = text.len >= 4 && memcmp(text.data, "txt:", 4) == 0 ? 4 : 0;
+    bool parsed = kw_topo_view_parse(&view, text.data + format, text.len - format, feed->node->host) == 0;
+    take_slots(feed, parsed ? view : NULL);
+    if (parsed) kw_topo_view_free(view);
+    kw_free(copy);
 }
 
 static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const struct kw_arg *name,
                          const struct kw_arg *channel, const struct kw_outq *frame) {
+    if (kind != KW_TOPIC_SHARD && arg_is(channel, KW_EVENTS_CHANNEL)) {
+        if (kind == KW_TOPIC_CHANNEL) take_marker(feed, frame);
+        return;
+    }
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
     if (!topic) return;
     topic->last_message_us = kw_worker_now_us(feed->pubsub->worker);
-    /*
-     * Every node gets what is published anywhere in the cluster, so only one feed passes it on. A keyspace notification
-     * is sent only by the node where it happens.
-     */
-    if (feed != topic->main && !(topic->everywhere && is_notification(channel))) return;
-    bool renamed = kw_space_number(0) || kw_server_limits(feed->pubsub->worker->server)->databases > 1;
-    if (renamed && is_notification(channel)) {
-        kw_pubsub_notify(topic, frame);
-    } else if (!is_notification(channel) || !kw_notification_is_hidden(kind, frame)) {
-        kw_pubsub_deliver(topic, frame);
+    bool may_notify = topic->everywhere && kw_notify_may_match(KW_TOPIC_CHANNEL, channel);
+    struct kw_notification *notification = may_notify ? kw_notification_new(kind, frame) : NULL;
+    if (!notification) {
+        /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
+        if (feed == topic->main) kw_pubsub_deliver(topic, frame);
+    } else if (kw_space_is_own(notification->key.data, notification->key.len)) {
+        kw_notification_free(notification);
+    } else {
+        kw_event_filter_add(&feed->filter, notification);
+        if (feed->filter.needs_slots) update_filter(feed);
+        deliver_notifications(feed);
     }
 }
 
@@ -239,13 +342,20 @@ static void learn_owner(struct kw_feed *feed, const struct op *op, const char *t
 static void on_refused(struct kw_link *link, const char *text, size_t len) {
     struct kw_feed *feed = link->owner_ref;
     if (!feed->head) return;
+    if (feed->head->slots_query) {
+        take_slots(feed, NULL);
+        return;
+    }
     struct op *op = pop(feed);
     static struct kw_log_limit limit;
     if (!kw_node_busy_means(text, len)) {
         kw_log_limited(&limit, KW_LOG_NOTICE, "Node %s rejected a subscription: %.*s", feed->node->addr,
                        len > 200 ? 200 : (int)len, text);
     }
-    if (op->subscribe) {
+    if (op->serial == 0) {
+        /* The subscription to the markers. Repeat it only if the error is temporary. */
+        feed->wants_markers = len < 7 || memcmp(text, "-NOPERM", 7) != 0;
+    } else if (op->subscribe) {
         uncount_op(feed, op);
         learn_owner(feed, op, text, len);
         struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
@@ -288,6 +398,7 @@ static void on_lost(struct kw_link *link) {
     }
     pubsub->unsettled = true;
     link->owner = NULL;
+    kw_event_filter_deinit(&feed->filter);
     kw_free(feed);
 }
 
@@ -310,15 +421,23 @@ void kw_feed_tick(struct kw_pubsub *pubsub) {
     for (struct kw_feed *feed = pubsub->feeds; feed; feed = next) {
         next = feed->next;
         release_unsubscribing(feed, kw_worker_now_us(worker), timeout_us);
+        kw_event_filter_tick(&feed->filter, kw_worker_now_us(worker));
+        deliver_notifications(feed);
+        if (feed->users > 0) update_filter(feed);
         if (feed->broken) {
             kw_link_close(feed->link, "out of memory");
-        } else if (feed->users == 0 && !feed->head) {
+        } else if (feed->users == 0 && !feed->head && !feed->filter.head) {
             kw_link_close(feed->link, "no subscribers left");
         }
     }
 }
 
-static const struct kw_link_owner feed_owner = {.pushed = on_pushed, .refused = on_refused, .lost = on_lost};
+static const struct kw_link_owner feed_owner = {
+    .pushed = on_pushed,
+    .refused = on_refused,
+    .replied = on_replied,
+    .lost = on_lost,
+};
 
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node) {
     for (struct kw_feed *feed = pubsub->feeds; feed; feed = feed->next) {

@@ -1,4 +1,4 @@
-/* See notify.h. The channels are those of notify.c in Redis. */
+/* See notify.h. */
 #include "proxy/pubsub/notify.h"
 
 #include <string.h>
@@ -7,158 +7,264 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/glob.h"
+#include "base/resp_cursor.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
+#include "lua/events.h"
 
-enum { WORD = 11 }; /* length of both words below */
-static const char by_key[] = "__keyspace@", by_event[] = "__keyevent@";
-
-static bool begins_with(const struct kw_arg *name, const char *word, size_t len) {
-    return name->len >= len && memcmp(name->data, word, len) == 0;
-}
-
-/* ---- From the client's channel to the node's. */
-
-/* The number in front of "__:" at `at`; -1: something else is there. Moves *at behind it. */
-static int take_database(const char **at, const char *end) {
-    const char *digit = *at;
-    int number = 0;
-    while (digit < end && *digit >= '0' && *digit <= '9' && number < KW_DATABASES_MAX) {
-        number = number * 10 + (*digit++ - '0');
-    }
-    if (digit == *at || end - digit < 3 || memcmp(digit, "__:", 3) != 0) return -1;
-    *at = digit + 3;
-    return number;
-}
-
-/* A pattern such as __keyspace@*__:user:* or __key*: whatever begins like it is asked for, and looked at when it comes.
+/*
+ * A channel is `prefix`, the database number, "__:" and the `channel` layout. In a layout, K is the key, L is the key
+ * as LENGTH:KEY, E is the event, and S is the subkey or the list of subkeys. Other characters are separators.
  */
-static bool widen(const struct kw_arg *name, struct kw_str *out) {
-    size_t plain = 0;
-    while (plain < name->len && !strchr("*?[\\", name->data[plain])) plain++;
-    if (plain < 5 || memcmp(name->data, by_key, plain < 5 ? plain : 5) != 0) return false;
-    kw_str_append(out, name->data, plain);
-    kw_str_append(out, "*", 1);
+struct kw_notify_format {
+    const char *prefix, *channel, *payload;
+};
+
+static const struct kw_notify_format formats[] = {
+    {"__keyspace@", "K", "E"},           {"__keyevent@", "E", "K"},           {"__subkeyspace@", "K", "E|S"},
+    {"__subkeyevent@", "E", "L|S"},      {"__subkeyspaceitem@", "K\nS", "E"}, /* servers skip this one if the key
+                                                                                 contains a newline */
+    {"__subkeyspaceevent@", "E|K", "S"},
+};
+
+/* Events that the nodes report under another name, after an "as" marker (see lua/events.h). */
+static const struct { const char *event, *on_node; } aliases[] = {{"move_from", "del"}, {"move_to", "restore"}};
+
+static void advance(struct kw_arg *text, size_t len) {
+    text->data += len;
+    text->len -= len;
+}
+
+static bool skip(struct kw_arg *text, const char *word) {
+    size_t len = strlen(word);
+    if (text->len < len || memcmp(text->data, word, len) != 0) return false;
+    advance(text, len);
     return true;
 }
 
-/* The same for `rest`, a name or a pattern in database 0, where families may have changed the names. */
-static bool name_in_0(enum kw_topic_kind kind, const struct kw_arg *name, const struct kw_arg *rest,
+/* Reads a format's prefix. Returns NULL if `channel` starts with none. */
+static const struct kw_notify_format *take_format(struct kw_arg *channel) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(formats); i++) {
+        if (skip(channel, formats[i].prefix)) return &formats[i];
+    }
+    return NULL;
+}
+
+/* Reads a decimal number of at most ten digits that is followed by `suffix`. Returns -1 if there is none. */
+static long long take_number(struct kw_arg *text, const char *suffix) {
+    size_t digits = 0;
+    long long number = 0;
+    while (digits < text->len && digits < 10 && text->data[digits] >= '0' && text->data[digits] <= '9') {
+        number = number * 10 + (text->data[digits++] - '0');
+    }
+    advance(text, digits);
+    return digits > 0 && skip(text, suffix) ? number : -1;
+}
+
+bool kw_notify_take_counted(struct kw_arg *text, struct kw_arg *out) {
+    long long len = take_number(text, ":");
+    if (len < 0 || (size_t)len > text->len) return false;
+    *out = (struct kw_arg){text->data, (size_t)len};
+    advance(text, out->len);
+    return true;
+}
+
+static bool names_are_mapped(unsigned databases) {
+    return databases > 1 || kw_space_number(0);
+}
+
+/* ---- From the client's subscription to the worker's */
+
+/* Returns the number of bytes before the first wildcard or escape. */
+static size_t literal_length(enum kw_topic_kind kind, const struct kw_arg *name) {
+    size_t len = 0;
+    while (len < name->len && !(kind == KW_TOPIC_PATTERN && name->data[len] && strchr("*?[\\", name->data[len]))) len++;
+    return len;
+}
+
+bool kw_notify_may_match(enum kw_topic_kind kind, const struct kw_arg *name) {
+    if (kind == KW_TOPIC_SHARD) return false;
+    size_t literal = literal_length(kind, name);
+    for (size_t i = 0; i < KW_ARRAY_LEN(formats); i++) {
+        size_t prefix = strlen(formats[i].prefix);
+        if (literal < prefix && literal == name->len) continue;
+        if (memcmp(name->data, formats[i].prefix, literal < prefix ? literal : prefix) == 0) return true;
+    }
+    return false;
+}
+
+static void put_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out) {
+    char *stored = kw_malloc(name->len + KW_NAME_GROWTH);
+    kw_space_store(space, name->data, name->len, stored);
+    kw_str_append(out, stored, kw_space_stored_length(space, name->data, name->len));
+    kw_free(stored);
+}
+
+/* `rest` is the part of a channel or pattern that starts with the key. `separator` ends the key, unless it is 0. */
+static void route_key(const struct kw_space *space, enum kw_topic_kind kind, struct kw_arg rest, char separator,
                       struct kw_str *out) {
-    const struct kw_space *space = kw_space_of(kw_space_number(0));
-    struct kw_str wide = {0};
-    if (!space) return false;
-    if (kind == KW_TOPIC_PATTERN) {
-        if (!kw_families_widen(space->families, rest, &wide)) return false;
-    } else {
-        char *stored = kw_malloc(rest->len + KW_NAME_GROWTH);
-        kw_str_append(&wide, stored, kw_families_store(space->families, rest->data, rest->len, stored));
-        kw_free(stored);
+    size_t literal = literal_length(kind, &rest);
+    const char *key_end = separator ? memchr(rest.data, separator, literal) : NULL;
+    struct kw_arg key = {rest.data, key_end ? (size_t)(key_end - rest.data) : rest.len};
+    if (space && (!space->families || key.len <= literal)) {
+        put_stored(space, &key, out); /* a database's prefix has no wildcards, so this also works for a pattern */
+        advance(&rest, key.len);
+    } else if (space && kw_families_widen(space->families, &rest, out)) {
+        return;
     }
-    kw_str_append(out, name->data, name->len - rest->len);
-    kw_str_append(out, wide.data, wide.len);
-    kw_str_deinit(&wide);
-    return true;
+    kw_str_append(out, rest.data, rest.len);
 }
 
-bool kw_notify_at_node(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name, struct kw_str *out) {
-    bool about_keys = begins_with(name, by_key, WORD);
-    if ((databases <= 1 && !kw_space_number(0)) || kind == KW_TOPIC_SHARD) return false;
-    if (!about_keys && !begins_with(name, by_event, WORD)) return kind == KW_TOPIC_PATTERN && widen(name, out);
-    const char *at = name->data + WORD, *end = name->data + name->len;
-    int database = take_database(&at, end);
-    if (database < 0) return kind == KW_TOPIC_PATTERN && widen(name, out);
-    struct kw_arg rest = {at, (size_t)(end - at)};
-    if (database == 0 && about_keys) return name_in_0(kind, name, &rest, out);
-    if (database == 0 || (unsigned)database >= databases) return false;
-    kw_str_append(out, name->data, WORD);
-    kw_str_append_text(out, "0__:");
-    if (about_keys) {
-        /* A pattern is longer by the same bytes as the names that it matches, and none of them is special. */
-        char *stored = kw_malloc(rest.len + KW_NAME_GROWTH);
-        kw_space_store(kw_space_of((unsigned)database), rest.data, rest.len, stored);
-        kw_str_append(out, stored, kw_space_stored_length(kw_space_of((unsigned)database), rest.data, rest.len));
-        kw_free(stored);
-    } else {
-        kw_str_append(out, at, (size_t)(end - at));
+/* `rest` is the part of a channel or pattern that has the event. */
+static void route_event(enum kw_topic_kind kind, const struct kw_arg *rest, struct kw_str *out) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(aliases); i++) {
+        size_t len = strlen(aliases[i].event);
+        bool pattern = kind == KW_TOPIC_PATTERN;
+        if (pattern ? kw_glob_match(rest->data, rest->len, aliases[i].event, len, false)
+                    : rest->len == len && memcmp(rest->data, aliases[i].event, len) == 0) {
+            kw_str_append_text(out, pattern ? "*" : aliases[i].on_node);
+            return;
+        }
     }
+    kw_str_append(out, rest->data, rest->len);
+}
+
+/* `rest` is the part of a channel or pattern after the database number. */
+static void route_database(const struct kw_notify_format *format, unsigned database, enum kw_topic_kind kind,
+                           struct kw_arg rest, struct kw_str *out) {
+    const char *layout = format->channel;
+    kw_str_printf(out, "%s0__:", format->prefix);
+    if (strcmp(layout, "E") == 0) {
+        route_event(kind, &rest, out);
+        return;
+    }
+    if (layout[0] == 'E') {
+        size_t literal = literal_length(kind, &rest);
+        const char *separator = memchr(rest.data, layout[1], literal);
+        size_t len = separator ? (size_t)(separator - rest.data) + 1 : literal;
+        kw_str_append(out, rest.data, len);
+        advance(&rest, len);
+        if (!separator) {
+            kw_str_append_text(out, rest.len ? "*" : "");
+            return;
+        }
+        layout += 2;
+    }
+    route_key(kw_space_of(kw_space_number(database)), kind, rest, layout[1], out);
+}
+
+enum kw_notify_route kw_notify_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
+                                     struct kw_str *out) {
+    struct kw_arg rest = *name;
+    if (kind == KW_TOPIC_CHANNEL && skip(&rest, KW_EVENTS_CHANNEL) && rest.len == 0) {
+        /* A client's UNSUBSCRIBE must not end the worker's own subscription to the markers. */
+        kw_str_append_text(out, KW_EVENTS_CHANNEL ":reserved");
+        return KW_NOTIFY_RENAMED;
+    }
+    if (!names_are_mapped(databases) || !kw_notify_may_match(kind, name)) return KW_NOTIFY_SAME;
+    size_t literal = literal_length(kind, name);
+    if (literal + 1 == name->len && name->data[literal] == '*' && !memchr(name->data, '@', literal)) {
+        return KW_NOTIFY_SAME; /* such as `*` or `__key*`, which match the stored names as well */
+    }
+    rest = *name;
+    const struct kw_notify_format *format = take_format(&rest);
+    if (!format) {
+        kw_str_append_text(out, "__*key*@0__:*");
+        return KW_NOTIFY_SPLIT;
+    }
+    long long database = take_number(&rest, "__:");
+    if (database >= databases || (database < 0 && literal == name->len)) return KW_NOTIFY_SAME;
+    size_t start = out->len;
+    if (database < 0) {
+        kw_str_printf(out, "%s*", format->prefix);
+    } else {
+        route_database(format, (unsigned)database, kind, rest, out);
+    }
+    if (out->len - start != name->len || memcmp(out->data + start, name->data, name->len) != 0)
+        return KW_NOTIFY_RENAMED;
+    out->len = start;
+    return KW_NOTIFY_SAME;
+}
+
+/* ---- From the node's message to the client's */
+
+static bool parse_layout(struct kw_notification *notification, const char *layout, struct kw_arg text) {
+    for (;; layout += 2) {
+        char separator = layout[1];
+        struct kw_arg *field = *layout == 'E'   ? &notification->event
+                               : *layout == 'S' ? &notification->subkeys
+                                                : &notification->key;
+        if (*layout == 'L') {
+            if (!kw_notify_take_counted(&text, field)) return false;
+        } else {
+            const char *end = separator ? memchr(text.data, separator, text.len) : NULL;
+            *field = (struct kw_arg){text.data, end ? (size_t)(end - text.data) : text.len};
+            advance(&text, field->len);
+        }
+        if (!separator) return true;
+        if (text.len == 0 || text.data[0] != separator) return false;
+        advance(&text, 1);
+    }
+}
+
+static bool take_string(struct kw_resp_cursor *cursor, struct kw_arg *out) {
+    struct kw_resp_item item;
+    if (!kw_resp_next(cursor, &item) || item.type != '$' || item.null) return false;
+    *out = item.at;
     return true;
 }
 
-/* ---- From the node's message to the client's. */
-
-/* Reads the bulk string at *at, and moves *at behind it. */
-static bool take_bulk(const char **at, const char *end, struct kw_arg *out) {
-    const char *lf = *at < end && **at == '$' ? memchr(*at, '\n', (size_t)(end - *at)) : NULL;
-    size_t len = lf ? kw_digits(*at + 1, lf) : SIZE_MAX;
-    if (len == SIZE_MAX || (size_t)(end - lf) < len + 3) return false;
-    *out = (struct kw_arg){lf + 1, len};
-    *at = lf + 1 + len + 2;
-    return true;
+static bool parse_frame(struct kw_notification *notification) {
+    struct kw_resp_cursor cursor = {notification->frame, notification->frame + notification->frame_len};
+    struct kw_resp_item header;
+    struct kw_arg word, channel, payload;
+    if (!kw_resp_next(&cursor, &header) || !take_string(&cursor, &word) || !take_string(&cursor, &channel))
+        return false;
+    notification->topic = channel;
+    if (notification->kind == KW_TOPIC_PATTERN && !take_string(&cursor, &channel)) return false;
+    const struct kw_notify_format *format = notification->format = take_format(&channel);
+    return format && skip(&channel, "0__:") && take_string(&cursor, &payload) &&
+           parse_layout(notification, format->channel, channel) && parse_layout(notification, format->payload, payload);
 }
 
-static void put_name(struct kw_str *out, const struct kw_arg *stored, const struct kw_space *space) {
-    char *room = kw_malloc(stored->len + 1);
-    struct kw_arg name = space ? kw_space_restore(space, stored->data, stored->len, room) : *stored;
-    if (!name.data) name = *stored;
-    kw_str_append(out, name.data, name.len);
-    kw_free(room);
+struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struct kw_outq *frame) {
+    struct kw_notification *notification = kw_calloc(1, sizeof(*notification) + frame->bytes);
+    notification->kind = kind;
+    notification->frame_len = kw_outq_peek(frame, notification->frame, frame->bytes);
+    if (parse_frame(notification)) return notification;
+    kw_free(notification);
+    return NULL;
 }
 
-/* `channel` is that of the node: __keyspace@0__:KEY with the event, or __keyevent@0__:EVENT with the key. */
-static bool read_news(struct kw_notification *news, const struct kw_arg *channel, const struct kw_arg *payload) {
-    const char *at = channel->data + WORD, *end = channel->data + channel->len;
-    bool about_keys = begins_with(channel, by_key, WORD);
-    if ((!about_keys && !begins_with(channel, by_event, WORD)) || take_database(&at, end) != 0) return false;
-    struct kw_arg rest = {at, (size_t)(end - at)};
-    const struct kw_arg *key = about_keys ? &rest : payload;
-    news->hidden = kw_space_is_own(key->data, key->len);
-    unsigned database = kw_space_owner(key->data, key->len);
+void kw_notification_free(struct kw_notification *notification) {
+    kw_free(notification);
+}
+
+static void put_layout(const struct kw_notification *notification, const char *layout, const struct kw_arg *key,
+                       struct kw_str *out) {
+    for (; *layout; layout++) {
+        struct kw_arg text = {layout, 1};
+        if (*layout == 'K' || *layout == 'L') text = *key;
+        if (*layout == 'S') text = notification->subkeys;
+        if (*layout == 'E') text = notification->event;
+        if (*layout == 'E' && notification->alias[0]) {
+            text = (struct kw_arg){notification->alias, strlen(notification->alias)};
+        }
+        if (*layout == 'L') kw_str_printf(out, "%zu:", key->len);
+        kw_str_append(out, text.data, text.len);
+    }
+}
+
+void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
+                               struct kw_str *payload) {
+    const struct kw_arg *stored = &notification->key;
+    unsigned database = databases > 1 ? kw_space_owner(stored->data, stored->len) : 0;
     const struct kw_space *space = kw_space_of(kw_space_number(database));
-    kw_str_append(&news->channel, channel->data, WORD);
-    kw_str_printf(&news->channel, "%u__:", database);
-    put_name(&news->channel, &rest, about_keys ? space : NULL);
-    kw_str_append(&news->payload, "", 0);
-    put_name(&news->payload, payload, about_keys ? NULL : space);
-    return true;
-}
-
-bool kw_notification_init(struct kw_notification *news, enum kw_topic_kind kind, const struct kw_outq *frame) {
-    *news = (struct kw_notification){0};
-    char *text = kw_malloc(frame->bytes + 1);
-    size_t len = kw_outq_peek(frame, text, frame->bytes);
-    const char *at = memchr(text, '\n', len), *end = text + len;
-    struct kw_arg word, pattern, channel, payload;
-    bool known = at && (at++, take_bulk(&at, end, &word)) &&
-                 (kind != KW_TOPIC_PATTERN || take_bulk(&at, end, &pattern)) && take_bulk(&at, end, &channel) &&
-                 take_bulk(&at, end, &payload) && read_news(news, &channel, &payload);
-    kw_free(text);
-    return known;
-}
-
-void kw_notification_deinit(struct kw_notification *news) {
-    kw_str_deinit(&news->channel);
-    kw_str_deinit(&news->payload);
-}
-
-bool kw_notification_is_hidden(enum kw_topic_kind kind, const struct kw_outq *frame) {
-    struct kw_notification news;
-    bool hidden = kw_notification_init(&news, kind, frame) && news.hidden;
-    kw_notification_deinit(&news);
-    return hidden;
-}
-
-bool kw_notification_put(const struct kw_notification *news, enum kw_topic_kind kind, const struct kw_arg *name,
-                         int resp, struct kw_str *out) {
-    const struct kw_str *channel = &news->channel;
-    bool pattern = kind == KW_TOPIC_PATTERN;
-    bool wanted = pattern ? kw_glob_match(name->data, name->len, channel->data, channel->len, false)
-                          : name->len == channel->len && memcmp(name->data, channel->data, name->len) == 0;
-    if (!wanted || news->hidden) return false;
-    kw_str_resp_push(out, resp, pattern ? 4 : 3);
-    kw_str_resp_text(out, pattern ? "pmessage" : "message");
-    if (pattern) kw_str_resp_bulk(out, name->data, name->len);
-    kw_str_resp_bulk(out, channel->data, channel->len);
-    kw_str_resp_bulk(out, news->payload.data, news->payload.len);
-    return true;
+    char *room = kw_malloc(stored->len + 1);
+    struct kw_arg key = space ? kw_space_restore(space, stored->data, stored->len, room) : *stored;
+    if (!key.data) key = *stored;
+    kw_str_printf(channel, "%s%u__:", notification->format->prefix, database);
+    put_layout(notification, notification->format->channel, &key, channel);
+    put_layout(notification, notification->format->payload, &key, payload);
+    kw_free(room);
 }

@@ -1,8 +1,9 @@
 /*
- * Keyspace notifications where there are several databases. A node knows database 0 only: it tells of key `foo` of
- * database 3 as `__keyspace@0__:{db3q}foo`. Clients subscribe to `__keyspace@3__:foo`, or to patterns that may match
- * channels of several databases. So the worker subscribes to the node's channel, and looks at each notification what it
- * is called for clients, and who wants it. Worker's thread.
+ * Translates keyspace and subkey notifications between the nodes' names and the clients' names.
+ *
+ * A node only has database 0, so it reports key `foo` of database 3 on `__keyspace@0__:{db3q}foo`, while clients
+ * subscribe to `__keyspace@3__:foo`. The worker subscribes to a channel or pattern that covers the client's, translates
+ * each notification, and then matches it against the client's own channel or pattern. Worker thread only.
  */
 #ifndef KW_PROXY_PUBSUB_NOTIFY_H
 #define KW_PROXY_PUBSUB_NOTIFY_H
@@ -15,27 +16,48 @@
 #include "proxy/pubsub/receivers.h"
 
 struct kw_outq;
+struct kw_notify_format;
 
-/*
- * What to subscribe to at the nodes for a client's channel or pattern, if that differs. `databases`: how many there
- * are.
- */
-bool kw_notify_at_node(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name, struct kw_str *out);
+/* Returns true if the channel is a notification channel, or if the pattern can match one. */
+bool kw_notify_may_match(enum kw_topic_kind kind, const struct kw_arg *name);
 
-/* A notification as clients see it. */
-struct kw_notification {
-    bool hidden;                    /* about a key of Keyway itself */
-    struct kw_str channel, payload; /* own */
+/* The subscriptions on the nodes that serve a client's channel or pattern. */
+enum kw_notify_route {
+    KW_NOTIFY_SAME,    /* the client's own name */
+    KW_NOTIFY_RENAMED, /* another name instead */
+    KW_NOTIFY_SPLIT,   /* the client's own pattern for ordinary messages, and another one for notifications */
 };
 
-/* Reads a node's push, a message on a notification channel. False when it is none, or its form is not as expected. */
-bool kw_notification_init(struct kw_notification *news, enum kw_topic_kind kind, const struct kw_outq *frame);
-void kw_notification_deinit(struct kw_notification *news);
-/* Returns true if the push is a notification about one of Keyway's internal keys. */
-bool kw_notification_is_hidden(enum kw_topic_kind kind, const struct kw_outq *frame);
+/* Appends the other name to `out`, unless the result is KW_NOTIFY_SAME. `databases` is the setting of that name. */
+enum kw_notify_route kw_notify_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
+                                     struct kw_str *out);
 
-/* Whether a subscriber to this channel or pattern gets it. If so, appends the message for RESP version `resp`. */
-bool kw_notification_put(const struct kw_notification *news, enum kw_topic_kind kind, const struct kw_arg *name,
-                         int resp, struct kw_str *out);
+/* A notification as a node has sent it. All of its kw_arg members point into `frame`. */
+struct kw_notification {
+    const struct kw_notify_format *format;
+    enum kw_topic_kind kind;
+    struct kw_arg topic; /* the channel or pattern that the worker subscribed to */
+    struct kw_arg key;   /* the stored name */
+    struct kw_arg event, subkeys;
+    char alias[16]; /* if not empty, replaces `event` for clients */
+
+    /* For event_filter.c. */
+    struct kw_notification *next;
+    bool awaits_release, awaits_slots, dropped;
+
+    size_t frame_len;
+    char frame[];
+};
+
+/* Parses a node's message. Returns NULL if it is not a well-formed notification of database 0. */
+struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struct kw_outq *frame);
+void kw_notification_free(struct kw_notification *notification);
+
+/* Appends the channel and the payload that clients receive. */
+void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
+                               struct kw_str *payload);
+
+/* Reads "LENGTH:BYTES" from the start of `text` into `out`, and advances `text`. Returns false if it is malformed. */
+bool kw_notify_take_counted(struct kw_arg *text, struct kw_arg *out);
 
 #endif

@@ -77,32 +77,57 @@ static struct kw_membership *member_find(const struct kw_subscriber *sub, enum k
     return node ? KW_CONTAINER_OF(node, struct kw_membership, node) : NULL;
 }
 
-static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
-                                        const struct kw_arg *name) {
-    struct kw_subscriber *sub = session->rare->sub;
-    struct kw_membership *member = member_find(sub, kind, name->data, name->len);
-    if (member) return member;
-    struct kw_worker *worker = session->worker;
-    struct kw_str at_node = {0};
-    bool renamed = kw_notify_at_node(kw_server_limits(worker->server)->databases, kind, name, &at_node);
-    struct kw_topic *topic = renamed ? kw_topic_get(worker->pubsub, kind, at_node.data, at_node.len)
-                                     : kw_topic_get(worker->pubsub, kind, name->data, name->len);
-    kw_str_deinit(&at_node);
-    member = kw_calloc(1, sizeof(*member));
+/* Adds the session to the topic `on_node`. `own_name` is the client's name for it, or NULL if that is the same. */
+static struct kw_membership *join_topic(struct kw_session *session, enum kw_topic_kind kind,
+                                        const struct kw_arg *on_node, const struct kw_arg *own_name) {
+    struct kw_topic *topic = kw_topic_get(session->worker->pubsub, kind, on_node->data, on_node->len);
+    struct kw_membership *member = kw_calloc(1, sizeof(*member));
     member->topic = topic;
-    if (renamed) member->own_name = kw_strndup(name->data, name->len);
+    if (own_name) member->own_name = kw_strndup(own_name->data, own_name->len);
+    member->node.key = own_name ? member->own_name : topic->name;
+    member->node.len = own_name ? own_name->len : on_node->len;
     member->session = session;
     member->pending = true;
     member->next = topic->members;
     if (topic->members) topic->members->prev = member;
     topic->members = member;
-    kw_table_add(&sub->tables[kind], &member->node, renamed ? member->own_name : topic->name, name->len);
+    return member;
+}
+
+static void leave_topic(struct kw_membership *member) {
+    struct kw_topic *topic = member->topic;
+    if (member->prev) {
+        member->prev->next = member->next;
+    } else {
+        topic->members = member->next;
+    }
+    if (member->next) member->next->prev = member->prev;
+    kw_free(member->own_name);
+    kw_free(member);
+    if (!topic->members) kw_topic_free(topic);
+}
+
+static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
+                                        const struct kw_arg *name) {
+    struct kw_subscriber *sub = session->rare->sub;
+    struct kw_membership *member = member_find(sub, kind, name->data, name->len);
+    if (member) return member;
+    struct kw_str text = {0};
+    enum kw_notify_route route =
+        kw_notify_route(kw_server_limits(session->worker->server)->databases, kind, name, &text);
+    struct kw_arg other = {text.data, text.len};
+    member =
+        route == KW_NOTIFY_RENAMED ? join_topic(session, kind, &other, name) : join_topic(session, kind, name, NULL);
+    if (route == KW_NOTIFY_SPLIT) member->companion = join_topic(session, kind, &other, name);
+    kw_str_deinit(&text);
+    kw_table_add(&sub->tables[kind], &member->node, member->node.key, name->len);
     return member;
 }
 
 static void member_activate(struct kw_membership *member) {
     if (!member->pending) return;
     member->pending = false;
+    if (member->companion) member->companion->pending = false;
     struct kw_topic *topic = member->topic;
     member->session->rare->sub->active[topic->kind]++;
     kw_receivers_add_clients(member->session->worker->server->receivers, topic->kind, topic->name, topic->node.len, 1);
@@ -117,15 +142,8 @@ static void member_free(struct kw_membership *member) {
         kw_receivers_add_clients(session->worker->server->receivers, topic->kind, topic->name, topic->node.len, -1);
     }
     kw_table_remove(&sub->tables[topic->kind], &member->node);
-    if (member->prev) {
-        member->prev->next = member->next;
-    } else {
-        topic->members = member->next;
-    }
-    if (member->next) member->next->prev = member->prev;
-    kw_free(member->own_name);
-    kw_free(member);
-    if (!topic->members) kw_topic_free(topic);
+    if (member->companion) leave_topic(member->companion);
+    leave_topic(member);
 }
 
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user) {
@@ -140,13 +158,14 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 }
 
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
-    const struct kw_topic *topic = member->topic;
-    const char *own = member->own_name ? member->own_name : topic->name;
-    struct kw_arg name = {own, member->node.len}, now = name;
-    struct kw_str at_node = {0};
-    if (kw_notify_at_node(databases, topic->kind, &name, &at_node)) now = (struct kw_arg){at_node.data, at_node.len};
+    const struct kw_topic *topic = member->companion ? member->companion->topic : member->topic;
+    struct kw_arg name = {member->node.key, member->node.len}, now = name;
+    struct kw_str other = {0};
+    if (kw_notify_route(databases, topic->kind, &name, &other) != KW_NOTIFY_SAME) {
+        now = (struct kw_arg){other.data, other.len};
+    }
     bool same = now.len == topic->node.len && memcmp(now.data, topic->name, now.len) == 0;
-    kw_str_deinit(&at_node);
+    kw_str_deinit(&other);
     return !same;
 }
 
@@ -178,7 +197,9 @@ static void wait_free(struct kw_pubsub *pubsub, struct kw_subscribe_wait *wait) 
 
 static bool all_ready(const struct kw_subscribe_wait *wait) {
     for (size_t i = 0; i < wait->count; i++) {
-        if (wait->named[i]->pending && !kw_topic_ready(wait->named[i]->topic)) return false;
+        for (const struct kw_membership *member = wait->named[i]; member; member = member->companion) {
+            if (member->pending && !kw_topic_ready(member->topic)) return false;
+        }
     }
     return true;
 }
@@ -385,6 +406,14 @@ static int append_frame(struct kw_outq *to, struct kw_pool *pool, const struct k
     return err;
 }
 
+/* Closes the member's client, which frees all its memberships. Returns the next member, or NULL if none is left. */
+static struct kw_membership *close_subscriber(struct kw_membership *member) {
+    struct kw_membership *next = member->next;
+    while (next && next->session == member->session) next = next->next;
+    kw_session_close(member->session);
+    return next;
+}
+
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
     struct kw_pool *pool = topic->pubsub->worker->pool;
     struct kw_membership *next;
@@ -396,33 +425,47 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
         struct kw_outq *to = kw_session_push_queue(session);
         /* The client is closed when memory is exhausted, or when it has too many unread bytes. */
         if (append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') || kw_flow_over_limit(session)) {
-            kw_session_close(session);
-            /* That may have freed the topic, when this client was its last member. */
-            if (!next) return;
+            next = close_subscriber(member);
         }
     }
 }
 
-void kw_pubsub_notify(struct kw_topic *topic, const struct kw_outq *frame) {
-    struct kw_notification news;
-    struct kw_str text = {0};
-    struct kw_membership *next = kw_notification_init(&news, topic->kind, frame) ? topic->members : NULL;
-    for (struct kw_membership *member = next; member; member = next) {
+static void put_message(struct kw_str *out, int resp, enum kw_topic_kind kind, const struct kw_arg *name,
+                        const struct kw_arg *channel, const struct kw_arg *payload) {
+    bool pattern = kind == KW_TOPIC_PATTERN;
+    kw_str_resp_push(out, resp, pattern ? 4 : 3);
+    kw_str_resp_text(out, pattern ? "pmessage" : "message");
+    if (pattern) kw_str_resp_bulk(out, name->data, name->len);
+    kw_str_resp_bulk(out, channel->data, channel->len);
+    kw_str_resp_bulk(out, payload->data, payload->len);
+}
+
+void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification) {
+    struct kw_worker *worker = topic->pubsub->worker;
+    enum kw_topic_kind kind = topic->kind;
+    struct kw_str channel = {0}, payload = {0}, text = {0};
+    kw_notification_translate(notification, kw_server_limits(worker->server)->databases, &channel, &payload);
+    struct kw_membership *next;
+    for (struct kw_membership *member = topic->members; member; member = next) {
         next = member->next;
         struct kw_session *session = member->session;
         struct kw_arg name = {member->node.key, member->node.len};
-        if (member->pending || session->pipeline.closing) continue;
+        if (member->pending || member->companion || session->pipeline.closing) continue;
+        bool matches = kind == KW_TOPIC_PATTERN
+                           ? kw_glob_match(name.data, name.len, channel.data, channel.len, false)
+                           : name.len == channel.len && memcmp(name.data, channel.data, name.len) == 0;
+        if (!matches) continue;
         kw_str_clear(&text);
-        if (!kw_notification_put(&news, topic->kind, &name, kw_session_resp(session), &text)) continue;
+        put_message(&text, kw_session_resp(session), kind, &name, &(struct kw_arg){channel.data, channel.len},
+                    &(struct kw_arg){payload.data, payload.len});
         struct kw_outq *to = kw_session_push_queue(session);
-        bool ok =
-            kw_outq_copy_try(to, session->worker->pool, text.data, text.len, 4096) && !kw_flow_over_limit(session);
-        if (ok) continue;
-        while (next && next->session == session) next = next->next; /* they are freed now, and maybe the topic */
-        kw_session_close(session);
+        if (!kw_outq_copy_try(to, worker->pool, text.data, text.len, 4096) || kw_flow_over_limit(session)) {
+            next = close_subscriber(member);
+        }
     }
     kw_str_deinit(&text);
-    kw_notification_deinit(&news);
+    kw_str_deinit(&channel);
+    kw_str_deinit(&payload);
 }
 
 /* ---- changes of the cluster */
@@ -453,17 +496,12 @@ void kw_pubsub_tick(struct kw_pubsub *pubsub) {
 /* The topic may be gone: a client that does not read is closed, with all its subscriptions. */
 static void tell_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const struct kw_arg *name,
                        const struct kw_arg *channel, const struct kw_arg *text) {
-    bool pattern = kind == KW_TOPIC_PATTERN;
     struct kw_pool *pool = pubsub->worker->pool;
     struct kw_topic *topic = kw_topic_find(pubsub, kind, name->data, name->len);
     struct kw_str frame = {0};
     struct kw_outq queue = {0};
     if (!topic) return;
-    kw_str_resp_push(&frame, 3, pattern ? 4 : 3);
-    kw_str_resp_text(&frame, pattern ? "pmessage" : "message");
-    if (pattern) kw_str_resp_bulk(&frame, name->data, name->len);
-    kw_str_resp_bulk(&frame, channel->data, channel->len);
-    kw_str_resp_bulk(&frame, text->data, text->len);
+    put_message(&frame, 3, kind, name, channel, text);
     if (kw_outq_copy_try(&queue, pool, frame.data, frame.len, frame.len)) kw_pubsub_deliver(topic, &queue);
     kw_outq_clear(&queue, pool);
     kw_str_deinit(&frame);

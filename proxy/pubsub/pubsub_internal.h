@@ -10,6 +10,7 @@
 
 struct kw_feed;
 struct kw_link;
+struct kw_notification;
 
 /* The subscription of a client to a topic. */
 struct kw_membership {
@@ -19,6 +20,8 @@ struct kw_membership {
     struct kw_membership *prev, *next; /* in the topic's list */
     bool pending;                      /* the client has no confirmation yet, and gets no messages */
     char *own_name;                    /* own; what the client calls the topic; NULL: as the nodes do. See notify.h */
+    /* Own; for KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
+    struct kw_membership *companion;
 };
 
 /* The subscription of the worker to a topic at one node. */
@@ -112,8 +115,8 @@ void kw_feed_uncount(struct kw_feed *feed, const struct kw_topic *topic);
 /* ---- pubsub.c */
 /* Passes a message to all subscribers. `frame` is the node's push, in RESP3. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
-/* The same for a notification, where there are several databases. */
-void kw_pubsub_notify(struct kw_topic *topic, const struct kw_outq *frame);
+/* Delivers a notification to the subscribers whose own channel or pattern matches it. */
+void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);
 /* One of its commands has got its reply, or never will. */
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
 /* The topic has become ready: reply to clients that wait for it. */

@@ -7,28 +7,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
+#include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { QUIET_US = 250 * 1000 };
-
-static const char *const notification_prefixes[] = {"__keyspace@", "__keyevent@"};
-
-/* Whether the name, or something that the pattern matches, may be a keyspace notification. */
-static bool may_notify(enum kw_topic_kind kind, const char *name, size_t len) {
-    if (kind == KW_TOPIC_SHARD) return false;
-    size_t plain = 0;
-    bool pattern = kind == KW_TOPIC_PATTERN;
-    while (plain < len && !(pattern && strchr("*?[\\", name[plain]) && name[plain])) plain++;
-    for (size_t i = 0; i < KW_ARRAY_LEN(notification_prefixes); i++) {
-        size_t prefix = strlen(notification_prefixes[i]);
-        bool whole = plain >= prefix;
-        if (!whole && plain == len) continue; /* the name is shorter than the prefix */
-        if (memcmp(name, notification_prefixes[i], whole ? prefix : plain) == 0) return true;
-    }
-    return false;
-}
 
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len) {
     struct kw_table_node *node = kw_table_find(&pubsub->topics[kind], name, len);
@@ -43,7 +27,7 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
     topic->pubsub = pubsub;
     topic->kind = kind;
     topic->slot = kind == KW_TOPIC_SHARD ? (int)kw_slot_of_key(name, len) : -1;
-    topic->everywhere = may_notify(kind, name, len);
+    topic->everywhere = kw_notify_may_match(kind, &(struct kw_arg){name, len});
     kw_table_add(&pubsub->topics[kind], &topic->node, topic->name, len);
     kw_topic_place(topic);
     return topic;
@@ -75,6 +59,15 @@ static struct kw_source *source_at(const struct kw_topic *topic, const struct kw
 static struct kw_node *main_node(const struct kw_topic *topic) {
     struct kw_worker *worker = topic->pubsub->worker;
     return topic->slot >= 0 ? kw_worker_owner(worker, (unsigned)topic->slot) : kw_pubsub_home(worker);
+}
+
+/* A primary without slots counts too, because it serves clients as soon as it starts to import one. */
+static bool may_notify(const struct kw_node *node) {
+    if (node->failed) return false;
+    if (node->serves_slots) return true;
+    const struct kw_topology *topology = node->worker->topology;
+    int index = topology ? kw_topology_find_addr(topology, node->host, node->port) : -1;
+    return index >= 0 && topology->nodes[index].primary && topology->nodes[index].reachable;
 }
 
 static void want(struct kw_topic *topic, struct kw_node *node) {
@@ -115,7 +108,7 @@ void kw_topic_place(struct kw_topic *topic) {
         topic->pubsub->unsettled = true;
     }
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
-        if (node->serves_slots && node != main && !node->failed) want(topic, node);
+        if (node != main && may_notify(node)) want(topic, node);
     }
     for (unsigned i = 0; i < topic->source_count; i++) {
         struct kw_source *source = &topic->sources[i];
@@ -138,7 +131,8 @@ void kw_topic_place(struct kw_topic *topic) {
 bool kw_topic_ready(const struct kw_topic *topic) {
     if (!topic->main) return false;
     for (unsigned i = 0; i < topic->source_count; i++) {
-        if (!topic->sources[i].active) return false;
+        const struct kw_source *source = &topic->sources[i];
+        if (!source->active && kw_feed_node(source->feed)->serves_slots) return false;
     }
     return true;
 }

@@ -320,6 +320,8 @@ static bool unasked_piece(struct kw_link *link, struct kw_chunk *chunk, size_t o
     const struct kw_link_owner *owner = link->owner;
     if (is_push && owner && owner->pushed) {
         owner->pushed(link, &link->push);
+    } else if (!is_push && link->scan.first != '-' && owner && owner->replied) {
+        owner->replied(link, &link->push);
     } else if (!is_push && owner && owner->refused) {
         char text[ERROR_READ_MAX];
         owner->refused(link, text, kw_outq_peek(&link->push, text, sizeof(text)));

@@ -105,6 +105,8 @@ struct kw_link_owner {
     void (*pushed)(struct kw_link *link, struct kw_outq *frame);
     /* The node has sent an error that answers none of the requests in flight. */
     void (*refused)(struct kw_link *link, const char *text, size_t len);
+    /* Like `refused`, for a reply that is not an error. Optional. The reply is cleared when this returns. */
+    void (*replied)(struct kw_link *link, const struct kw_outq *reply);
     /* The node has answered a request flagged KW_REQF_READY, or the CLIENT ID of a KW_LINK_PUSH. */
     void (*ready)(struct kw_link *link);
     /* A request for which the client sent CLIENT CACHING is about to be queued. 0 or KW_ENOMEM. */

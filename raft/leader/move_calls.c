@@ -15,6 +15,7 @@
 #include "base/base.h"
 #include "cluster/moves/plan.h"
 #include "cluster/slot.h"
+#include "lua/events.h"
 #include "raft/leader/expiry.h"
 
 /* Where a slot moves, Redis 7.4 and 8.0 look for a key in the slot of the command before: PING has none. */
@@ -85,21 +86,27 @@ static const char *const scripts[KW_SCRIPTS] = {
     "local head = {'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE'}\n"
     "for word in string.gmatch(ARGV[9], '\\n([^\\n]+)') do head[#head + 1] = word end\n"
     "head[#head + 1] = 'KEYS'\n"
-    "local old, moved, bytes, expiries = redis.pcall('HKEYS', spare), 0, 0, {}\n"
+    "local old, moved, bytes, expiries, sent = redis.pcall('HKEYS', spare), 0, 0, {}, {}\n"
     "local safe = not old.err and #old > 0\n"
     "for i = #old, 1, -1 do if old[i] == '' then table.remove(old, i) end end\n"
     "if safe then redis.call('HDEL', spare, spare, unpack(old)) end\n"
+    /* Redis 7.0 skips a key that expires during MIGRATE, and UNLINK would then delete it without an "expired" event. */
+    "local function expires_soon(key)\n"
+    "  local ttl = tonumber(redis.pcall('PTTL', key)) or -1\n"
+    "  return ttl >= 0 and ttl < 20\n"
+    "end\n"
     "local function send(slot, keys)\n"
     "  local migrate, copies, live = {unpack(head)}, {'', run .. ' ' .. slot}, {}\n"
     "  for _, key in ipairs(keys) do\n"
     "    if moved >= most or bytes >= room then break end\n"
-    "    if key ~= spare then\n"
+    "    if key ~= spare and not (muted and expires_soon(key)) then\n"
     "      local dump = redis.pcall('DUMP', key)\n"
     "      if type(dump) == 'string' then\n" /* else it has expired: only MIGRATE can take it away */
     "        local at = redis.call('PEXPIRETIME', key)\n"
     "        at = at < 0 and '-1' or string.format('%.0f', at)\n"
     "        if at ~= '-1' then expiries[#expiries + 1], expiries[#expiries + 2] = key, at end\n"
     "        copies[#copies + 1], copies[#copies + 2], live[#live + 1] = key, at .. ' ' .. dump, key\n"
+    "        sent[#sent + 1] = #key .. ':' .. key\n"
     "        bytes = bytes + (#dump > 256 and redis.call('MEMORY', 'USAGE', key) or #dump)\n" /* a dump is compressed */
     "      end\n"
     "      migrate[#migrate + 1], moved = key, moved + 1\n"
@@ -118,10 +125,12 @@ static const char *const scripts[KW_SCRIPTS] = {
     "  at = at + 1\n"
     "end\n"
     "if safe then redis.call('HSET', spare, '', run .. ' -1') end\n"
-    "return {moved, bytes, expiries, tonumber(ARGV[at] or ARGV[at - 1] + 1)}",
+    "return {moved, bytes, expiries, tonumber(ARGV[at] or ARGV[at - 1] + 1), table.concat(sent)}",
+    /* An expiry time in the past would delete the key without an "expired" event. */
     [KW_SCRIPT_EXACT] =
         ON_TIME "for i = 3, #ARGV, 2 do\n"
                 "  local off = math.abs(redis.call('PEXPIRETIME', ARGV[i]) - ARGV[i + 1])\n"
+                "  if muted and tonumber(ARGV[i + 1]) < now[1] * 1000 + now[2] / 1000 + 100 then off = 0 end\n"
                 "  if off > 0 and off <= tonumber(ARGV[2]) then redis.call('PEXPIREAT', ARGV[i], ARGV[i + 1]) end\n"
                 "end",
     [KW_SCRIPT_TOUCH] = ON_TIME "redis.call('SET', ARGV[2], '') return redis.call('DEL', ARGV[2])",
@@ -152,6 +161,7 @@ static const char *const scripts[KW_SCRIPTS] = {
                                        "  redis.call('CLUSTER', 'SETSLOT', ARGV[i], 'NODE', ARGV[2])\n"
                                        "end",
     [KW_SCRIPT_BUMP] = KW_EXPIRY_BUMP,
+    [KW_SCRIPT_MARKER] = "return publish_marker(ARGV[2]) and 1 or 0",
 };
 
 /* ---- a command */
@@ -207,7 +217,10 @@ void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, 
     /* These two run before the window is marked, when the module may still reject keyed calls in its slots. */
     if (node->info.has_module && (script == KW_SCRIPT_MEASURE || script == KW_SCRIPT_BEGIN))
         kw_str_append_text(&text, "redis.pcall('KW.ENTER')\n");
-    kw_str_append_text(&text, scripts[script]);
+    /* These use the clients' keys, which must not cause keyspace notifications. */
+    bool muted = script == KW_SCRIPT_SEND || script == KW_SCRIPT_EXACT || script == KW_SCRIPT_REPAIR;
+    if (muted || script == KW_SCRIPT_MARKER) kw_str_append_text(&text, kw_events_text);
+    kw_str_printf(&text, muted ? "return with_marker('mute', function(muted)\n%s\nend)" : "%s", scripts[script]);
     kw_move_call_word(call, text.data, text.len);
     kw_str_deinit(&text);
     kw_move_call_text(call, "0");

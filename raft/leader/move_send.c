@@ -4,6 +4,9 @@
  * A node compresses what it dumps (rdbcompression), which for large values takes most of the time in which its clients
  * wait. So that is switched off around the batch, in one transaction: nothing else sees it, and no failure leaves it
  * off. Where the transaction is refused, for lack of memory or rights, batches go without it.
+ *
+ * MIGRATE uses its own connection to the target, so a script cannot mute its keyspace notifications there. Instead, the
+ * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see lua/events.h).
  */
 #include <hiredis/hiredis.h>
 #include <string.h>
@@ -17,7 +20,8 @@ enum {
     KEY_BYTES = 1024, /* of large values, that the pace counts as one key */
 };
 
-enum { SENT_KEYS, SENT_BYTES, SENT_EXPIRIES, SENT_NEXT_SLOT, SENT_FIELDS }; /* the answer of KW_SCRIPT_SEND */
+/* The reply of KW_SCRIPT_SEND. */
+enum { SENT_KEYS, SENT_BYTES, SENT_EXPIRIES, SENT_NEXT_SLOT, SENT_NAMES, SENT_FIELDS };
 
 static bool is_array(const redisReply *reply, size_t elements) {
     return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
@@ -66,6 +70,25 @@ static void mend_expiries(struct kw_moves *moves, const redisReply *expiries) {
     kw_moves_say_asking(moves, &call);
 }
 
+static void publish_marker(struct kw_moves *moves, const char *verb, const redisReply *names,
+                           kw_control_link_reply_fn *fn) {
+    struct kw_move_call call = {0};
+    struct kw_str marker = {0};
+    kw_str_printf(&marker, "%s ", verb);
+    if (names) kw_str_append(&marker, names->str, names->len);
+    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_MARKER);
+    kw_move_call_word(&call, marker.data, marker.len);
+    kw_str_deinit(&marker);
+    kw_moves_say(moves, &moves->to, &call, fn);
+}
+
+/* `names` is NULL if the batch has failed. */
+static void release_notifications(struct kw_moves *moves, const redisReply *names) {
+    if (moves->target_holds && kw_moves_can_continue(moves, &moves->to))
+        publish_marker(moves, "release", names, on_queued);
+    moves->target_holds = false;
+}
+
 static void note_sent(struct kw_moves *moves, redisReply *const *sent) {
     long long keys = sent[SENT_KEYS]->integer, weight = sent[SENT_BYTES]->integer / KEY_BYTES;
     moves->keys += (unsigned long long)keys;
@@ -81,6 +104,7 @@ static void on_sent(void *ctx, const redisReply *reply) {
     bool good = kw_moves_is_good(moves, reply) && is_array(reply, SENT_FIELDS) && moves->to.link &&
                 kw_moves_probe(moves, &moves->to);
     unsigned long long keys_before = moves->keys;
+    release_notifications(moves, good ? reply->element[SENT_NAMES] : NULL);
     if (good) note_sent(moves, reply->element);
     if (moves->keys > keys_before) moves->stall = (struct kw_move_stall){0};
     kw_moves_answered(moves, good);
@@ -96,6 +120,7 @@ static void on_executed(void *ctx, const redisReply *reply) {
         on_sent(moves, reply->element[1]);
     } else {
         moves->stops_compression = false; /* nothing has run */
+        release_notifications(moves, NULL);
         kw_moves_answered(moves, reply != NULL);
     }
 }
@@ -122,7 +147,7 @@ static void send_batch(struct kw_moves *moves, kw_control_link_reply_fn *fn) {
     kw_moves_say(moves, &moves->from, &call, fn);
 }
 
-void kw_moves_send(struct kw_moves *moves) {
+static void send_to_source(struct kw_moves *moves) {
     if (!moves->stops_compression) {
         send_batch(moves, on_sent);
         return;
@@ -132,4 +157,22 @@ void kw_moves_send(struct kw_moves *moves) {
     send_batch(moves, on_queued);
     say_to_source(moves, "CONFIG SET rdbcompression yes", on_queued);
     say_to_source(moves, "EXEC", on_executed);
+}
+
+static void on_held(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    bool good = kw_moves_is_good(moves, reply) && kw_moves_can_continue(moves, &moves->from) &&
+                kw_moves_can_continue(moves, &moves->to);
+    if (good) {
+        moves->target_holds = reply->integer == 1;
+        moves->doing_us = kw_clock_us(); /* the pace measures how long the source is busy */
+        kw_control_link_gather(moves->from.link, true);
+        send_to_source(moves);
+        kw_control_link_gather(moves->from.link, false);
+    }
+    kw_moves_answered(moves, good);
+}
+
+void kw_moves_send(struct kw_moves *moves) {
+    publish_marker(moves, "hold", NULL, on_held);
 }

@@ -272,7 +272,7 @@ static void send_mark_script(struct kw_moves *moves, const char *target, kw_cont
 /* The reply of KW_SCRIPT_MARK has three lists of slots: with locks, with locks and marked, and only marked. */
 enum { MARK_LOCKED, MARK_STUCK, MARK_MARKED, MARK_FIELDS };
 
-static bool can_continue(const struct kw_moves *moves, const struct kw_move_end *end) {
+bool kw_moves_can_continue(const struct kw_moves *moves, const struct kw_move_end *end) {
     return !moves->closing && end->link && kw_moves_probe(moves, end);
 }
 
@@ -283,7 +283,8 @@ static void unmark(struct kw_moves *moves, const redisReply *slots) {
 
 static void on_empty_slots(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && can_continue(moves, &moves->from);
+    bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY &&
+                kw_moves_can_continue(moves, &moves->from);
     if (good) unmark(moves, reply);
     kw_moves_answered(moves, good);
 }
@@ -291,7 +292,7 @@ static void on_empty_slots(void *ctx, const redisReply *reply) {
 /* Unmarking a slot hides the keys that clients have created on the target, so slots with such keys stay marked. */
 static void unmark_if_empty(struct kw_moves *moves, const redisReply *slots) {
     struct kw_move_call call = {0};
-    if (slots->elements == 0 || !can_continue(moves, &moves->to)) return;
+    if (slots->elements == 0 || !kw_moves_can_continue(moves, &moves->to)) return;
     kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_EMPTY);
     for (size_t i = 0; i < slots->elements; i++) kw_move_call_number(&call, slots->element[i]->integer);
     kw_moves_say(moves, &moves->to, &call, on_empty_slots);
@@ -306,7 +307,7 @@ static void unmark_if_empty(struct kw_moves *moves, const redisReply *slots) {
  */
 static bool read_locked_slots(struct kw_moves *moves, const redisReply *reply) {
     bool good = kw_moves_is_good(moves, reply) && reply->type == REDIS_REPLY_ARRAY && reply->elements == MARK_FIELDS &&
-                can_continue(moves, &moves->from);
+                kw_moves_can_continue(moves, &moves->from);
     if (!good || reply->element[MARK_LOCKED]->elements == 0) return good;
     moves->heard = false;
     unmark(moves, reply->element[MARK_STUCK]);
@@ -322,7 +323,7 @@ static void on_marked(void *ctx, const redisReply *reply) {
 /* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
 static void on_slots_set(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
-    bool good = reply && can_continue(moves, &moves->from);
+    bool good = reply && kw_moves_can_continue(moves, &moves->from);
     if (good) send_mark_script(moves, NULL, on_marked);
     kw_moves_answered(moves, good);
 }

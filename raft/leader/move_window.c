@@ -8,6 +8,7 @@
 
 #include "base/base.h"
 #include "cluster/names/space.h"
+#include "lua/events.h"
 #include "raft/leader/moves_internal.h"
 
 enum {
@@ -81,11 +82,40 @@ static void on_state(void *ctx, const redisReply *reply) {
     kw_moves_answered(moves, good);
 }
 
+static void on_subscribers(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    moves->survey.subscribed = reply && reply->elements == 2 && reply->element[1]->integer > 0;
+    kw_moves_answered(moves, reply != NULL);
+}
+
+static void on_event_classes(void *ctx, const redisReply *reply) {
+    struct kw_moves *moves = ctx;
+    if (moves->survey.subscribed && reply && reply->elements == 2 && reply->element[1]->len > 0) moves->atomic = false;
+    kw_moves_answered(moves, reply != NULL);
+}
+
+/*
+ * The target of an atomic migration emits notifications for the imported writes, and nothing in its stream shows where
+ * they end and the clients' writes begin. So keys are migrated individually while clients receive notifications.
+ */
+static void check_subscribers(struct kw_moves *moves) {
+    struct kw_move_call call = {0};
+    kw_move_call_text(&call, "PUBSUB");
+    kw_move_call_text(&call, "NUMSUB");
+    kw_move_call_text(&call, KW_EVENTS_CHANNEL);
+    kw_moves_say(moves, &moves->to, &call, on_subscribers);
+    kw_move_call_text(&call, "CONFIG");
+    kw_move_call_text(&call, "GET");
+    kw_move_call_text(&call, "notify-keyspace-events");
+    kw_moves_say(moves, &moves->to, &call, on_event_classes);
+}
+
 static void begin(struct kw_moves *moves) {
     struct kw_move_call state = {0};
     moves->fit = moves->refused = (struct kw_slot_set){0};
     moves->looked = moves->fit_keys = 0;
     moves->atomic = kw_moves_are_atomic(moves);
+    if (moves->atomic) check_subscribers(moves);
     kw_move_call_text(&state, "CLUSTER");
     kw_move_call_text(&state, "INFO");
     kw_moves_say(moves, &moves->to, &state, on_state);

@@ -18,8 +18,9 @@ struct kw_move_end {
 
 /* What the nodes say of their own migration: move_atomic.c. */
 struct kw_move_survey {
-    bool kept;      /* the source owns the window still */
-    unsigned begun; /* migrations since the last one that succeeded */
+    bool kept;       /* the source owns the window still */
+    bool subscribed; /* a proxy collects notifications from the target */
+    unsigned begun;  /* migrations since the last one that succeeded */
 };
 
 /* The steps that had to be repeated since the migration last made progress. */
@@ -47,6 +48,7 @@ struct kw_moves {
     struct kw_pace pace;
     unsigned next_slot;     /* those of the window before it have no keys at the source any more */
     bool stops_compression; /* at the source, around each batch */
+    bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
     struct kw_move_survey survey;
     char spare[40];              /* its name, of this window */
     struct kw_move_call repairs; /* own; the words of REPAIR */
@@ -109,6 +111,8 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
 void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call);
 /* Returns false if the reply is missing or an error, and records the error. */
 bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply);
+/* Returns true if a reply handler may send another command to this node. */
+bool kw_moves_can_continue(const struct kw_moves *moves, const struct kw_move_end *end);
 void kw_moves_answered(struct kw_moves *moves, bool good);
 /* The step has kept the source busy until now, which has sent so many keys: its clients get a break. */
 void kw_moves_worked(struct kw_moves *moves, unsigned keys);

@@ -24,8 +24,12 @@ case $1 in
         # The files are loaded as one chunk and share the locals of base.lua.
         cat lua/library/*.lua | luacheck --std lua51 --globals redis --max-line-length 150 -
         for script in dbsize flushdb keys randomkey scan; do
-            cat lua/database/slot.lua "lua/database/$script.lua" |
+            cat lua/database/slot.lua lua/events.lua "lua/database/$script.lua" |
                 luacheck - --std lua51 --read-globals redis KEYS ARGV --max-line-length 150 --ignore 211
+        done
+        for script in copy_step flush_shard; do
+            cat lua/events.lua "lua/database/$script.lua" |
+                luacheck - --std lua51 --read-globals redis KEYS ARGV last own exact others mine --max-line-length 150
         done
         luacheck lua/database/{copy,info}.lua --std lua51 --read-globals redis KEYS ARGV last owner size --max-line-length 150
         # The transaction scripts use different parts of the files that they include.

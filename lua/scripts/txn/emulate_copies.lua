@@ -53,12 +53,17 @@ local function expiry_of(key)
   return expiry < 2 ^ 63 and format('%.0f', expiry) or '9223372036854775807'
 end
 
-local function copy_value(source, destination, finish)
-  local value = invoke('DUMP', source, nil, false, function()
+-- Returns the DUMP payload and the expiry time, or false if the key does not exist.
+local function read_value(source)
+  return check(invoke('DUMP', source, nil, false, function()
     local payload = dump(source)
     return is_error(payload) and payload or payload and { payload, expiry_of(source) }
-  end)
-  return check(value) and check(invoke('RESTORE', destination, nil, true, with_temporary_keys, slot_of(destination), true,
+  end))
+end
+
+local function copy_value(source, destination, finish)
+  local value = read_value(source)
+  return value and check(invoke('RESTORE', destination, nil, true, with_temporary_keys, slot_of(destination), true,
     function(name_for)
       local copy, expiry, soon = name_for(value[1]), value[2], now_ms() + 1
       if expiry ~= '-1' then
@@ -68,6 +73,21 @@ local function copy_value(source, destination, finish)
     end))
 end
 
+-- Only MOVE renames a key into another database. The markers give its notifications their proper names.
+local function move(source, destination)
+  local value = read_value(source)
+  if not value then
+    return 0
+  end
+  check(invoke('RESTORE', destination, nil, true, with_marker, 'as move_to', function()
+    return try('RESTORE', destination, value[2] == '-1' and 0 or value[2], value[1], 'ABSTTL')
+  end))
+  check(invoke('UNLINK', source, nil, true, with_marker, 'as move_from', function()
+    return try('UNLINK', source)
+  end))
+  return 1
+end
+
 -- The source is removed last, because RESTORE fails if the destination runs an older server version.
 function handlers.rename(args, keys)
   local only_if_new = lower(args[1]) == 'renamenx'
@@ -75,6 +95,8 @@ function handlers.rename(args, keys)
   check(source == 'none' and { err = 'ERR no such key' })
   if only_if_new and destination ~= 'none' then
     return 0
+  elseif only_if_new and database_of(keys[1]) ~= database_of(keys[2]) then
+    return move(keys[1], keys[2])
   end
   copy_value(keys[1], keys[2], function(copy)
     return try('RENAME', copy, keys[2])

@@ -87,7 +87,7 @@ end
 function handlers.flushdb(args)
   check((args[3] or args[2] and not find(lower(args[2]), '^a?sync$')) and SYNTAX_ERROR)
   local all_databases = lower(args[1]) == 'flushall'
-  check_all(scatter(args[1], shard_keys(), true, function()
+  local function delete_keys()
     for _, name in ipairs(call('KEYS', '*')) do
       if not is_internal(name) and (all_databases or not database_of(name)) then
         local owner = probe(slot_of(name)) and lock_of(slot_of(name), name)
@@ -97,6 +97,9 @@ function handlers.flushdb(args)
       end
     end
     return true
+  end
+  check_all(scatter(args[1], shard_keys(), true, function()
+    return with_marker('mute', delete_keys)
   end))
   forget_list_lengths()
   return { ok = 'OK' }

@@ -107,13 +107,14 @@ local function create_emulator(top_level)
       --#include emulate_strings
     end
     if not handlers[command] then
+      --#include ../../events
       --#include emulate_streams
       --#include emulate_database
-    end
-    if not handlers[command] then
-      --#include emulate_copies
-      --#include emulate_sort
-      handlers[command] = handlers[command] or run_on_copies
+      if not handlers[command] then
+        --#include emulate_copies
+        --#include emulate_sort
+        handlers[command] = handlers[command] or run_on_copies
+      end
     end
     return handlers[command]
   end

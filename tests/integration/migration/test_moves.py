@@ -3,6 +3,8 @@ Slots move between real shards while clients write: no request fails, and every 
 its expiry. The leader of the metadata service, the old owner and the new one die in the middle.
 """
 
+import collections
+import itertools
 import json
 import os
 import pathlib
@@ -17,6 +19,7 @@ import pytest
 import harness
 from harness import ReplyError, Server, bin_path, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
+from notifications import Subscriber
 
 GOSSIP_MS = 60000
 KEYS = 6000
@@ -531,6 +534,45 @@ class Moves(harness.ProxyTest):
             self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "move-*"))
             node("CONFIG", "SET", "move-share", 100, "move-max-block-ms", 200)
         self.test_expiries_are_exact()
+
+    @pytest.mark.core
+    def test_only_real_keyspace_events_are_delivered(self):
+        """A client deletes and restores keys while their slot migrates, and some keys expire."""
+        c, stop, expected = self.client(), threading.Event(), collections.Counter()
+        names, expiring = [b"{events}%d" % i for i in range(1500)], [b"{events}x%d" % i for i in range(20)]
+        c.pipeline([("HSET", name, "f", 1) for name in names] + [("PEXPIREAT", name, self.expiry(0)) for name in names])
+        dump = c("DUMP", names[0])
+        for node in self.cluster.nodes:
+            node("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+            self.addCleanup(node, "DEBUG", "SET-ACTIVE-EXPIRE", 1)
+        c.pipeline([("SET", name, 1, "PX", 1) for name in expiring])
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "KEAnm")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+
+        def write():
+            with self.proxy.client() as writer:
+                for turn in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+                    name = names[turn * 7 % 200]
+                    self.assertEqual([writer("DEL", name), writer("RESTORE", name, 0, dump)], [1, b"OK"])
+                    expected.update((name, event) for event in (b"del", b"new", b"restore"))
+
+        other = harness.Proxy(self.cluster)
+        self.addCleanup(other.stop)
+        with Subscriber(self.proxy, patterns=["*"]) as by_key, Subscriber(other, patterns=["__keyevent@0__:*"]) as by_event:
+            self.addCleanup(stop.set)
+            writer = harness.Worker(write)
+            for _ in range(2):
+                self.assertEqual(self.send_away(harness.slot_of("events"))[::2], (0, ""))
+            stop.set()
+            writer.finish()
+            messages = [subscriber.drain(self.cluster.nodes) for subscriber in (by_key, by_event)]
+        expected.update((name, b"expired") for name in expiring)
+        keyspace = [(channel[15:], event) for *_, channel, event in messages[0] if not channel.startswith(b"__keyevent@")]
+        keyevent = [(key, channel[15:]) for *_, channel, key in messages[1]]
+        for received in map(collections.Counter, (keyspace, keyevent)):
+            self.assertEqual((expected - received, received - expected), ({}, {}), "missing, unexpected")
+        self.assertEqual(c("DEL", *names), len(names))
 
     def is_atomic(self):
         return int(self.cluster.nodes[0].info("server").get("valkey_version", "0").split(".")[0]) >= 9

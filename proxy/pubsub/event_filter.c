@@ -1,0 +1,133 @@
+/* See event_filter.h. */
+#include "proxy/pubsub/event_filter.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/table.h"
+#include "cluster/slot.h"
+#include "cluster/topology/topology.h"
+
+enum { MARKER_TIMEOUT_US = 5 * 1000 * 1000 };
+
+static bool equals(const struct kw_arg *arg, const char *word) {
+    return arg->len == strlen(word) && memcmp(arg->data, word, arg->len) == 0;
+}
+
+/* Any command can trigger these by looking up a key or using memory, so they are never internal. */
+static bool is_expiration_or_eviction(const struct kw_arg *event) {
+    return equals(event, "expired") || equals(event, "hexpired") || equals(event, "evicted");
+}
+
+static unsigned slot_of(const struct kw_notification *notification) {
+    return kw_slot_of_key(notification->key.data, notification->key.len);
+}
+
+void kw_event_filter_deinit(struct kw_event_filter *filter) {
+    while (filter->head) {
+        struct kw_notification *next = filter->head->next;
+        kw_notification_free(filter->head);
+        filter->head = next;
+    }
+}
+
+void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification *notification) {
+    const struct kw_arg *event = &notification->event;
+    if (filter->muted && !is_expiration_or_eviction(event)) {
+        kw_notification_free(notification);
+        return;
+    }
+    bool restores = equals(event, "restore");
+    if (filter->alias[0] && (restores || equals(event, "del"))) {
+        memcpy(notification->alias, filter->alias, sizeof(notification->alias));
+    }
+    notification->awaits_release = filter->hold_deadline_us && (restores || equals(event, "new"));
+    notification->awaits_slots = kw_slot_set_has(&filter->foreign, slot_of(notification));
+    filter->needs_slots |= notification->awaits_slots;
+    if (filter->head) {
+        filter->tail->next = notification;
+    } else {
+        filter->head = notification;
+    }
+    filter->tail = notification;
+}
+
+/*
+ * A key has no real events on the target before it arrives, because clients use it on the source until then. So the
+ * first "new" and the first "restore" of each migrated key are the migration's. A node sends one copy per subscription
+ * and channel, and each copy has a different frame.
+ */
+static void release(struct kw_event_filter *filter, struct kw_arg keys) {
+    struct kw_table migrated = {0}, frames = {0};
+    size_t count = 0, used = 0;
+    struct kw_arg key;
+    for (struct kw_arg rest = keys; kw_notify_take_counted(&rest, &key);) count++;
+    for (const struct kw_notification *queued = filter->head; queued; queued = queued->next) count++;
+    struct kw_table_node *nodes = kw_calloc(count + 1, sizeof(*nodes));
+    while (kw_notify_take_counted(&keys, &key)) {
+        if (!kw_table_find(&migrated, key.data, key.len)) kw_table_add(&migrated, &nodes[used++], key.data, key.len);
+    }
+    for (struct kw_notification *queued = filter->head; queued; queued = queued->next) {
+        if (queued->awaits_release && kw_table_find(&migrated, queued->key.data, queued->key.len) &&
+            !kw_table_find(&frames, queued->frame, queued->frame_len)) {
+            kw_table_add(&frames, &nodes[used++], queued->frame, queued->frame_len);
+            queued->dropped = true;
+        }
+        queued->awaits_release = false;
+    }
+    kw_table_deinit(&migrated);
+    kw_table_deinit(&frames);
+    kw_free(nodes);
+    filter->hold_deadline_us = 0;
+}
+
+static void end_marker(struct kw_event_filter *filter) {
+    filter->muted = false;
+    memset(filter->alias, 0, sizeof(filter->alias));
+}
+
+void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *marker, uint64_t now_us) {
+    const char *space = memchr(marker->data, ' ', marker->len);
+    struct kw_arg verb = {marker->data, space ? (size_t)(space - marker->data) : marker->len};
+    struct kw_arg operand = {space ? space + 1 : "", space ? marker->len - verb.len - 1 : 0};
+    if (equals(&verb, "hold") || equals(&verb, "release")) {
+        release(filter, operand);
+        if (equals(&verb, "hold")) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
+        return;
+    }
+    end_marker(filter);
+    filter->muted = equals(&verb, "mute");
+    if (equals(&verb, "as") && operand.len < sizeof(filter->alias)) memcpy(filter->alias, operand.data, operand.len);
+    filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
+}
+
+/*
+ * A notification is dropped only if the node served its slot neither before nor after it. If the node gained the slot
+ * in between, the notification may be a client's.
+ */
+void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topo_view *view) {
+    filter->foreign = (struct kw_slot_set){0};
+    for (unsigned slot = 0; view && slot < KW_SLOT_COUNT; slot++) {
+        if (!kw_topo_view_self_serves(view, slot)) kw_slot_set_add(&filter->foreign, slot);
+    }
+    for (struct kw_notification *queued = filter->head; queued; queued = queued->next) {
+        queued->dropped |= queued->awaits_slots && kw_slot_set_has(&filter->foreign, slot_of(queued));
+        queued->awaits_slots = false;
+    }
+    filter->needs_slots = false;
+}
+
+void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
+    if (now_us >= filter->end_deadline_us) end_marker(filter);
+    if (filter->hold_deadline_us && now_us >= filter->hold_deadline_us) release(filter, (struct kw_arg){"", 0});
+}
+
+struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter) {
+    while (filter->head && !filter->head->awaits_release && !filter->head->awaits_slots) {
+        struct kw_notification *first = filter->head;
+        filter->head = first->next;
+        if (!first->dropped) return first;
+        kw_notification_free(first);
+    }
+    return NULL;
+}
