@@ -345,6 +345,17 @@ static void put_special_specs(const struct line *line, struct kw_str *out) {
     kw_str_append_text(out, "'");
 }
 
+/* Appends a string with the fast single-key commands. COMMAND INFO would take several times as long as they do. */
+static void put_common_commands(struct kw_str *out) {
+    kw_str_append_text(out, "' ");
+    for (unsigned id = 0; id < kw_command_table_count(); id++) {
+        const struct kw_command *cmd = kw_command_by_id(id);
+        bool is_common = cmd->flags & KW_CMD_FAST || is_named(cmd, "set");
+        if (is_common && !cmd->parent && has_range(cmd, 1)) kw_str_printf(out, "%s ", cmd->name);
+    }
+    kw_str_append_text(out, "'");
+}
+
 /* Appends a table with the line of the first `return redis.call(...)` for each command, and at index 1 for any. */
 static void put_return_lines(const struct line *line, struct kw_str *out) {
     struct kw_lua_scan scan = line->body;
@@ -395,6 +406,8 @@ static void put_value(struct line *line, const struct kw_arg *name, struct kw_st
         put_named_specs(line, out);
     } else if (is_directive(name, "#SPECIAL_SPECS")) {
         put_special_specs(line, out);
+    } else if (is_directive(name, "#COMMON_COMMANDS")) {
+        put_common_commands(out);
     } else if (is_directive(name, "#RETURN_LINES")) {
         put_return_lines(line, out);
     } else if (is_directive(name, "#FAMILIES")) {

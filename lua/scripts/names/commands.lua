@@ -1,8 +1,8 @@
--- Returns the function that runs any command other than one with a single key in its first argument.
+-- Returns the function that runs the commands that line.lua does not handle itself.
 --
--- A spec is "all" if every argument is a key. Otherwise, it is the name of a handler, which may be empty, followed by the
--- places of the keys. A place is " rFIRST,LAST,STEP" for a range, where a negative LAST counts from the end, or
--- " nCOUNT,FIRST,STEP" for keys whose number is in argument COUNT. Positions are those of `args`, where the command is 1.
+-- A spec is the name of a handler, which may be empty, followed by the places of the keys. A place is
+-- " rFIRST,LAST,STEP" for a range, where a negative LAST counts from the end, or " nCOUNT,FIRST,STEP" for keys whose
+-- number is in argument COUNT. Positions are those of `args`, where the command is 1.
 --
 -- A handler gets the arguments with these keys already translated, and returns the reply. `args.n` is their number.
 
@@ -18,29 +18,42 @@ local function translate(args, first, last, step)
   end
 end
 
---#if options
--- Returns an argument as the server compares it with the name of an option.
-local function option(argument)
-  return type(argument) == 'string' and argument:upper():match('^%Z*')
-end
-
---#include handlers
---#end
---#if glob
---#include glob
---#end
---#if publish
---#include publish
---#end
---#if database
---#include database
---#end
---#if sort
---#include sort
---#end
 --#if lookup
 --#include lookup
 --#end
+
+-- Creates groups of handlers, the most frequently used first, until one has this handler.
+local function handler_for(handler_name)
+  --#if options
+  -- Returns an argument as the server compares it with the name of an option.
+  local function option(argument)
+    return type(argument) == 'string' and argument:upper():match('^%Z*')
+  end
+  --#end
+  --#if glob
+  --#include glob
+  --#end
+  --#if publish
+  --#include publish
+  --#end
+  --#if options
+  if not handlers[handler_name] then
+    --#include handlers
+  end
+  --#end
+  --#if database
+  if not handlers[handler_name] then
+    --#include database
+  end
+  --#end
+  --#if sort
+  if not handlers[handler_name] then
+    --#include sort
+  end
+  --#end
+  handlers[handler_name] = handlers[handler_name] or run
+  return handlers[handler_name]
+end
 
 return function(...)
   local args = { n = select('#', ...), ... }
@@ -51,8 +64,8 @@ return function(...)
     specs[args[1]] = spec
   end
   --#end
-  if spec == 'all' or spec == true then
-    translate(args, 2, spec == true and 2 or args.n, 1)
+  if spec == true then
+    translate(args, 2, 2, 1)
     return run(args)
   elseif not spec then
     return try(...)
@@ -65,5 +78,6 @@ return function(...)
       translate(args, second, second + ((tonumber(args[first]) or 0) - 1) * step, step)
     end
   end
-  return (handlers[spec:match('^%a*')] or run)(args)
+  local name = spec:match('^%a+')
+  return (name and (handlers[name] or handler_for(name)) or run)(args)
 end

@@ -5,7 +5,8 @@
 -- call is set up in advance: a command with one key that the script names. commands.lua handles the rest on demand.
 
 local redis = (function()
-  -- `specs` maps command names to true (one key, in the first argument), false (no keys), or a spec of commands.lua.
+  -- `specs` maps command names to true (one key, in the first argument), false (no keys), 'all' (only keys), or a
+  -- spec of commands.lua.
   local try, type, select, specs = redis.pcall, type, select, PROXY_SPECS
 
   --#if publish
@@ -22,14 +23,15 @@ local redis = (function()
   --#if spread
   local prefix = KEYS[1] and KEYS[1]:match('^<%w+>') or table.remove(ARGV)
   --#end
+
+  local stored_names = {} -- by the client's name
   --#if prefix
   for i = 1, #KEYS do
-    KEYS[i] = KEYS[i]:sub(#prefix + 1)
+    local name = KEYS[i]:sub(#prefix + 1)
+    stored_names[name], KEYS[i] = KEYS[i], name
   end
   --#end
-
   --#if families
-  local stored_names = {}
   --#if not served
   local last_argument = #ARGV - #KEYS
   for i = 1, #KEYS do
@@ -72,7 +74,7 @@ local redis = (function()
       local command, key = ...
       local spec = specs[command]
       --#if prefix
-      local stored = spec == true and type(key) == 'string' and prefix .. key
+      local stored = spec == true and (stored_names[key] or type(key) == 'string' and prefix .. key)
       --#end
       --#if families
       local stored = spec == true and stored_names[key]
@@ -89,8 +91,12 @@ local redis = (function()
         if spec == true then
           reply = try(command, to_stored(key), select(3, ...))
         --#if commands
-        elseif spec == 'all' and select('#', ...) == 2 then
-          reply = try(command, to_stored(key))
+        elseif spec == 'all' or spec == ' r2,3,1' then -- such as DEL and LMOVE
+          local args, count = { ... }, select('#', ...)
+          for i = 2, spec == 'all' and count or 3 do
+            args[i] = stored_names[args[i]] or to_stored(args[i])
+          end
+          reply = try(unpack(args, 1, count))
         else
           run_other = run_other or (function()
             --#include commands
