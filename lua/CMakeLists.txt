@@ -5,6 +5,7 @@ file(GLOB library CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/library/*.lua)
 kw_embed(kw_lua kw_library_text lua/library.h ${library})
 
 kw_embed(kw_lua kw_rights_text lua/rights.h ${CMAKE_CURRENT_SOURCE_DIR}/rights.lua)
+kw_embed(kw_lua kw_seed_text lua/seed.h ${CMAKE_CURRENT_SOURCE_DIR}/seed.lua)
 
 # Embed the line that translates key names in scripts (see mapped_line.h).
 file(GLOB parts CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/scripts/names/*.lua)

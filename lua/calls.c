@@ -4,6 +4,7 @@
 #include "base/base.h"
 #include "base/resp_request.h"
 #include "lua/scripts.h"
+#include "lua/sent_scripts.h"
 
 /* Iterates over commands. Has the name of each and the two words behind it, which are empty when they are missing. */
 struct walk {
@@ -72,4 +73,43 @@ void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *con
         if (by_digest && walk.argc > 1) each(context, &walk.word);
     }
     kw_request_parse_deinit(&walk.parse);
+}
+
+/* Appends the current command as EVAL. Returns false if its script is unknown. */
+static bool append_as_eval(struct kw_scripts *scripts, const struct walk *walk, struct kw_str *out) {
+    struct kw_str text = {0};
+    bool known = kw_scripts_find(scripts, walk->word.data, walk->word.len, kw_scripts_moment(scripts), &text);
+    if (known) {
+        const char *rest = walk->word.data + walk->word.len + 2;
+        kw_str_resp_array(out, walk->argc);
+        kw_str_resp_text(out, kw_arg_is(&walk->name, "evalsha") ? "EVAL" : "EVAL_RO");
+        kw_str_resp_bulk(out, text.data ? text.data : "", text.len);
+        kw_str_append(out, rest, (size_t)(walk->at - rest));
+    }
+    kw_str_deinit(&text);
+    return known;
+}
+
+void kw_scripts_inline(struct kw_scripts *scripts, struct kw_str *frames) {
+    enum { MAX_DISTANCE = 400 }; /* commands; a node keeps the last 500 scripts */
+    struct walk walk = {.at = frames->data, .left = frames->len};
+    struct kw_script_set sent = {0};
+    struct kw_str out = {0};
+    kw_request_parse_init(&walk.parse);
+    for (uint64_t position = 0; walk_next(&walk); position++) {
+        bool by_digest = kw_arg_is(&walk.name, "evalsha") || kw_arg_is(&walk.name, "evalsha_ro");
+        /* A call with an invalid number of keys would not leave its script on the node. */
+        bool valid = by_digest && walk.word.len == KW_SHA1_HEX && kw_script_takes_text(&walk.third, walk.argc);
+        struct kw_script_entry *entry = valid ? kw_script_set_find(&sent, walk.word.data) : NULL;
+        bool cached = entry && position - entry->used <= MAX_DISTANCE;
+        if (valid && !cached && append_as_eval(scripts, &walk, &out)) {
+            (entry ? entry : kw_script_set_add(&sent, walk.word.data))->used = position;
+        } else {
+            kw_str_append(&out, walk.at - walk.parse.frame_len, walk.parse.frame_len);
+        }
+    }
+    kw_request_parse_deinit(&walk.parse);
+    kw_script_set_deinit(&sent);
+    kw_str_deinit(frames);
+    *frames = out;
 }

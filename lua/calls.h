@@ -9,6 +9,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 #include "cluster/catalog/command.h"
 
 struct kw_scripts;
@@ -34,5 +35,11 @@ void kw_scripts_forget_call(struct kw_scripts *scripts, const char *bytes, size_
 /* Calls `each` with the SHA-1 of every EVALSHA and EVALSHA_RO among the commands. */
 void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *context, const struct kw_arg *sha1),
                            void *context);
+
+/*
+ * Replaces EVALSHA with EVAL in a transaction's commands, so that it does not depend on the node's script cache. Calls
+ * that closely follow one of the same script stay as they are, and so do calls of unknown scripts.
+ */
+void kw_scripts_inline(struct kw_scripts *scripts, struct kw_str *frames);
 
 #endif

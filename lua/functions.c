@@ -75,7 +75,10 @@ static struct function *find(const struct kw_functions *functions, const struct 
 
 unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name) {
     struct function *row = find(functions, name);
-    if (row && !row->reach) row->reach = kw_library_reach(row->code->str, row->code->len);
+    if (row && !row->reach) {
+        row->reach =
+            kw_library_reach(row->code->str, row->code->len) | kw_script_side_effects(row->code->str, row->code->len);
+    }
     return row ? row->reach : 0;
 }
 

@@ -210,3 +210,27 @@ unsigned kw_script_reach(const char *text, size_t len) {
 unsigned kw_library_reach(const char *text, size_t len) {
     return reach_of(text, len, true);
 }
+
+/* `scan` is just after the name `redis`. */
+static bool may_call_node_command(struct kw_lua_scan scan) {
+    struct kw_lua_token next[5];
+    for (size_t i = 0; i < KW_ARRAY_LEN(next); i++) next[i] = kw_lua_next(&scan);
+    if (!kw_lua_is(&next[0], ".")) return true;
+    if (!kw_lua_is(&next[1], "call") && !kw_lua_is(&next[1], "pcall")) return false;
+    bool literal = kw_lua_is(&next[2], "(") && next[3].kind == KW_LUA_STRING &&
+                   (kw_lua_is(&next[4], ",") || kw_lua_is(&next[4], ")"));
+    const struct kw_command *cmd = literal ? kw_command_lookup(next[3].data, next[3].len) : NULL;
+    return !cmd || strncmp(cmd->name, "kw.", 3) == 0 ||
+           (!cmd->container && cmd->key_spec_count == 0 && covers_database(cmd));
+}
+
+unsigned kw_script_side_effects(const char *text, size_t len) {
+    struct kw_lua_scan scan = {text, text + len};
+    unsigned effects = 0;
+    for (struct kw_lua_token token; (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
+        if (kw_lua_is(&token, "randomseed")) effects |= KW_REACH_SEEDS;
+        if ((kw_lua_is(&token, "redis") || kw_lua_is(&token, "server")) && may_call_node_command(scan))
+            effects |= KW_REACH_NODE;
+    }
+    return effects;
+}

@@ -11,7 +11,7 @@
 enum { SET_FIRST = 16, SET_MAX = 8192 };
 
 void kw_script_set_deinit(struct kw_script_set *set) {
-    kw_free(set->digests);
+    kw_free(set->entries);
     *set = (struct kw_script_set){0};
 }
 
@@ -24,35 +24,34 @@ static uint64_t key_of(const char *sha1) {
     return (key ^ key >> 32) | 1;
 }
 
-static void put(uint64_t *digests, uint32_t cap, uint64_t key) {
+/* Returns the entry with the key, or the free one where it belongs. */
+static struct kw_script_entry *probe(struct kw_script_entry *entries, uint32_t cap, uint64_t key) {
     uint32_t at = (uint32_t)(key >> 1) & (cap - 1);
-    while (digests[at]) at = (at + 1) & (cap - 1);
-    digests[at] = key;
+    while (entries[at].key && entries[at].key != key) at = (at + 1) & (cap - 1);
+    return &entries[at];
 }
 
-bool kw_script_set_has(const struct kw_script_set *set, const char *sha1) {
-    uint64_t key = key_of(sha1);
-    if (!set->cap) return false;
-    uint32_t at = (uint32_t)(key >> 1) & (set->cap - 1);
-    while (set->digests[at] && set->digests[at] != key) at = (at + 1) & (set->cap - 1);
-    return set->digests[at] == key;
+struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, const char *sha1) {
+    struct kw_script_entry *entry = set->cap ? probe(set->entries, set->cap, key_of(sha1)) : NULL;
+    return entry && entry->key ? entry : NULL;
 }
 
-void kw_script_set_add(struct kw_script_set *set, const char *sha1) {
-    uint64_t key = key_of(sha1);
+struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1) {
     if (set->count * 2 >= set->cap) {
         uint32_t cap = set->cap ? set->cap * 2 : SET_FIRST;
         bool keep = cap <= SET_MAX;
         if (!keep) cap = SET_FIRST;
-        uint64_t *digests = kw_calloc(cap, sizeof(*digests));
+        struct kw_script_entry *entries = kw_calloc(cap, sizeof(*entries));
         for (uint32_t i = 0; keep && i < set->cap; i++) {
-            if (set->digests[i]) put(digests, cap, set->digests[i]);
+            if (set->entries[i].key) *probe(entries, cap, set->entries[i].key) = set->entries[i];
         }
         if (!keep) set->count = 0;
-        kw_free(set->digests);
-        set->digests = digests;
+        kw_free(set->entries);
+        set->entries = entries;
         set->cap = cap;
     }
-    put(set->digests, set->cap, key);
+    struct kw_script_entry *entry = probe(set->entries, set->cap, key_of(sha1));
+    entry->key = key_of(sha1);
     set->count++;
+    return entry;
 }

@@ -1,5 +1,4 @@
 -- RANDOMKEY. Without a seed, every script would draw the same numbers.
-math.randomseed(tonumber(redis.call('TIME')[2]))
 local names = stored_names(10000)
 if #names == 0 then
   names = stored_names(ALL)

@@ -172,6 +172,7 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     job->expects_reads = (job->expects_reads || program->source_count == 0) && !profile->mentions_writes;
     job->takes_token |= may_leave_slots && kw_script_profile_needs_token(profile, kw_worker_now_us(worker));
     program->has_undeclared |= may_leave_slots;
+    job->client->sets_seed |= (profile->reach & KW_REACH_SEEDS) != 0;
     program->needs_memory |= !read_only && !kw_script_has_flag(profile->source.data, profile->source.len, "allow-oom");
     if (program->source_count == 0) {
         program->runtime = kw_txn_script_retain(

@@ -165,16 +165,15 @@ static void show_frame(struct kw_session *session, const struct kw_request_parse
     kw_free(argv);
 }
 
-void kw_monitor_show_queued(struct kw_session *session, const struct kw_request *req) {
-    if (!req->frame.chunk || req->skip_total < 2 || req->fence == KW_FENCED_COMMAND) return;
-    const char *base = req->frame.chunk->data + req->frame.off;
-    size_t left = req->frame.len;
+void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames) {
+    if (kw_alert_word(session->worker->alert) < KW_ALERT_MONITOR) return;
+    const char *base = frames->data;
+    size_t left = frames->len;
     struct kw_request_parse parse;
     kw_request_parse_init(&parse);
-    /* `skip_total` counts the replies to MULTI and to each queued command. */
-    for (uint32_t i = 0; i < req->skip_total; i++) {
+    while (left > 0) {
         if (kw_request_parse(&parse, &kw_request_unlimited, base, left) != KW_REQUEST_COMPLETE) break;
-        if (i > 0) show_frame(session, &parse, base);
+        if (base != frames->data) show_frame(session, &parse, base);
         base += parse.frame_len;
         left -= parse.frame_len;
         kw_request_parse_reset(&parse);

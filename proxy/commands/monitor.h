@@ -13,7 +13,6 @@
 #include "cluster/catalog/command.h"
 
 struct kw_big;
-struct kw_request;
 struct kw_request_parse;
 struct kw_session;
 struct kw_worker;
@@ -34,8 +33,8 @@ void kw_monitor_line(const struct kw_session *session, const struct kw_command *
                      const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line);
 /* Sends the line to the monitors. Call it when `session` has started the command. */
 void kw_monitor_show(struct kw_session *session, const struct kw_str *line);
-/* Does the same for the queued commands of a transaction, which has been sent as `req`. */
-void kw_monitor_show_queued(struct kw_session *session, const struct kw_request *req);
+/* Does the same for the queued commands of a transaction. `frames` starts with MULTI. */
+void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
 
 /* Sends the collected lines. Call it at the end of a loop turn, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);

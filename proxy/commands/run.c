@@ -239,7 +239,9 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
 static void note_call(struct kw_worker *worker, struct kw_request *req) {
     req->script_use = worker->script_use;
     bool unsteady = worker->any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
-    if (unsteady && req->slot >= 0 && kw_script_texts_reach(worker) & KW_REACH_RETURNS) {
+    unsigned reach = kw_script_texts_reach(worker);
+    req->sets_seed = reach & KW_REACH_SEEDS;
+    if (unsteady && req->slot >= 0 && reach & KW_REACH_RETURNS) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
     }
@@ -466,6 +468,7 @@ __attribute__((noinline)) static bool run_roaming(struct kw_session *session, co
         return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
     struct kw_request *req = request_for(session, cmd, slot);
     req->wrapped_script = true;
+    req->sets_seed = kw_script_texts_reach(worker) & KW_REACH_SEEDS;
     req->flags |= KW_REQF_EVALSHA;
     req->script_use = worker->script_use;
     req->moment = kw_scripts_moment(worker->server->scripts);
@@ -631,13 +634,9 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
     if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
     if (kw_names_change_holds(session, cmd, worker->argv, argc)) return false;
     struct kw_str line = {0};
-    const struct kw_request *last = session->pipeline.queue_tail;
     bool queued = false;
     kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
     bool taken = run_restricted(session, cmd, frame, argc, &queued);
-    const struct kw_request *sent = session->pipeline.queue_tail;
-    /* An EXEC that runs in steps sends its queued commands before it is taken. */
-    if (!queued && sent && sent != last) kw_monitor_show_queued(session, sent);
     if (taken && !queued) kw_monitor_show(session, &line);
     kw_str_deinit(&line);
     return taken;
@@ -745,7 +744,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
-    if (!cmd || session->transaction || cmd->container || kw_script_wrap_wanted(cmd) ||
+    if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
         !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
         kw_alert_word(worker->alert) & KW_ALERT_FAMILIES)
         return false;

@@ -13,13 +13,16 @@
 #include "cluster/catalog/client_user.h"
 #include "cluster/names/rules.h"
 #include "lua/calls.h"
+#include "lua/reach.h"
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/aside.h"
 #include "proxy/commands/cross_slot.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/commands/monitor.h"
 #include "proxy/commands/run.h"
+#include "proxy/commands/script_texts.h"
 #include "proxy/names/reserved.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
@@ -49,6 +52,7 @@ struct kw_transaction {
     bool calls_scripts; /* some command calls a script by its SHA-1 */
     bool brings_scripts;
     bool calls_functions;
+    bool sets_seed;     /* one of its scripts may call math.randomseed */
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
     bool spans_databases;
@@ -267,6 +271,7 @@ static void queue_implicit(struct kw_session *session, const struct kw_command *
         kw_command_reject(session, cmd, &error);
     } else {
         note_command(txn, cmd, slot);
+        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
         txn->replicas = session->worker->names_durable;
         append_frame(&txn->frames, cmd, argv, argc, frame);
     }
@@ -319,6 +324,7 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, sent, &txn->unfit);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         note_command(txn, cmd, slot);
+        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
         if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
         if (!txn->spoiled && call.len) kw_str_append(&txn->frames, call.data, call.len);
@@ -363,6 +369,11 @@ static bool apply_fence(struct kw_session *session) {
     return false;
 }
 
+bool kw_transaction_runs_scripts(const struct kw_session *session) {
+    const struct kw_transaction *txn = session->transaction;
+    return txn && (txn->calls_scripts || txn->brings_scripts || txn->calls_functions);
+}
+
 static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_worker *worker = session->worker;
@@ -371,6 +382,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     }
     bool fenced = kw_transaction_is_fenced(session);
     if (fenced && !apply_fence(session)) return;
+    if (txn->calls_scripts && !fenced) kw_scripts_inline(worker->server->scripts, &txn->frames);
     bool watches = kw_watch_holds(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     kw_str_append_text(&txn->frames, "*1\r\n$4\r\nEXEC\r\n");
@@ -382,7 +394,10 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     req->skip_total = txn->count + 1 + fenced;
     if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
-    if (txn->calls_scripts) req->flags |= KW_REQF_EVALSHA;
+    if (kw_transaction_runs_scripts(session)) {
+        req->flags |= KW_REQF_EVALSHA;
+        req->sets_seed = txn->sets_seed;
+    }
     bool rewrites_reply =
         txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
     if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
@@ -454,6 +469,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     } else {
         if (session->rights_changed) check_again(session);
         count_commands(session);
+        kw_monitor_show_queued(session, &txn->frames);
         if (kw_transaction_is_spread(session) && !kw_transaction_is_fenced(session)) {
             if (txn->brings_scripts) {
                 kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);

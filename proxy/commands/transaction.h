@@ -66,4 +66,7 @@ bool kw_transaction_is_fenced(const struct kw_session *session);
 /* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
 void kw_transaction_end_implicit(struct kw_session *session, const struct kw_command *cmd);
 
+/* Returns true if the session is in a transaction that has queued a script or a function. */
+bool kw_transaction_runs_scripts(const struct kw_session *session);
+
 #endif

@@ -66,7 +66,7 @@ static unsigned collect(struct kw_request *first, struct kw_request *members[MOS
 
 /* Sends one of them. SCRIPT LOAD may not come between them, and its script is known already. */
 static int send_member(struct kw_link *link, struct kw_request *req) {
-    uint32_t calls = req->flags & KW_REQF_EVALSHA;
+    uint32_t calls = req->flags & KW_REQF_RUNS_SCRIPTS;
     kw_dispatch_unpark(req);
     req->flags &= ~calls;
     req->follows = false;
@@ -84,7 +84,7 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
     for (unsigned i = 0; i < count; i++) {
         script |= members[i]->flags & KW_REQF_SCRIPT;
         guarded |= takes_guard(members[i]);
-        if (members[i]->flags & KW_REQF_EVALSHA) kw_script_ensure(link, members[i], NULL, 0);
+        if (members[i]->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, members[i], NULL, 0);
     }
     if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_locked_reserve(link, members[0])) return NULL;
     if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;

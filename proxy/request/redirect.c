@@ -53,6 +53,7 @@ static const struct refusal refusals[] = {
     {"-MOVED ", ACT_MOVED, 0},
     {"-ASK ", ACT_ASK, 0},
     {"-TRYAGAIN Multiple keys request during rehashing of slot", ACT_WAIT_OPEN, 5},
+    {"-TRYAGAIN Slot is being trimmed", ACT_WAIT, 20}, /* the node is still deleting the slot's old keys */
     {"-CLUSTERDOWN The cluster is down", ACT_WAIT, 20},
     {"-CLUSTERDOWN Hash slot not served", ACT_WAIT, 20},
     {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},

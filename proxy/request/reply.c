@@ -93,6 +93,7 @@ static void internal_done(struct kw_link *link, const char *text, size_t len) {
     } else if (text[0] == '-' && !(req->flags & KW_REQF_SILENT)) {
         /* It may have been a SCRIPT LOAD: which scripts the node has is not known any more. */
         kw_script_set_deinit(&link->scripts);
+        link->seeded = false;
         if (!kw_node_errors_note(link->node, text, len)) tell_refused(link->node, text, len);
     }
     kw_request_free(worker, req);

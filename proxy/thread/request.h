@@ -66,7 +66,7 @@ enum kw_request_flag {
     KW_REQF_READY = 1 << 20,       /* internal: the link's owner is told when the node has answered it */
     KW_REQF_CACHING_YES = 1 << 21, /* CLIENT CACHING goes in front of it */
     KW_REQF_CACHING_NO = 1 << 22,
-    KW_REQF_EVALSHA = 1 << 23,   /* it calls scripts by digest */
+    KW_REQF_EVALSHA = 1 << 23,   /* it calls a script by digest, or is a transaction with scripts */
     KW_REQF_ABANDONED = 1 << 24, /* its client left while it blocked: see abandoned.h */
     KW_REQF_RTT = 1 << 25,       /* internal: a PING that measures the round trip: see rtt.h */
     KW_REQF_SETUP = 1 << 28,     /* internal: part of a link's setup, sent again when the node was busy */
@@ -76,6 +76,7 @@ enum kw_request_flag {
     KW_REQF_RUN = 1 << 30,       /* what it means depends on the node's process: see upstream/node_run.h */
     KW_REQF_WATCH = 1 << 17,     /* WATCH, or EXEC behind it: goes by the link that watches */
     KW_REQF_PUBLISH = 1 << 18,   /* its reply counts receivers: see publish.h */
+    KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
     /* Flags of clients' requests and of internal ones may share a bit. */
     KW_REQF_DURABLE = KW_REQF_RTT,        /* not internal: a write that replicas must have; see request/durable.h */
     KW_REQF_NAMES = KW_REQF_SETUP,        /* not internal: its reply may have names of keys; see request/names.h */
@@ -165,6 +166,7 @@ struct kw_request {
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has asked the node to end it with -UNBLOCKED */
     bool wrapped_script : 1;    /* it calls a script inside the cross-slot runtime: see commands/cross_slot.h */
+    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
     char reply_type;            /* first byte of the reply */
     uint8_t space;              /* whose names the frame has: see cluster/names/space.h */
     uint8_t guard;              /* enum kw_guard */

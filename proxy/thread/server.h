@@ -58,14 +58,15 @@ struct kw_server {
     _Atomic uint64_t rejected_connections; /* refused because of maxclients */
     _Atomic uint64_t evicts_us; /* when a node was last seen whose maxmemory-policy may delete locks; 0: never */
     _Atomic uint64_t functions_changed_us; /* when a client of this proxy last loaded or deleted any */
-    _Atomic unsigned durable_recorded;     /* the level of "durable" that the metadata service has stored; 0: none */
-    _Atomic bool may_lock;                 /* the metadata service has enabled cross-slot writes */
-    _Atomic bool may_lock_known; /* false while `may_lock` is off only because the service has not decided yet */
-    _Atomic bool detached;       /* the cluster was detached from the metadata service */
-    _Atomic bool topology_doubt; /* set: the main thread asks the nodes for their views soon */
-    _Atomic uint32_t move;       /* names the move of slots that is under way; 0: none */
-    _Atomic bool stranded;       /* see kw_server_is_stranded */
-    uv_async_t wakeup;           /* of the main thread */
+    _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
+    _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
+    _Atomic bool may_lock;             /* the metadata service has enabled cross-slot writes */
+    _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */
+    _Atomic bool detached;             /* the cluster was detached from the metadata service */
+    _Atomic bool topology_doubt;       /* set: the main thread asks the nodes for their views soon */
+    _Atomic uint32_t move;             /* names the move of slots that is under way; 0: none */
+    _Atomic bool stranded;             /* see kw_server_is_stranded */
+    uv_async_t wakeup;                 /* of the main thread */
     uv_mutex_t mailbox_lock;
     struct kw_message *mailbox; /* own; newest first; for the main thread */
 };

@@ -189,6 +189,7 @@ struct kw_worker {
     unsigned script_writes;             /* texts on their way to the metadata service */
     uint64_t script_turn_us;            /* when the next text may go there beside its EVAL */
     uint64_t script_report_us;
+    uint64_t eval_calls;            /* at least the number of script texts sent to nodes; see upstream/script_load.c */
     struct kw_functions *functions; /* own; NULL: none was needed as a script; see lua/functions.h */
     uint64_t functions_us;          /* when a node was asked for them */
     struct kw_tracker *trackers;    /* list; sessions own them */

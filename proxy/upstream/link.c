@@ -18,6 +18,7 @@
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/node_run.h"
 #include "proxy/upstream/script_load.h"
+#include "proxy/upstream/script_seed.h"
 
 enum {
     OUT_CHUNK = 64 * 1024,
@@ -86,7 +87,10 @@ void kw_link_close(struct kw_link *link, const char *why) {
     }
     pass_turn_on(link);
     kw_upstream_forget(link);
-    if (!node->all) node->module = KW_MODULE_UNKNOWN; /* a restart would go unnoticed */
+    if (!node->all) { /* a restart would go unnoticed */
+        node->module = KW_MODULE_UNKNOWN;
+        kw_script_seed_forget(node);
+    }
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
     /* The flush at the end of the turn closes the handle. */
@@ -440,7 +444,7 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
 
 /* What few requests need when they are sent: their scripts, CLIENT CACHING, a WAIT. 0 or KW_ENOMEM. */
 static int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
+    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
     if (req->flags & KW_REQF_RUN && kw_node_run_ask(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_due(link, req->start_us, req->replicas);
@@ -453,8 +457,8 @@ static int prepare(struct kw_link *link, struct kw_request *req, const char *byt
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
 __attribute__((always_inline)) static inline int begin_send(struct kw_link *link, struct kw_request *req,
                                                             const char *bytes, size_t len) {
-    const uint32_t special =
-        KW_REQF_EVALSHA | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO | KW_REQF_RUN | KW_REQF_DURABLE;
+    const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO |
+                             KW_REQF_RUN | KW_REQF_DURABLE;
     expect_reply(link, req);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;

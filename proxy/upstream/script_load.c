@@ -7,12 +7,16 @@
 #include "base/base.h"
 #include "base/digest.h"
 #include "base/resp_request.h"
+#include "cluster/catalog/command.h"
 #include "lua/calls.h"
 #include "lua/scripts.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
+#include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/upstream.h"
+
+enum { MAX_IDLE = 250 }; /* of eviction_clock(), after which a script is loaded again */
 
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
     struct kw_str text = {0}, load = {0};
@@ -29,6 +33,16 @@ bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t
     return known;
 }
 
+/*
+ * Servers after Redis 7.0 keep only the 500 most recently used scripts that EVAL has brought. This counter estimates
+ * how many others have run. It counts this worker's EVAL calls, the process's new scripts, and one per millisecond for
+ * everyone else.
+ */
+static uint64_t eviction_clock(struct kw_worker *worker) {
+    if (!kw_command_accepts_newer()) return 0;
+    return worker->eval_calls + kw_scripts_moment(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
+}
+
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
     if (len != KW_SHA1_HEX) return;
     struct kw_script_set *set = &link->scripts;
@@ -37,14 +51,25 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
         kw_script_set_deinit(set);
         set->generation = generation;
     }
-    if (KW_LIKELY(kw_script_set_has(set, sha1))) return;
-    if (kw_script_send(link, sha1, len, moment)) kw_script_set_add(set, sha1);
+    struct kw_script_entry *entry = kw_script_set_find(set, sha1);
+    uint64_t now = eviction_clock(link->worker);
+    if (KW_UNLIKELY(!entry || now - entry->used > MAX_IDLE)) {
+        if (!kw_script_send(link, sha1, len, moment)) return;
+        if (!entry) entry = kw_script_set_add(set, sha1);
+    }
+    entry->used = now;
+}
+
+/* Returns the frame up to its first large argument. `data` is NULL if the frame was not kept. */
+static struct kw_arg frame_head(const struct kw_frame *frame) {
+    const struct kw_seg *first = frame->rest.head;
+    if (frame->chunk) return (struct kw_arg){frame->chunk->data + frame->off, frame->len};
+    return first ? (struct kw_arg){first->chunk->data + first->off, first->len} : (struct kw_arg){NULL, 0};
 }
 
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len) {
-    if (!req->frame.chunk || req->frame.rest.bytes) return false;
-    struct kw_arg word;
-    if (!kw_request_word(req->frame.chunk->data + req->frame.off, req->frame.len, 1, &word)) return false;
+    struct kw_arg word, head = frame_head(&req->frame);
+    if (!head.data || !kw_request_word(head.data, head.len, 1, &word)) return false;
     *sha1 = word.data;
     *len = word.len;
     return true;
@@ -62,9 +87,10 @@ static void ensure_call(void *context, const struct kw_arg *sha1) {
 
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     if (!bytes) {
-        if (!req->frame.chunk || req->frame.rest.bytes) return;
-        bytes = req->frame.chunk->data + req->frame.off;
-        len = req->frame.len;
+        struct kw_arg head = frame_head(&req->frame);
+        if (!head.data) return;
+        bytes = head.data;
+        len = head.len;
     }
     struct kw_arg sha1;
     if (req->skip_total > 0) {
@@ -74,4 +100,10 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
     } else if (kw_request_word(bytes, len, 1, &sha1)) {
         ensure(link, sha1.data, sha1.len, req->moment);
     }
+}
+
+void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
+    kw_script_seed_prepare(link, req->sets_seed);
+    if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
+    link->worker->eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }

@@ -158,6 +158,7 @@ struct kw_link {
     bool set_up_late; /* part of the setup was refused at first: requests sent before its answer ran without it */
     bool retiring;    /* closed when nothing is in flight any more */
     bool unwanted;    /* closed because its client left, not by a fault of the node */
+    bool seeded;      /* it has seeded the node's math.random: see script_seed.h */
     bool dirty;
     bool paused; /* not read, because the client whose reply comes next is slow */
     bool held;   /* its first request is a script that runs for long: the node reads nothing more from this link */

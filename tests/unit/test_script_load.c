@@ -293,10 +293,10 @@ static void test_the_digest_of_what_is_kept(void **state KW_UNUSED) {
     assert_int_equal(len, KW_SHA1_HEX);
     assert_memory_equal(word, sha1, len);
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
-    assert_false(kw_script_digest(&req, &word, &len));
+    assert_true(kw_script_digest(&req, &word, &len));
     drain();
     kw_script_ensure(upstream, &req, NULL, 0);
-    assert_int_equal(worker->awaited, 0);
+    assert_int_equal(worker->awaited, 1);
     kw_frame_clear(worker, &req.frame);
     kw_str_deinit(&frame);
 }

@@ -1,0 +1,2 @@
+#!lua flags=no-writes,allow-stale
+math.randomseed(ARGV[1])

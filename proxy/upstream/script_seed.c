@@ -1,0 +1,54 @@
+/* See script_seed.h. Each worker has its own node objects, so workers identify a node by a hash of its address. */
+#include "proxy/upstream/script_seed.h"
+
+#include <stdatomic.h>
+#include <stdint.h>
+
+#include "base/base.h"
+#include "lua/seed.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+/* Never returns 0. */
+static uint64_t node_hash(const struct kw_node *node) {
+    uint64_t hash = 0xcbf29ce484222325ULL; /* FNV-1a */
+    for (const char *at = node->addr; *at; at++) hash = (hash ^ (unsigned char)*at) * 0x100000001b3ULL;
+    return hash | 1ULL << 63;
+}
+
+/* If the node rejects the command, request/reply.c clears link->seeded. */
+static void send_seed(struct kw_link *link) {
+    struct kw_str frame = {0};
+    uint32_t seed;
+    if (uv_random(NULL, NULL, &seed, sizeof(seed), 0, NULL)) seed = (uint32_t)uv_hrtime();
+    kw_str_resp_array(&frame, 4);
+    kw_str_resp_text(&frame, "EVAL_RO");
+    kw_str_resp_text(&frame, kw_seed_text);
+    kw_str_resp_count(&frame, 0);
+    kw_str_resp_count(&frame, seed & INT32_MAX);
+    link->seeded = kw_link_send_internal(link, frame.data, frame.len, 0, NULL) == 0;
+    kw_str_deinit(&frame);
+}
+
+static void reseed_node(struct kw_worker *worker, uint64_t hash) {
+    struct kw_node *node = worker->nodes;
+    while (node && node_hash(node) != hash) node = node->next;
+    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    if (link) send_seed(link);
+}
+
+void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
+    if (KW_LIKELY(link->seeded && !sets_seed)) return;
+    _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
+    uint64_t hash = node_hash(link->node);
+    uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
+    if (previous == hash) return;
+    if (!link->seeded) send_seed(link);
+    if (sets_seed && previous) reseed_node(link->worker, previous);
+}
+
+void kw_script_seed_forget(const struct kw_node *node) {
+    uint64_t hash = node_hash(node);
+    atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
+}
