@@ -45,6 +45,7 @@ static const struct {
     {"auth", NULL, 1, SIZE_MAX},         {"hello", "auth", 2, 2},
     {"migrate", "auth", 2, 1},           {"migrate", "auth2", 2, 2},
     {"acl|setuser", NULL, 2, SIZE_MAX},  {"acl|dryrun", NULL, 4, SIZE_MAX},
+    {"acl|getuser", NULL, 2, SIZE_MAX},  {"acl|deluser", NULL, 2, SIZE_MAX},
     {"sentinel|set", "auth-pass", 3, 1},
 };
 

@@ -37,3 +37,11 @@ endforeach()
 foreach(name copy info)
   kw_embed(kw_lua kw_served_${name} lua/served.h ${database}/${name}.lua)
 endforeach()
+
+# Embed the node guard without its comments (see node_guard.h).
+set(node_guard ${CMAKE_CURRENT_BINARY_DIR}/node_guard.lua)
+add_custom_command(OUTPUT ${node_guard}
+  COMMAND ${CMAKE_COMMAND} -DIN=${CMAKE_CURRENT_SOURCE_DIR}/node_guard.lua -DOUT=${node_guard} -DMINIFY=ON
+          -P ${PROJECT_SOURCE_DIR}/cmake/assemble_lua.cmake
+  DEPENDS node_guard.lua ${PROJECT_SOURCE_DIR}/cmake/assemble_lua.cmake VERBATIM)
+kw_embed(kw_lua kw_node_guard_text lua/node_guard.h ${node_guard})

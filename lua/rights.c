@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/names/space.h"
+#include "lua/node_guard.h"
 #include "lua/shebang.h"
 #include "lua/tokens.h"
 
@@ -274,8 +275,12 @@ void kw_rights_add_line(const struct kw_user *user, unsigned database, const str
 }
 
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
-    const char *found = memmem(text->data, text->len, hidden, sizeof(hidden) - 1);
-    size_t from = found ? (size_t)(found - text->data) + sizeof(hidden) - 1 : 0;
+    static const char *const ends[] = {hidden, KW_NODE_GUARD_END};
+    size_t from = 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(ends) && from == 0; i++) {
+        const char *found = memmem(text->data, text->len, ends[i], strlen(ends[i]));
+        if (found) from = (size_t)(found - text->data) + strlen(ends[i]);
+    }
     return (struct kw_arg){text->data + from, text->len - from};
 }
 

@@ -19,7 +19,7 @@ extern const char kw_rights_text[]; /* rights.lua */
  * user has database rules, on the selected `database`. */
 void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script, struct kw_str *out);
 
-/* What follows the line; the whole text if it has none. */
+/* What follows the line or the node guard (node_guard.h); the whole text if it has neither. */
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text);
 
 /* Whether an error reply, or its beginning, is a refusal by the line. */

@@ -14,6 +14,7 @@
 #include "proxy/session/session.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/worker.h"
+#include "proxy/txn/engine.h"
 #include "proxy/upstream/upstream.h"
 
 /* The client's request that may block for ever; NULL: all its requests end by themselves. */
@@ -60,6 +61,7 @@ bool kw_drain_step(struct kw_worker *worker) {
         kw_log(KW_LOG_WARNING, "Shutdown timed out with %u unanswered request%s from %u client%s.", requests,
                requests == 1 ? "" : "s", clients, clients == 1 ? "" : "s");
     }
+    if (late) kw_txn_engine_abandon(worker);
     /* Requests that other threads answer (a visit, a job) are answered soon, and need this worker until then. */
     if (worker->sessions || worker->async_requests) return false;
     if (late) give_up(worker);

@@ -19,6 +19,7 @@
 #include "proxy/commands/family_stats.h"
 #include "proxy/commands/lock.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/commands/monitor_scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/commands/script_texts.h"
 #include "proxy/drain.h"
@@ -110,6 +111,7 @@ static void begin_stop(struct kw_worker *worker) {
     if (more) return; /* the next tick tries again */
     worker->stopping = true;
     while (worker->sessions) kw_session_close(worker->sessions);
+    kw_monitor_scripts_stop(worker);
     kw_upstream_close_all(worker);
     end_of_turn(worker);
     kw_linger_stop(worker);
@@ -152,6 +154,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_put_back_tick(worker);
     kw_txn_engine_tick(worker);
     kw_script_texts_tick(worker);
+    kw_monitor_scripts_tick(worker);
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_take(worker->server->history, &worker->stats, kw_worker_now_us(worker));

@@ -53,6 +53,7 @@ struct kw_settings {
     long long durable;
     int cross_slot;
     long long cross_slot_max_bytes;
+    long long cross_slot_max_hops;
     int mset_atomic;
     long long databases;
     char *databases_spread;
@@ -108,6 +109,7 @@ struct kw_limits {
     bool mset_atomic;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
+    size_t cross_slot_max_hops;
     size_t acllog_max_len;
     bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */
     struct kw_proxies proxies; /* own; empty: this proxy alone */

@@ -8,7 +8,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
     {"Reads and durability", "read-from durable"},
     {"Databases and key families", "databases databases-spread family"},
-    {"Cross-slot operations", "cross-slot cross-slot-max-bytes mset-atomic"},
+    {"Cross-slot operations", "cross-slot cross-slot-max-bytes cross-slot-max-hops mset-atomic"},
     {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},
     {"Authentication and ACLs", "requirepass requirepass-also user aclfile acl-pubsub-default acllog-max-len"},
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "

@@ -211,10 +211,10 @@ DEVIATION("save", "See BGSAVE. Blocks only the calling client.")
 DEVIATION("lastsave", "Returns the oldest save time of any shard.")
 DEVIATION("latency|latest", "Returns the newest sample and the highest maximum of any shard.")
 DEVIATION("memory|usage", "Includes a few bytes of cluster overhead per key.")
-DEVIATION("monitor", "Shows only the clients of this proxy, and not the commands that scripts call. Shows only the size of arguments of 1 MiB or more.")
+DEVIATION("monitor", "Shows only the clients of this proxy. Shows only the size of arguments of 1 MiB or more.")
 DEVIATION("role", "Always reports `master`, with the lowest replica count of any shard. Replicas have the proxy's address.")
-DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. Omits commands that the proxy handles itself. `slowlog-max-len` applies per worker thread.")
-DEVIATION("slowlog|len", "Counts the entries of all worker threads.")
+DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. The commands of a transaction share its time equally.")
+DEVIATION("slowlog|len", "Counts the entries of this proxy.")
 DEVIATION("time", "Uses the proxy's clock, or the node's inside MULTI.")
 
 /* ---- Cluster. */

@@ -456,11 +456,26 @@ static bool succeeded(struct kw_txn *txn, const struct kw_txn_time *time) {
     return false;
 }
 
+/* Returns true, and sets the reply, if the script that has just been suspended must not continue. */
+static bool stops_script(struct kw_txn *txn, const struct kw_txn_time *time) {
+    static const char too_long[] = "The script switched between shards more often than 'cross-slot-max-hops' allows";
+    if (txn->killed && !txn->has_written) {
+        kw_txn_reply_error(txn, time, "ERR ", "Script killed by user with SCRIPT KILL...");
+        return true;
+    }
+    bool is_script = txn->program.commands[txn->cursor].kind == KW_TXN_SCRIPT;
+    if (!is_script || txn->options.max_hops == 0 || txn->segment_count <= txn->options.max_hops) return false;
+    kw_txn_reply_error(txn, time, "ERR ", too_long);
+    if (txn->has_written) txn->summary.fault = too_long;
+    return true;
+}
+
 static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
     const char *reason = "";
     if (txn->status == KW_STATUS_OK) {
         bool more = txn->program.needs_hops && txn->cursor < txn->program.command_count;
-        advance(txn, more ? KW_PHASE_READING : KW_PHASE_CHECKING_READS);
+        bool stops = more && (txn->replied || stops_script(txn, time));
+        advance(txn, stops ? KW_PHASE_FINISHED : more ? KW_PHASE_READING : KW_PHASE_CHECKING_READS);
         return;
     }
     if (txn->status == KW_STATUS_WRITE) {
@@ -529,6 +544,10 @@ static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->cursor == txn->program.command_count) {
         kw_txn_reply_results(txn, time);
         release(txn, txn->locked_on_demand);
+        return;
+    }
+    if (stops_script(txn, time)) {
+        release(txn, true);
         return;
     }
     const struct kw_txn_key *key =
@@ -837,7 +856,11 @@ static uint64_t timeout_us(const struct kw_txn *txn) {
 }
 
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn, time);
+    if (txn->abandoned || time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn, time);
+    if (txn->abandoned) {
+        if (txn->outstanding == 0) advance(txn, KW_PHASE_FINISHED);
+        return NULL;
+    }
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
         bool timed_out = txn->reply.len || txn->replied;
         if (txn->phase == KW_PHASE_BEGINNING && (timed_out || has_unlocked_remote_key(txn))) retry(txn);
@@ -890,7 +913,22 @@ void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool u
                 time);
 }
 
+enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn) {
+    if (txn->segment_count == 0 || txn->program.source_count == 0 || txn->phase >= KW_PHASE_RELEASING_HOME)
+        return KW_TXN_NO_SCRIPT;
+    return txn->has_written ? KW_TXN_SCRIPT_HAS_WRITTEN : KW_TXN_SCRIPT_KILLABLE;
+}
+
+void kw_txn_kill(struct kw_txn *txn) {
+    txn->killed = true;
+}
+
+void kw_txn_abandon(struct kw_txn *txn) {
+    txn->abandoned = true;
+}
+
 uint64_t kw_txn_wake_us(const struct kw_txn *txn) {
+    if (txn->abandoned) return UINT64_MAX;
     uint64_t wake_us = !txn->replied && txn->reply.len ? txn->reply_us : timeout_us(txn);
     if (!txn->planned && txn->phase != KW_PHASE_FINISHED && txn->plan_us < wake_us) wake_us = txn->plan_us;
     return needs_heartbeat(txn) && txn->renew_us < wake_us ? txn->renew_us : wake_us;

@@ -50,6 +50,7 @@ struct kw_txn_options {
     struct kw_txn_cluster cluster;
     uint64_t timeout_us;
     long long max_bytes;   /* of a value that a command copies to another slot */
+    size_t max_hops;       /* of one script, after which it fails; 0: no limit */
     uint16_t default_slot; /* the home of a program without keys */
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
@@ -132,6 +133,16 @@ void kw_txn_take(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outco
 /* Reports a validation's outcome instead. `unchanged` is false if a key was touched, or if that is not known. */
 void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
                             const struct kw_txn_time *time);
+
+/* Whether a transaction is in the middle of a script that has continued on another shard. */
+enum kw_txn_script_state { KW_TXN_NO_SCRIPT, KW_TXN_SCRIPT_KILLABLE, KW_TXN_SCRIPT_HAS_WRITTEN };
+enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn);
+
+/* Makes the transaction fail after its current hop, unless it has written or finished by then. */
+void kw_txn_kill(struct kw_txn *txn);
+
+/* Makes no more calls, and leaves any locks to a recovery. It is finished once the outstanding calls are reported. */
+void kw_txn_abandon(struct kw_txn *txn);
 
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time);

@@ -134,6 +134,7 @@ struct kw_txn {
     uint64_t renew_us, progress_us, reply_us;
     struct kw_str reply; /* own; empty until it is known */
     bool replied;
+    bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
 };
 
 static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {

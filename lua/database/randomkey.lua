@@ -1,4 +1,4 @@
--- RANDOMKEY. Without a seed, every script would draw the same numbers.
+-- RANDOMKEY.
 local names = stored_names(10000)
 if #names == 0 then
   names = stored_names(ALL)

@@ -3,6 +3,8 @@
 
 #include "base/base.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/slowlog.h"
 #include "proxy/thread/stats.h"
 #include "proxy/thread/worker.h"
 
@@ -19,7 +21,16 @@ void kw_command_run(struct kw_session *session, const struct kw_command *cmd, co
     const struct kw_serving *serving = cmd->serving;
     KW_ASSERT(handlers[serving->handler]); /* a container has no function, and is never run */
     struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
+    const struct kw_request *previous = session->pipeline.queue_tail;
+    /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
+    bool timed = (uint64_t)kw_server_limits(worker->server)->slowlog_slower_us < 1000;
+    uint64_t start_ns = timed ? uv_hrtime() : 0;
     handlers[serving->handler](&call);
+    if (!out.len) {
+        kw_slowlog_attach_call(&session->pipeline, previous, argv, argc);
+    } else if (timed) {
+        kw_slowlog_consider_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000);
+    }
     if (out.len) {
         kw_stats_command(&worker->stats, cmd, 0, out.data[0] == '-');
         if (out.data[0] == '-') kw_stats_error(&worker->stats, out.data, out.len);

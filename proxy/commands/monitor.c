@@ -102,7 +102,7 @@ static void print_args(struct kw_str *line, const struct kw_command *cmd, const 
     size_t nth = 0;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
-        const struct kw_big *big = parse->args[i].big && bigs ? &bigs[nth++] : NULL;
+        const struct kw_big *big = bigs && parse->args[i].big ? &bigs[nth++] : NULL;
         if (secret > 0) {
             secret--;
             kw_str_append_text(line, " \"" KW_SECRET_SHOWN "\"");
@@ -116,18 +116,18 @@ static void print_args(struct kw_str *line, const struct kw_command *cmd, const 
     kw_str_append(line, "\r\n", 2);
 }
 
-static void print_head(struct kw_str *line, const struct kw_session *session) {
-    char peer[80];
+static void print_head(struct kw_str *line, unsigned database, const char *source) {
     uint64_t now_us = kw_clock_wall_us();
-    kw_session_peer(session, peer, sizeof(peer));
     kw_str_printf(line, "+%llu.%06llu [%u %s]", (unsigned long long)(now_us / 1000000),
-                  (unsigned long long)(now_us % 1000000), session->pipeline.database, peer);
+                  (unsigned long long)(now_us % 1000000), database, source);
 }
 
 void kw_monitor_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                      const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
     if (kw_alert_word(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
-    print_head(line, session);
+    char peer[80];
+    kw_session_peer(session, peer, sizeof(peer));
+    print_head(line, session->pipeline.database, peer);
     print_args(line, cmd, argv, parse, bigs);
 }
 
@@ -137,6 +137,15 @@ void kw_monitor_show(struct kw_session *session, const struct kw_str *line) {
     kw_str_append(&worker->monitor_lines, line->data, line->len);
     /* A monitor sees its own commands between its replies. */
     if (session->monitor || worker->monitor_lines.len >= BATCH_MAX) kw_monitor_flush(worker);
+}
+
+void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
+    if (!cmd || cmd->flags & KW_CMD_ADMIN) return;
+    print_head(&worker->monitor_lines, database, "lua");
+    print_args(&worker->monitor_lines, cmd, argv, &parse, NULL);
+    if (worker->monitor_lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
 static void show_words(struct kw_session *session, const struct kw_request_parse *parse, const struct kw_arg *argv) {

@@ -35,6 +35,8 @@ void kw_monitor_line(const struct kw_session *session, const struct kw_command *
 void kw_monitor_show(struct kw_session *session, const struct kw_str *line);
 /* Does the same for the queued commands of a transaction. `frames` starts with MULTI. */
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
+/* Does the same for a call that a script has made. */
+void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, const struct kw_arg *argv, size_t argc);
 
 /* Sends the collected lines. Call it at the end of a loop turn, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);

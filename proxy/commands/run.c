@@ -23,6 +23,7 @@
 #include "proxy/commands/fenced.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/commands/monitor_scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/commands/recipe.h"
 #include "proxy/commands/script_texts.h"
@@ -43,6 +44,7 @@
 #include "proxy/thread/alert.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
+#include "proxy/thread/slowlog.h"
 #include "proxy/thread/worker.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/upstream/script_load.h"
@@ -335,7 +337,7 @@ static bool see_large(struct kw_session *session, const struct kw_command *cmd, 
                       struct kw_outq *keep) {
     const struct kw_request_parse *parse = frame->parse;
     /* A script may get a line in front. */
-    bool all = session->pipeline.space && cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    bool all = cmd->traits & KW_TRAIT_SCRIPT_TEXT;
     all |= session->user->restricted; /* any argument may be a channel, or an option that needs more rights */
     /* It may become a cross-slot transaction. */
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
@@ -557,7 +559,9 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
         break;
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;
+        const struct kw_request *previous = session->pipeline.queue_tail;
         shards(session, cmd, argc);
+        kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
         break;
     case KW_PLAN_ERROR: return run_refused(session, cmd, &plan, argc);
@@ -609,8 +613,7 @@ __attribute__((noinline)) static bool run_restricted(struct kw_session *session,
                                                      const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_named_command call;
     struct kw_str error = {0};
-    if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd)))
-        return run_plan(session, cmd, frame, argc, queued);
+    if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
     if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
         reject(session, cmd, &error);
         kw_str_deinit(&error);
@@ -633,6 +636,7 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
     }
     if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
     if (kw_names_change_holds(session, cmd, worker->argv, argc)) return false;
+    if (kw_monitor_scripts_hold(session, cmd)) return false;
     struct kw_str line = {0};
     bool queued = false;
     kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
@@ -675,8 +679,7 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     if (KW_UNLIKELY(session->pipeline.space == KW_SPACE_FAMILIES)) (void)kw_script_texts_reach(worker);
     bool queued = false;
     bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
-                 : KW_UNLIKELY(session->checked)           ? run_restricted(session, cmd, frame, argc, &queued)
-                                                           : run_plan(session, cmd, frame, argc, &queued);
+                                                           : run_restricted(session, cmd, frame, argc, &queued);
     worker->script_use = 0; /* what Keyway serves by a script of its own has none */
     if (taken) kw_script_texts_taken(session);
     return taken;

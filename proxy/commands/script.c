@@ -15,6 +15,7 @@
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
+#include "proxy/txn/engine.h"
 
 /*
  * ---- SCRIPT EXISTS: 1 when every shard has the script, or when Keyway has it and would load it where it is missing.
@@ -119,6 +120,16 @@ static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
+/* Like merge_kill(), while a cross-slot script that has written is running. */
+static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent) {
+    merge_kill(worker, parent);
+    if (worth_of(parent) != NOT_BUSY) return true;
+    kw_request_reply_error(worker, parent,
+                           "UNKILLABLE A cross-slot script has already written. It runs until it finishes or reaches "
+                           "'cross-slot-max-hops'.");
+    return true;
+}
+
 /* Sends the first two words of the command to every shard, on links that a running script does not block. */
 static void ask_past_scripts(struct kw_command_call *call, const struct kw_broadcast_options *options) {
     struct kw_str frame = {0};
@@ -129,7 +140,13 @@ static void ask_past_scripts(struct kw_command_call *call, const struct kw_broad
 }
 
 void kw_cmd_script_kill(struct kw_command_call *call) {
-    struct kw_broadcast_options options = {.merge = merge_kill, .tolerant = true, .admin = true};
+    enum kw_txn_script_state state = kw_txn_engine_kill_scripts(call->session->worker->server);
+    if (state == KW_TXN_SCRIPT_KILLABLE) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    struct kw_broadcast_options options = {
+        .merge = state == KW_TXN_NO_SCRIPT ? merge_kill : merge_unkillable, .tolerant = true, .admin = true};
     ask_past_scripts(call, &options);
 }
 

@@ -366,7 +366,11 @@ static uint64_t code_within_us(struct kw_session *session, const struct kw_comma
             native_us = NATIVE_US;
         }
     }
-    if (!kw_server_limits(session->worker->server)->cross_slot || (space && kw_space_is_whole(space))) return native_us;
+    if (space && kw_space_is_whole(space)) return native_us;
+    if (!kw_server_limits(session->worker->server)->cross_slot) {
+        if (kw_library_has(&argv[1])) return 0;
+        return kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_NODE ? FUNCTIONS_US : NATIVE_US;
+    }
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
     if (session->transaction || plan.crosses) return FUNCTIONS_US;

@@ -10,6 +10,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
+#include "proxy/thread/server.h"
 #include "proxy/thread/slowlog.h"
 #include "proxy/thread/worker.h"
 
@@ -26,7 +27,9 @@ struct gathered {
 static void visit(struct kw_worker *worker, void *context) {
     struct gathered *all = context;
     all->length += kw_slowlog_length(worker->slowlog);
-    kw_slow_list_add(&all->list, worker->slowlog, all->wanted);
+    size_t max = kw_server_limits(worker->server)->slowlog_max_len; /* each worker keeps this many */
+    if (all->length > max) all->length = max;
+    kw_slow_list_add(&all->list, worker->slowlog, all->wanted < max ? all->wanted : max);
     if (all->clear) kw_slowlog_clear(worker->slowlog);
 }
 

@@ -398,8 +398,8 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
         req->flags |= KW_REQF_EVALSHA;
         req->sets_seed = txn->sets_seed;
     }
-    bool rewrites_reply =
-        txn->asides || (session->user->restricts_scripts && (txn->calls_scripts || txn->brings_scripts));
+    bool rewrites_reply = txn->asides || (session->rare && session->pipeline.rare->restricted_scripts &&
+                                          (txn->calls_scripts || txn->brings_scripts));
     if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);

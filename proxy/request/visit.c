@@ -10,6 +10,7 @@
 #include "proxy/request/script_count.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
+#include "proxy/thread/slowlog.h"
 #include "proxy/thread/worker.h"
 
 struct walk {
@@ -47,6 +48,8 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
     kw_stats_command(&worker->stats, req->cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
     if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
     kw_request_reply_text(worker, req, reply->data, reply->len);
+    if (req->has_call && req->flags & KW_REQF_LOCAL)
+        kw_slowlog_consider(worker, req, kw_worker_now_us(worker) - req->start_us);
     if (req->flags & KW_REQF_SCRIPT) kw_script_count(worker, req);
     if (req->space && reply->data[0] == '-') {
         kw_names_map_error(worker, req);

@@ -67,6 +67,7 @@ struct kw_session {
     bool queued_write : 1;       /* the transaction has a command that may write */
     bool subscribed : 1;         /* to a channel or a pattern */
     bool monitor : 1;
+    bool ran_script : 1; /* monitors may not have the lines of its last script yet: see commands/monitor_scripts.h */
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool answered : 1;        /* all replies have left */
     bool lingers : 1;         /* see linger.h */

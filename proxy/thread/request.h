@@ -167,6 +167,7 @@ struct kw_request {
     bool unblock_requested : 1; /* this proxy has asked the node to end it with -UNBLOCKED */
     bool wrapped_script : 1;    /* it calls a script inside the cross-slot runtime: see commands/cross_slot.h */
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
+    bool has_call : 1;          /* `frame` is never sent. It has the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
     uint8_t space;              /* whose names the frame has: see cluster/names/space.h */
     uint8_t guard;              /* enum kw_guard */

@@ -169,34 +169,53 @@ static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
     return argc;
 }
 
-/* The same for a client in a numbered database, with its own words. */
-static size_t keep_own_args(struct kw_str *words, const struct kw_request *req) {
+/* Adds the arguments that are shown, with secrets redacted. */
+static void keep_argv(struct kw_str *words, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
+    for (size_t i = 0; i < shown; i++) {
+        if (cmd && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
+        if (secret > 0) {
+            secret--;
+            keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
+        } else {
+            keep(words, argv[i].data, argv[i].len, ARG_BYTES_MAX);
+        }
+    }
+}
+
+/* Like keep_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
+static size_t keep_own_args(struct kw_str *words, const struct kw_request *req, struct kw_arg *frames) {
     struct kw_request_parse parse;
     struct kw_own_words own;
-    const char *base = req->frame.chunk->data + req->frame.off;
     size_t argc = 0;
     kw_request_parse_init(&parse);
-    if (kw_request_parse(&parse, &kw_request_unlimited, base, req->frame.len) == KW_REQUEST_COMPLETE) {
+    if (kw_request_parse(&parse, &kw_request_unlimited, frames->data, frames->len) == KW_REQUEST_COMPLETE) {
         struct kw_arg *argv = kw_calloc(parse.argc, sizeof(*argv));
         for (uint32_t i = 0; i < parse.argc; i++)
-            argv[i] = (struct kw_arg){base + parse.args[i].off, parse.args[i].len};
+            argv[i] = (struct kw_arg){frames->data + parse.args[i].off, parse.args[i].len};
         kw_own_words_init(&own, req->space, argv + first_arg(req), parse.argc - first_arg(req));
         argc = own.argc;
-        size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc;
-        for (size_t i = 0; i < shown; i++) keep(words, own.argv[i].data, own.argv[i].len, ARG_BYTES_MAX);
+        keep_argv(words, kw_command_resolve(own.argv, argc), own.argv, argc);
         kw_own_words_deinit(&own);
         kw_free(argv);
+        *frames = (struct kw_arg){frames->data + parse.frame_len, frames->len - parse.frame_len};
     }
     kw_request_parse_deinit(&parse);
     return argc;
 }
 
+static struct kw_arg frames_of(const struct kw_request *req) {
+    return (struct kw_arg){req->frame.chunk->data + req->frame.off, req->frame.len};
+}
+
 static void describe_args(struct kw_slow_entry *entry, const struct kw_request *req) {
     size_t before = entry->words.len;
     /* A split command is shown as its first part, a streamed or very large one by its name alone. */
-    if (req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
+    if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
-        entry->argc = req->space ? keep_own_args(&entry->words, req) : keep_args(&entry->words, req);
+        struct kw_arg frames = frames_of(req);
+        entry->argc =
+            req->space && !req->has_call ? keep_own_args(&entry->words, req, &frames) : keep_args(&entry->words, req);
     }
     if (entry->argc) return;
     entry->words.len = before;
@@ -248,19 +267,74 @@ static uint64_t wall_seconds(struct kw_slowlog *log, uint64_t now_us) {
     return log->turn_wall_s;
 }
 
-void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+static bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
-    if (KW_LIKELY(limits->slowlog_slower_us < 0 || total_us < (uint64_t)limits->slowlog_slower_us)) return;
-    if (limits->slowlog_max_len == 0 || (req->flags & KW_REQF_UNBOUNDED)) return;
+    return limits->slowlog_slower_us >= 0 && total_us >= (uint64_t)limits->slowlog_slower_us &&
+           limits->slowlog_max_len > 0;
+}
+
+/* Returns a new entry that has everything but the arguments and the node's time. */
+static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw_pipeline *pipeline,
+                                       uint64_t total_us) {
     struct kw_slowlog *log = worker->slowlog;
-    struct kw_slow_entry *entry = claim(log, limits->slowlog_max_len);
-    uint64_t now_us = kw_worker_now_us(worker);
+    size_t max = kw_server_limits(worker->server)->slowlog_max_len;
+    struct kw_slow_entry *entry = claim(log, max ? max : 1); /* the setting can change at any time */
     entry->id = atomic_fetch_add_explicit(&next_id, 1, memory_order_relaxed);
-    entry->wall_s = wall_seconds(log, now_us);
+    entry->wall_s = wall_seconds(log, kw_worker_now_us(worker));
     entry->total_us = total_us;
-    entry->node_us = node_time(req, now_us, total_us);
-    describe_client(log, entry, req->pipeline);
+    describe_client(log, entry, pipeline);
+    return entry;
+}
+
+/* Redis logs a transaction's commands instead of EXEC. Their own times are unknown, so each gets an equal share. */
+static bool add_queued_commands(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+    if (req->skip_total < 2 || req->fence || !req->frame.chunk) return false;
+    uint32_t count = req->skip_total - 1;
+    if (!is_slow(worker, total_us / count)) return false;
+    struct kw_arg frames = frames_of(req);
+    struct kw_str multi = {0};
+    (void)keep_own_args(&multi, req, &frames);
+    kw_str_deinit(&multi);
+    for (uint32_t i = 0; i < count; i++) {
+        struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us / count);
+        entry->node_us = node_time(req, kw_worker_now_us(worker), total_us) / count;
+        entry->argc = keep_own_args(&entry->words, req, &frames);
+    }
+    return true;
+}
+
+__attribute__((noinline)) static void add_request(struct kw_worker *worker, const struct kw_request *req,
+                                                  uint64_t total_us) {
+    if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
+    struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
+    entry->node_us = node_time(req, kw_worker_now_us(worker), total_us);
     describe_args(entry, req);
+}
+
+void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+    if (KW_UNLIKELY(is_slow(worker, total_us))) add_request(worker, req, total_us);
+}
+
+void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                              const struct kw_arg *argv, size_t argc, uint64_t total_us) {
+    if (!is_slow(pipeline->worker, total_us) || cmd->traits & KW_TRAIT_EXEC) return;
+    struct kw_slow_entry *entry = add_entry(pipeline->worker, pipeline, total_us);
+    entry->argc = argc;
+    keep_argv(&entry->words, cmd, argv, argc);
+}
+
+void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
+                            size_t argc) {
+    struct kw_request *req = pipeline->queue_tail;
+    if (!req || req == previous || !req->cmd || req->state == KW_REQ_DONE || req->frame.chunk || req->skip_total)
+        return;
+    /* LOCK and SESSION wait by design. */
+    if (!req->group && (!(req->flags & KW_REQF_ASYNC) || req->cmd->origin == KW_COMMAND_OWN)) return;
+    struct kw_str frame = {0};
+    kw_str_resp_array(&frame, argc);
+    for (size_t i = 0; i < argc && i < ARGS_MAX; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+    req->has_call = kw_request_keep_copy(pipeline->worker, req, frame.data, frame.len) == 0;
+    kw_str_deinit(&frame);
 }
 
 size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, size_t max) {

@@ -13,8 +13,11 @@
 #include <netinet/in.h>
 #include <stdint.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 
+struct kw_command;
+struct kw_pipeline;
 struct kw_worker;
 struct kw_request;
 struct kw_slowlog;
@@ -40,6 +43,15 @@ struct kw_slowlog *kw_slowlog_new(void);
 void kw_slowlog_free(struct kw_slowlog *log);
 /* To be called for each completed request: records it if it was slow. */
 void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
+/* Likewise for a command that the proxy has answered without a request. */
+void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                              const struct kw_arg *argv, size_t argc, uint64_t total_us);
+/*
+ * Call after starting a command that the proxy answers later or sends to all shards. Copies the arguments to its
+ * request, if it has added one after `previous`, the former tail of the pipeline.
+ */
+void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
+                            size_t argc);
 /* Removes all entries and frees their memory. */
 void kw_slowlog_clear(struct kw_slowlog *log);
 size_t kw_slowlog_length(const struct kw_slowlog *log);

@@ -168,7 +168,9 @@ struct kw_worker {
     uint32_t abandoned;            /* blocked requests at nodes whose clients have left; see abandoned.h */
     struct kw_put_back *put_backs; /* own; list; see put_back.h */
     struct kw_move_latency move_latency;
-    struct kw_txn_engine *txn; /* own; NULL until it is first needed; see txn/engine.h */
+    struct kw_txn_engine *txn;      /* own; NULL until it is first needed; see txn/engine.h */
+    _Atomic unsigned long_scripts;  /* a bit for each enum kw_txn_script_state that its long scripts are in */
+    _Atomic bool kill_long_scripts; /* set by any worker */
 
     struct kw_hot_keys hot_keys;
     struct kw_users *users;                          /* own reference; see users/publish.h */
@@ -176,18 +178,19 @@ struct kw_worker {
 
     struct kw_stats stats;
     struct kw_slowlog *slowlog;
-    struct kw_alert *alert;             /* borrowed; the process's */
-    uv_timer_t unpause;                 /* see pause.h */
-    struct kw_session *monitors;        /* list; see monitor.h */
-    struct kw_str monitor_lines;        /* own; lines for them that are not sent yet */
-    _Atomic unsigned monitor_count;     /* length of that list, read by every worker */
-    struct kw_pubsub *pubsub;           /* own */
-    struct kw_leader_client *leader;    /* own; NULL: not needed yet; see thread/leader.h */
-    struct kw_script_uses *script_uses; /* own; NULL: no client has called a script; see lua/uses.h */
-    uint32_t script_use;                /* reference to the row of the command that is being handled; 0: none */
-    struct kw_script_ask *script_asks;  /* own; list; see commands/script_texts.h */
-    unsigned script_writes;             /* texts on their way to the metadata service */
-    uint64_t script_turn_us;            /* when the next text may go there beside its EVAL */
+    struct kw_alert *alert;               /* borrowed; the process's */
+    uv_timer_t unpause;                   /* see pause.h */
+    struct kw_session *monitors;          /* list; see monitor.h */
+    struct kw_str monitor_lines;          /* own; lines for them that are not sent yet */
+    _Atomic unsigned monitor_count;       /* length of that list, read by every worker */
+    struct kw_script_feeds *script_feeds; /* own; NULL: none are open; see commands/monitor_scripts.h */
+    struct kw_pubsub *pubsub;             /* own */
+    struct kw_leader_client *leader;      /* own; NULL: not needed yet; see thread/leader.h */
+    struct kw_script_uses *script_uses;   /* own; NULL: no client has called a script; see lua/uses.h */
+    uint32_t script_use;                  /* reference to the row of the command that is being handled; 0: none */
+    struct kw_script_ask *script_asks;    /* own; list; see commands/script_texts.h */
+    unsigned script_writes;               /* texts on their way to the metadata service */
+    uint64_t script_turn_us;              /* when the next text may go there beside its EVAL */
     uint64_t script_report_us;
     uint64_t eval_calls;            /* at least the number of script texts sent to nodes; see upstream/script_load.c */
     struct kw_functions *functions; /* own; NULL: none was needed as a script; see lua/functions.h */

@@ -25,6 +25,7 @@
 enum {
     QUEUE_STALL_US = 1000 * 1000, /* a run that takes longer lets its successors start, whose shards may be fine */
     TOKEN_BUCKET = 0,
+    LONG_SCRIPT_US = 1000 * 1000, /* after which SCRIPT KILL applies to a script that is between shards */
 };
 
 struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
@@ -112,6 +113,7 @@ static struct kw_txn_options default_options(struct kw_worker *worker, unsigned 
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
                                      .timeout_us = limits->request_timeout_us,
                                      .max_bytes = limits->cross_slot_max_bytes,
+                                     .max_hops = limits->cross_slot_max_hops,
                                      .durable = required_replicas(worker, replicas) > 0};
     kw_txn_engine_new_name(worker, replicas, options.name);
     return options;
@@ -352,6 +354,47 @@ void kw_txn_engine_turn(struct kw_worker *worker) {
     kw_txn_transfers_flush(engine);
 }
 
+/* Applies SCRIPT KILL and 'script-kill-after', and publishes what another SCRIPT KILL would find. */
+static void check_long_scripts(struct kw_worker *worker) {
+    uint64_t kill_us = kw_server_limits(worker->server)->script_kill_us;
+    bool requested = atomic_exchange(&worker->kill_long_scripts, false);
+    unsigned states = 0;
+    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
+        enum kw_txn_script_state state = kw_txn_script_state(run->txn);
+        uint64_t age_us = kw_worker_now_us(worker) - run->start_us;
+        bool is_long = age_us >= LONG_SCRIPT_US;
+        if (state == KW_TXN_NO_SCRIPT) continue;
+        if (state == KW_TXN_SCRIPT_KILLABLE && ((requested && is_long) || (kill_us && age_us >= kill_us))) {
+            kw_txn_kill(run->txn);
+        } else if (is_long) {
+            states |= 1U << state;
+        }
+    }
+    atomic_store(&worker->long_scripts, states);
+}
+
+enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
+    unsigned states = 0;
+    for (unsigned i = 0; i < server->worker_count; i++) {
+        unsigned own = atomic_load(&server->workers[i].long_scripts);
+        if (own & 1U << KW_TXN_SCRIPT_KILLABLE) atomic_store(&server->workers[i].kill_long_scripts, true);
+        states |= own;
+    }
+    if (states & 1U << KW_TXN_SCRIPT_KILLABLE) return KW_TXN_SCRIPT_KILLABLE;
+    return states ? KW_TXN_SCRIPT_HAS_WRITTEN : KW_TXN_NO_SCRIPT;
+}
+
+void kw_txn_engine_abandon(struct kw_worker *worker) {
+    if (!worker->txn || !worker->txn->runs) return;
+    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
+        leave_queue(run);
+        kw_txn_abandon(run->txn);
+        kw_txn_run_wake(run);
+    }
+    for (struct kw_node *node = worker->nodes; node; node = node->next) kw_node_close_links(node, "shutting down");
+    uv_async_send(&worker->wakeup);
+}
+
 void kw_txn_engine_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->follow && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_sweep(kw_txn_engine_of(worker));
@@ -359,6 +402,7 @@ void kw_txn_engine_tick(struct kw_worker *worker) {
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);
     }
+    check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
     if (kw_txn_engine_has_work(worker)) uv_async_send(&worker->wakeup);
 }

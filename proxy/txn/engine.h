@@ -13,6 +13,7 @@
 
 struct kw_request;
 struct kw_script_profiles;
+struct kw_server;
 struct kw_watch_set;
 struct kw_worker;
 
@@ -50,6 +51,15 @@ bool kw_txn_engine_has_work(const struct kw_worker *worker);
 
 /* Call about ten times per second. */
 void kw_txn_engine_tick(struct kw_worker *worker);
+
+/*
+ * SCRIPT KILL for the scripts of all workers that have been switching between shards for a second. Returns
+ * KW_TXN_SCRIPT_KILLABLE if one of them is going to be stopped. Any thread.
+ */
+enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server);
+
+/* For a shutdown that has timed out: leaves all transactions to a recovery, and closes the backend connections. */
+void kw_txn_engine_abandon(struct kw_worker *worker);
 
 /* Closes the timer when the worker stops. Call the second function after its loop has ended. */
 void kw_txn_engine_stop(struct kw_worker *worker);

@@ -15,6 +15,7 @@
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/script_marker.h"
 #include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/upstream.h"
 
@@ -264,8 +265,10 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
     }
     bool replicates = durable || (transfer->call->replicate && has_live_replica(node, false));
     struct kw_link *link = choose_link(transfer, node, replicates);
-    if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0)
+    if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
+        kw_script_marker_send(link, run->client, KW_MARKER_STEP);
+    }
     bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||

@@ -124,6 +124,10 @@ static void on_read(struct kw_stream *stream, size_t len) {
         kw_login_bytes(link, link->worker->rbuf->data, len);
         return;
     }
+    if (KW_UNLIKELY(link->raw)) {
+        link->owner->received(link, link->worker->rbuf->data, len);
+        return;
+    }
     if (!kw_link_user.received(link, link->worker->rbuf, len)) {
         kw_link_close(link, "the node sent invalid RESP");
         return;

@@ -205,6 +205,15 @@ struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owne
     return link;
 }
 
+struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
+    struct kw_link *link = may_connect(node) ? kw_link_new(node, KW_LINK_ADMIN) : NULL;
+    if (!link) return NULL;
+    link->owner = owner;
+    link->owner_ref = owner_ref;
+    link->raw = true;
+    return link;
+}
+
 /* A client's reply is still to come. Replies to the proxy's own commands (UNWATCH, HELLO) do not matter. */
 static bool is_used(const struct kw_link *link) {
     const struct kw_request *req = link->head;

@@ -111,6 +111,8 @@ struct kw_link_owner {
     void (*ready)(struct kw_link *link);
     /* A request for which the client sent CLIENT CACHING is about to be queued. 0 or KW_ENOMEM. */
     int (*before)(struct kw_link *link, const struct kw_request *req);
+    /* Gets everything that the node sends, unparsed, if link->raw is set. No request may be in flight then. */
+    void (*received)(struct kw_link *link, const char *bytes, size_t len);
     /* The link is closed; it will be freed at the end of the turn. */
     void (*lost)(struct kw_link *link);
 };
@@ -159,6 +161,7 @@ struct kw_link {
     bool retiring;    /* closed when nothing is in flight any more */
     bool unwanted;    /* closed because its client left, not by a fault of the node */
     bool seeded;      /* it has seeded the node's math.random: see script_seed.h */
+    bool raw;         /* see struct kw_link_owner */
     bool dirty;
     bool paused; /* not read, because the client whose reply comes next is slow */
     bool held;   /* its first request is a script that runs for long: the node reads nothing more from this link */
@@ -204,6 +207,8 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp);
 void kw_link_put_private(struct kw_link *link);
 /* A new link for pushes; it lives until it is closed. NULL while the node cannot be reached. */
 struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
+/* Like kw_link_new_push(), but logs in as the configured user and passes all bytes to owner->received. */
+struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 
 /*
  * Queues a request, which is in flight until its reply has come. `bytes` is its frame, if small: it is copied once,

@@ -32,6 +32,7 @@ case $1 in
                 luacheck - --std lua51 --read-globals redis KEYS ARGV last own exact others mine --max-line-length 150
         done
         luacheck lua/database/{copy,info}.lua --std lua51 --read-globals redis KEYS ARGV last owner size --max-line-length 150
+        luacheck lua/node_guard.lua lua/seed.lua --std lua51 --max-line-length 150 --ignore 211/server --read-globals redis ARGV
         # The transaction scripts use different parts of the files that they include.
         for script in control batch hops; do
             cmake -DIN="lua/scripts/txn/$script.lua" -DOUT="build/lint/$script.lua" -P cmake/assemble_lua.cmake

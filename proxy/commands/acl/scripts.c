@@ -6,10 +6,16 @@
 
 #include "base/alloc.h"
 #include "cluster/names/rules.h"
+#include "cluster/names/space.h"
 #include "lua/functions.h"
+#include "lua/library.h"
+#include "lua/node_guard.h"
+#include "lua/reach.h"
 #include "lua/rights.h"
 #include "lua/scripts.h"
 #include "proxy/commands/acl/access.h"
+#include "proxy/commands/script_texts.h"
+#include "proxy/commands/transaction.h"
 #include "proxy/names/mapping.h"
 #include "proxy/request/elements.h"
 #include "proxy/session/session.h"
@@ -25,6 +31,7 @@ struct source {
     uint64_t changes;  /* of the registry, which has both texts as long as this stays */
     uint64_t database; /* the selected one if the user has database rules, otherwise 0 */
     uint64_t commands; /* how many were known */
+    uint64_t guarded;  /* 1: it has the node guard */
 };
 
 struct kw_restricted_script {
@@ -42,6 +49,40 @@ static unsigned database_for_rights(const struct kw_session *session) {
     return session->user->limits_databases ? session->pipeline.database : 0;
 }
 
+/* Returns true if the session's scripts stay on one node although their database does not. */
+static bool is_confined(const struct kw_session *session) {
+    const struct kw_worker *worker = session->worker;
+    if (kw_server_limits(worker->server)->cross_slot && !kw_transaction_is_fenced(session)) return false;
+    const struct kw_space *space = kw_space_of(session->pipeline.space);
+    return !(space && kw_space_is_whole(space)) && !(worker->topology && worker->topology->standalone);
+}
+
+bool kw_script_is_restricted(const struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_worker *worker = session->worker;
+    if (!(session->user->restricts_scripts || is_confined(session)) || !kw_name_rule_runs_script(kw_name_rule(cmd)))
+        return false;
+    if (session->user->restricts_scripts) return true;
+    if (kw_name_rule(cmd) == KW_NAMES_FUNCTION && kw_library_has(&worker->argv[1])) return false;
+    return kw_script_texts_effects(worker, cmd, worker->argv) & KW_REACH_NODE;
+}
+
+/* The guard comes first, so that the user's permissions are checked before it. */
+static void add_lines(const struct kw_session *session, const struct kw_arg *text, struct kw_str *out) {
+    struct kw_str checked = {0};
+    kw_str_append(&checked, "", 0);
+    if (session->user->restricts_scripts) {
+        kw_rights_add_line(session->user, database_for_rights(session), text, &checked);
+    } else {
+        kw_str_append(&checked, text->data, text->len);
+    }
+    if (is_confined(session) && kw_script_side_effects(text->data, text->len) & KW_REACH_NODE) {
+        kw_node_guard_add(&(struct kw_arg){checked.data, checked.len}, out);
+    } else {
+        kw_str_append(out, checked.data, checked.len);
+    }
+    kw_str_deinit(&checked);
+}
+
 /* The SHA-1 of the script with its line; borrowed until the next call. NULL: `text` is, and the script is unknown. */
 static const char *digest_with_line(struct kw_session *session, const char *sha1, const struct kw_arg *text) {
     struct kw_worker *worker = session->worker;
@@ -49,7 +90,8 @@ static const char *digest_with_line(struct kw_session *session, const char *sha1
     struct source source = {.changes = kw_scripts_changes(scripts), .commands = kw_command_count()};
     source.database = database_for_rights(session);
     size_t place = source.database;
-    memcpy(source.rights, session->user->rights, KW_SHA1_HEX);
+    source.guarded = is_confined(session);
+    if (session->user->restricts_scripts) memcpy(source.rights, session->user->rights, KW_SHA1_HEX);
     for (size_t i = 0; i < KW_SHA1_HEX; i++) {
         source.sha1[i] = (char)tolower((unsigned char)sha1[i]);
         place = place * 31 + (unsigned char)(source.sha1[i] ^ source.rights[i]);
@@ -62,8 +104,7 @@ static const char *digest_with_line(struct kw_session *session, const char *sha1
     bool known = text || find_text(scripts, sha1, &found);
     if (text) kw_scripts_remember(scripts, text->data, text->len);
     if (known) {
-        kw_rights_add_line(session->user, database_for_rights(session),
-                           text ? text : &(struct kw_arg){found.data, found.len}, &lined);
+        add_lines(session, text ? text : &(struct kw_arg){found.data, found.len}, &lined);
         (void)kw_scripts_add(scripts, lined.data, lined.len, row->sha1);
         row->source = source;
     }
@@ -79,8 +120,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
         char own[KW_SHA1_HEX + 1];
         kw_sha1_hex(word->data, word->len, own);
-        if (!find_text(scripts, digest_with_line(session, own, word), out))
-            kw_rights_add_line(session->user, database_for_rights(session), word, out);
+        if (!find_text(scripts, digest_with_line(session, own, word), out)) add_lines(session, word, out);
         return true;
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;

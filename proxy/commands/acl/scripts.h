@@ -1,7 +1,7 @@
 /*
  * Scripts and functions of a user who may not do everything. The call is replaced by one of the same script with the
  * user's rights in front (lua/rights.h), and is from there on a script like any other. A call whose text is not known
- * never reaches a node. Worker's thread.
+ * never reaches a node. A script that needs the guard of lua/node_guard.h gets it in the same way. Worker's thread.
  */
 #ifndef KW_PROXY_COMMANDS_ACL_SCRIPTS_H
 #define KW_PROXY_COMMANDS_ACL_SCRIPTS_H
@@ -13,6 +13,9 @@
 struct kw_pipeline;
 struct kw_request;
 struct kw_worker;
+
+/* Returns true if the current command calls a script or function that must be replaced. */
+bool kw_script_is_restricted(const struct kw_session *session, const struct kw_command *cmd);
 
 /* For EVAL, EVALSHA, FCALL and their _RO forms. Otherwise as kw_named_command_begin(). */
 bool kw_restricted_script_begin(struct kw_session *session, const struct kw_command *cmd,

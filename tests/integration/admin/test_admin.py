@@ -156,6 +156,18 @@ class Info(Admin):
 
 @pytest.mark.core
 class Slowlog(Admin):
+    @pytest.mark.core
+    def test_commands_that_the_proxy_answers(self):
+        commands = [
+            ("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET"), ("PING",), ("CLIENT", "SETNAME", "me"), ("INFO", "cpu"),
+            ("AUTH", "someone", "hush"), ("CONFIG", "SET", "masterauth", ""), ("ACL", "SETUSER", "slow", ">hush"), ("DBSIZE",),
+            ("KEYS", "none*"), ("SLOWLOG", "LEN"), ("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXEC",), ("SELECT", 3), ("DBSIZE",),
+            ("FLUSHDB",), ("CLIENT", "LIST", "ID", *range(1, 40)), ("SLOWLOG", "GET", -1),
+        ]  # fmt: skip
+        with harness.Server().start() as plain, self.start_proxy().client() as c, plain.client() as j:
+            logs = [[client(*command) for command in commands][-1] for client in (c, j)]
+        self.assertEqual(*([(entry[3], entry[5]) for entry in log] for log in logs))
+
     def test_everything_logged(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 0, "slowlog-max-len": 5})
         with proxy.client() as c:

@@ -42,8 +42,7 @@ class MonitorTest(harness.JudgedTest):
             self.assertLess(abs(int(found[1]) + int(found[2]) / 1e6 - time.time()), 60)
             if mark in line:
                 return out
-            if found[3] != b"lua":  # what scripts call is known at the nodes only
-                out.append((found[3], found[4]))
+            out.append((found[3], found[4]))
 
     def shown(self, where, m, commands, resp=2):
         """What the monitor is shown of these commands of one client, and what that client was answered."""
@@ -55,7 +54,7 @@ class MonitorTest(harness.JudgedTest):
             pass
         me = b"%s:%d" % (c.sock.getsockname()[0].encode(), c.sock.getsockname()[1])
         lines = self.lines_until(m, mark)
-        self.assertEqual({addr for addr, _ in lines} - {me}, set())
+        self.assertEqual({addr for addr, _ in lines} - {me, b"lua"}, set())
         return [rest for _, rest in lines]
 
     def same(self, *commands):
@@ -94,6 +93,33 @@ class Lines(MonitorTest):
             ["EVAL", "return redis.call('set', KEYS[1], 1)", "1", "k"], ["EVAL_RO", "return 1", "1", "k"],
             ["EVALSHA", "f" * 40, "1", "k"], ["FCALL", "nosuch", "1", "k"],
         )  # fmt: skip
+
+    def test_calls_of_scripts(self):
+        """Each script is followed by its calls, in the client's database and with the client's key names."""
+        computed = "redis.call('set', KEYS[1] .. ':x', ARGV[1], 'ex', 100) return redis.call('get', KEYS[1] .. ':x')"
+        library = "#!lua name=shown\nredis.register_function('shown', function(keys) return redis.call('incr', keys[1]) end)"
+        script = [("EVAL", computed, 1, "{k}", bytes(range(256)))] * 5 + [("DBSIZE",), ("FCALL", "shown", 1, "n")]
+        script += [("EVAL", "redis.call('get', KEYS[1]) redis.call('get', KEYS[2]) return redis.call('get', KEYS[1])", 2, "a", "b")]
+        commands = [*script, ("SELECT", 3), *script, ("EVAL", "return redis.call('ping')", 0), ("ECHO", "the end")]
+        seen = []
+        for where in (self.judge, self.proxy):
+            c = self.open(where)
+            c.ok("FUNCTION", "LOAD", "REPLACE", library)
+            self.addCleanup(self.open(where).ok, "FUNCTION", "FLUSH")
+            m, lines = self.monitor(where), [b""]
+            c.pipeline(commands)
+            while b"the end" not in lines[-1]:
+                lines.append(re.sub(rb"^[\d.]+ \[(\d+) [\d.:]+\]|^[\d.]+ ", rb"\1", m.read()))
+            seen.append([line for line in lines if b"SELECT" not in line])
+            m.close()
+        for shown, wanted in zip(seen[1], seen[0]):
+            self.assertEqual(shown, wanted)
+        wait_until(lambda: not any(b"flags=O" in node("CLIENT", "LIST") for node in self.cluster.nodes), 10, "the feeds to close")
+
+    def test_calls_of_a_script_in_a_transaction(self):
+        call = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]
+        lines = self.shown(self.proxy, self.monitor(self.proxy), [["MULTI"], call, call, ["EXEC"], ["GET", "k"]])
+        self.assertEqual(lines[3:], [b'"EXEC"', b'"incr" "k"', b'"incr" "k"', b'"GET" "k"'])
 
     def test_nested_multi(self):
         self.same(["MULTI"], ["MULTI"], ["EXEC"])

@@ -1,4 +1,4 @@
-"""What scripts leave on a node and must not depend on: its random generator and its script cache."""
+"""Node state that scripts must not depend on: the random generator, the script cache, and other databases' keys."""
 
 import hashlib
 
@@ -71,3 +71,36 @@ class ScriptState(harness.JudgedTest):
             for node in self.cluster.nodes:
                 node("SCRIPT", "FLUSH")
             self.assertEqual(c("EVALSHA", sha1(text), 1, self.keys[0], "x" * size), size)
+
+    def test_a_confined_script_cannot_act_on_its_whole_node(self):
+        c, other = self.single_slot_client(), self.client()
+        other.pipeline([("SELECT", 3), ("SET", "kept", 1)])
+        c.pipeline([("SET", key, 1) for key in self.keys])
+        c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=any\nredis.register_function('any', function(_, args) return redis.call(unpack(args)) end)")
+        self.addCleanup(c.ok, "FUNCTION", "FLUSH")
+        c.ok("ACL", "SETUSER", "limited", "on", "nopass", "~*", "+@all", "-lpush")
+        for user in ("default", "limited"):
+            c.ok("AUTH", user, "")
+            for words in (["FLUSHDB"], ["flushall"], ["KEYS", "*"], ["SCAN", "0"], ["DBSIZE"], ["RANDOMKEY"], ["KW.SLOTS", "0"]):
+                text = "\nreturn redis.call(%s)" % ", ".join(map(repr, words))
+                replies = [c("EVAL", text, 0), c("EVALSHA", sha1(text), 0), c("FCALL", "any", 1, self.keys[0], *words)]
+                replies += c.pipeline([("MULTI",), ("EVAL", text, 1, self.keys[1]), ("EXEC",)])[-1]
+                for reply in replies:
+                    self.assertError(reply, "ERR Unknown" if words[0] == "KW.SLOTS" else "ERR A script that is confined")
+        self.assertEqual((c("DBSIZE"), other("GET", "kept")), (len(self.keys), b"1"))
+
+    def test_the_guard_of_a_confined_script_is_invisible(self):
+        c = self.single_slot_client()
+        text = "local call = redis.call\ncall('SET', KEYS[1], 'x')\nlocal reply = call(ARGV[1], KEYS[1])\nreturn reply"
+        plain = self.judge.client()
+        self.addCleanup(plain.close)
+        for name in ("GET", "INCR"):
+            self.assertEqual(c("EVAL", text, 1, "k", name), plain("EVAL", text, 1, "k", name))
+            self.assertEqual(c("EVALSHA", sha1(text), 1, "k", name), plain("EVAL", text, 1, "k", name))
+
+    def test_scripts_cannot_call_the_module(self):
+        for c in (self.client(), self.single_slot_client()):
+            for database in (0, 3):
+                c.ok("SELECT", database)
+                for text in ("return redis.call('KW.SLOTS', 0)", "return redis.call(ARGV[1], 0)"):
+                    self.assertError(c("EVAL", text, 1, "k", "kw.slots"), "ERR")

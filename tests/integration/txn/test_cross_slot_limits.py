@@ -230,3 +230,35 @@ class WithoutModule(WithoutLocks, LimitsTest):
 class WithoutMetadataService(WithoutLocks, LimitsTest):
     ATTACHED = False
     FIX = "meta-nodes"
+
+
+class EndlessScripts(ComparisonTest):
+    """Scripts that alternate between two shards until something stops them."""
+
+    READS = "while true do redis.call('GET', KEYS[1]) redis.call('GET', KEYS[2]) end"
+    WRITES = "while true do redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) end"
+
+    def test_the_hop_limit_releases_the_keys(self):
+        self.configure(self.proxy, "cross-slot-max-hops", 20)
+        for text in (self.READS, self.WRITES):
+            self.assertError(self.c("EVAL", text, 2, "a", "b"), "ERR The script switched between shards more often")
+            self.assertEqual(self.c("SET", "b", 1), b"OK")
+
+    def test_script_kill_stops_one_that_has_not_written(self):
+        # The second script takes locks, because it could write.
+        for text in (self.READS, self.READS + " redis.call('SET', KEYS[1], 1)"):
+            self.c.cmd("EVAL", text, 2, "a", "b")
+            killer = self.client()
+            wait_until(lambda: killer("SCRIPT", "KILL") == b"OK", 30, "the script to be killable")
+            self.assertError(self.c.read(), "ERR Script killed by user")
+
+    def test_shutdown_leaves_it_to_another_proxy(self):
+        self.configure(self.proxy, "cross-slot-max-hops", 20)
+        proxy = self.start_proxy({**self.DIRECTIVES, "shutdown-timeout": 1, "cross-slot-max-hops": 0})
+        wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
+        with proxy.client() as c, proxy.client() as killer:
+            c.cmd("EVAL", self.WRITES, 2, "a", "b")
+            wait_until(lambda: killer("SCRIPT", "KILL").code == "UNKILLABLE", 30, "the script to have written")
+            proxy.terminate()
+            self.assertEqual(proxy.wait(), 0)
+        self.assertEqual(self.c("SET", "b", 1), b"OK")

@@ -1,0 +1,38 @@
+-- Returns a `redis` table that rejects commands which would act on a whole node, and the module's commands. A node holds
+-- a part of every database, and Keyway's own keys. These lines are joined into one, so comments need their own lines.
+local redis = (function(native)
+  local node_commands = { dbsize = true, flushall = true, flushdb = true, keys = true, randomkey = true, scan = true }
+  local type, lower, sub, native_pcall = type, string.lower, string.sub, native.pcall
+  local api = setmetatable({}, { __index = native })
+
+  local function try(...)
+    local name = ...
+    name = type(name) == 'string' and lower(name) or ''
+    if node_commands[name] then
+      return { err = "ERR A script that is confined to one shard cannot call '" .. name .. "', which needs all shards" }
+    elseif sub(name, 1, 3) == 'kw.' then
+      -- Returns the server's error for an unknown command.
+      return native_pcall('')
+    end
+    return native_pcall(...)
+  end
+
+  function api.call(...)
+    local reply = try(...)
+    if type(reply) ~= 'table' or not reply.err then
+      return reply
+    end
+    -- The server adds the line that raises the error. Substitute the caller's.
+    local _, location = pcall(error, '', 3)
+    local line = string.match(location, ':(%d+):')
+    error(setmetatable(reply, {
+      __newindex = function(failure, field, value)
+        rawset(failure, field, field == 'line' and line or value)
+      end,
+    }))
+  end
+
+  api.pcall = try
+  return api
+end)(redis)
+local server = rawget(_G, 'server') and redis

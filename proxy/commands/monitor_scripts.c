@@ -1,0 +1,321 @@
+/*
+ * See monitor_scripts.h. A node prints a script's calls right after the line of the command that started it:
+ *
+ *   +1700000000.000001 [0 10.0.0.1:5000] "ECHO" "keyway-monitor:..."
+ *   +1700000000.000002 [0 10.0.0.1:5000] "EVALSHA" ...
+ *   +1700000000.000003 [0 lua] "set" "{db3q}foo" "bar"
+ *
+ * To synchronize, the worker sends PING on each feed. The reply comes after all earlier lines.
+ */
+#include "proxy/commands/monitor_scripts.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/names/rules.h"
+#include "cluster/names/space.h"
+#include "lua/own_words.h"
+#include "proxy/commands/monitor.h"
+#include "proxy/commands/transaction.h"
+#include "proxy/request/complete.h"
+#include "proxy/session/session.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/script_marker.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    MAX_WAIT_US = 1000 * 1000,
+    REOPEN_US = 1000 * 1000,
+    MAX_MARKERS = 32,           /* per feed; one more replaces the oldest */
+    MAX_CALL_BYTES = 4 << 20,   /* of a line that is forwarded; the rest is cut off */
+    MAX_OTHER_LINE_BYTES = 256, /* enough for a marker */
+};
+
+/* What a marker said about the next script or transaction of a backend connection. */
+struct marker {
+    char address[64]; /* of the connection, as the node sees it; empty: unused */
+    unsigned database, space, kind;
+    bool in_multi;
+};
+
+struct feed {
+    struct feed *next;
+    struct kw_link *link; /* borrowed; its loss frees the feed */
+    struct kw_str line;   /* own; what has arrived of the current line */
+    unsigned unanswered;  /* MONITOR and PINGs */
+    uint64_t asked_us;    /* since when a reply has been outstanding */
+    bool listening;
+    struct marker markers[MAX_MARKERS];
+    unsigned next_marker;
+    struct marker running; /* of the script whose calls come next */
+};
+
+struct kw_script_feeds {
+    struct feed *feeds;        /* own */
+    struct kw_str waiting;     /* own; the requests that hold up a pipeline until the current PINGs are answered */
+    struct kw_str next_round;  /* own; those that came after these PINGs were sent */
+    struct kw_str marker_text; /* own; how this worker's markers begin */
+    uint64_t reopen_us;
+};
+
+/* ---- Lines */
+
+/* Undoes the quoting of a line's arguments in place. Returns their number. The caller frees `*argv`. */
+static size_t unquote(char *at, const char *end, struct kw_arg **argv) {
+    static const char letters[] = "nrtab", controls[] = "\n\r\t\a\b";
+    size_t argc = 0, cap = 0;
+    while (end - at >= 2 && at[0] == ' ' && at[1] == '"') {
+        char *start = at += 2, *out = start;
+        while (at < end && *at != '"') {
+            char byte = *at++;
+            if (byte == '\\' && end - at >= 3 && *at == 'x') {
+                byte = (char)strtoul((char[]){at[1], at[2], '\0'}, NULL, 16);
+                at += 3;
+            } else if (byte == '\\' && at < end) {
+                const char *letter = memchr(letters, *at, sizeof(letters) - 1);
+                byte = *(letter ? &controls[letter - letters] : at);
+                at++;
+            }
+            *out++ = byte;
+        }
+        at += at < end;
+        if (argc == cap) *argv = kw_realloc(*argv, (cap = 2 * cap + 8) * sizeof(**argv));
+        (*argv)[argc++] = (struct kw_arg){start, (size_t)(out - start)};
+    }
+    return argc;
+}
+
+static bool starts_with(const struct kw_arg *arg, const char *prefix) {
+    return arg->len >= strlen(prefix) && strncasecmp(arg->data, prefix, strlen(prefix)) == 0;
+}
+
+/* Returns true for a call that Keyway's wrappers make for themselves. */
+static bool is_internal(const struct marker *marker, const struct kw_arg *argv, size_t argc) {
+    if (starts_with(argv, "kw.") || kw_arg_is(argv, "cluster") || kw_arg_is(argv, "command")) return true;
+    for (size_t i = 1; i < argc && i <= 2; i++) {
+        if (kw_space_is_own(argv[i].data, argv[i].len)) return true;
+    }
+    return marker->kind == KW_MARKER_STEP &&
+           (kw_arg_is(argv, "time") || kw_arg_is(argv, "pttl") || kw_arg_is(argv, "pexpiretime"));
+}
+
+static void take_call(struct feed *feed, const struct kw_arg *argv, size_t argc) {
+    struct kw_own_words own;
+    if (!feed->running.address[0] || is_internal(&feed->running, argv, argc)) return;
+    kw_own_words_init(&own, feed->running.space, argv, argc);
+    kw_monitor_show_script_call(feed->link->worker, feed->running.database, own.argv, own.argc);
+    kw_own_words_deinit(&own);
+}
+
+static struct marker *find_marker(struct feed *feed, const char *address) {
+    for (size_t i = 0; i < MAX_MARKERS; i++) {
+        if (strcmp(feed->markers[i].address, address) == 0) return &feed->markers[i];
+    }
+    return NULL;
+}
+
+static void take_marker(struct feed *feed, const char *address, const struct kw_arg *text) {
+    const struct kw_str *prefix = &feed->link->worker->script_feeds->marker_text;
+    struct marker *marker = find_marker(feed, address), parsed = {0};
+    unsigned *const fields[] = {&parsed.database, &parsed.space, &parsed.kind};
+    if (!starts_with(text, prefix->data) || strlen(address) >= sizeof(parsed.address)) return;
+    char *at = (char *)text->data + prefix->len;
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) *fields[i] = (unsigned)strtoul(at, &at, 10);
+    /* Anyone who can run MONITOR on the node can forge a marker. */
+    if (parsed.space > UINT8_MAX ||
+        (parsed.space && parsed.space != parsed.database && parsed.space != KW_SPACE_FAMILIES))
+        return;
+    memcpy(parsed.address, address, strlen(address));
+    *(marker ? marker : &feed->markers[feed->next_marker++ % MAX_MARKERS]) = parsed;
+}
+
+/* Handles a command that a connection sent to the node. */
+static void take_command(struct feed *feed, const char *address, const struct kw_arg *argv, size_t argc) {
+    bool is_script = starts_with(argv, "eval") || starts_with(argv, "fcall");
+    if (argc == 2 && kw_arg_is(argv, "echo")) take_marker(feed, address, &argv[1]);
+    if (!is_script && !kw_arg_is(argv, "multi") && !kw_arg_is(argv, "exec")) return;
+    struct marker *marker = find_marker(feed, address);
+    bool is_served = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/served.h */
+    feed->running = marker && is_script && !is_served ? *marker : (struct marker){0};
+    if (!marker) return;
+    marker->in_multi = is_script ? marker->in_multi : kw_arg_is(argv, "multi");
+    if (!marker->in_multi) marker->address[0] = '\0';
+}
+
+static void take_line(struct feed *feed) {
+    char *line = feed->line.data, *end = line + feed->line.len;
+    if (line[0] != '+' || line[1] < '0' || line[1] > '9') { /* a reply */
+        feed->unanswered -= feed->unanswered > 0;
+        feed->listening = true;
+        return;
+    }
+    char *database = strstr(line, " ["), *source = database ? strchr(database + 2, ' ') : NULL;
+    char *source_end = source ? strstr(source, "] \"") : NULL;
+    struct kw_arg *argv = NULL;
+    if (!source_end || source_end == ++source) return;
+    *source_end = '\0';
+    size_t argc = unquote(source_end + 1, end, &argv);
+    if (argc > 0 && strcmp(source, "lua") == 0) {
+        take_call(feed, argv, argc);
+    } else if (argc > 0) {
+        take_command(feed, source, argv, argc);
+    }
+    kw_free(argv);
+}
+
+/* ---- Synchronization */
+
+static bool is_awaited(const struct feed *feed) {
+    return feed->unanswered > 0 && kw_worker_now_us(feed->link->worker) - feed->asked_us < MAX_WAIT_US;
+}
+
+static void ask(struct feed *feed, const char *frame) {
+    if (feed->unanswered > 0 || kw_link_send_unanswered(feed->link, frame, strlen(frame))) return;
+    feed->unanswered++;
+    feed->asked_us = kw_worker_now_us(feed->link->worker);
+}
+
+static void complete_requests(struct kw_worker *worker, struct kw_str *list) {
+    struct kw_str requests = *list;
+    *list = (struct kw_str){0};
+    for (size_t i = 0; i < requests.len / sizeof(struct kw_request *); i++) {
+        struct kw_request *req = ((struct kw_request **)requests.data)[i];
+        worker->async_requests--;
+        req->flags &= ~(uint32_t)KW_REQF_ASYNC;
+        kw_request_complete(worker, req);
+    }
+    if (requests.len) uv_async_send(&worker->wakeup); /* this can run from a timer */
+    kw_str_deinit(&requests);
+}
+
+/* Ends the current round of PINGs if all are answered, and starts the next one if a client needs it. */
+static void advance_round(struct kw_worker *worker) {
+    struct kw_script_feeds *all = worker->script_feeds;
+    for (const struct feed *feed = all->feeds; feed; feed = feed->next) {
+        if (is_awaited(feed)) return;
+    }
+    complete_requests(worker, &all->waiting);
+    if (!all->next_round.len) return;
+    all->waiting = all->next_round;
+    all->next_round = (struct kw_str){0};
+    for (struct feed *feed = all->feeds; feed; feed = feed->next) ask(feed, "*1\r\n$4\r\nPING\r\n");
+    advance_round(worker);
+}
+
+/* Adds a request without a reply to the pipeline, unless no feed can be waited for. */
+static void synchronize(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_worker *worker = session->worker;
+    struct kw_request *req = kw_request_new(worker);
+    req->cmd = cmd;
+    req->flags |= KW_REQF_LOCAL | KW_REQF_ASYNC | KW_REQF_SILENT;
+    req->start_us = kw_worker_now_us(worker);
+    kw_request_enqueue(&session->pipeline, req);
+    worker->async_requests++;
+    kw_str_append(&worker->script_feeds->next_round, &req, sizeof(struct kw_request *));
+    advance_round(worker);
+}
+
+/* ---- Feeds */
+
+static void on_received(struct kw_link *link, const char *bytes, size_t len) {
+    struct feed *feed = link->owner_ref;
+    for (const char *end = bytes + len; bytes < end;) {
+        const char *newline = memchr(bytes, '\n', (size_t)(end - bytes));
+        size_t piece = (size_t)((newline ? newline : end) - bytes);
+        size_t max = feed->running.address[0] ? MAX_CALL_BYTES : MAX_OTHER_LINE_BYTES;
+        size_t room = feed->line.len < max ? max - feed->line.len : 0;
+        kw_str_append(&feed->line, bytes, piece < room ? piece : room);
+        if (!newline) break;
+        if (feed->line.len > 1) take_line(feed);
+        kw_str_clear(&feed->line);
+        bytes = newline + 1;
+    }
+    advance_round(link->worker);
+}
+
+static void on_lost(struct kw_link *link) {
+    struct feed *feed = link->owner_ref, **at = &link->worker->script_feeds->feeds;
+    while (*at != feed) at = &(*at)->next;
+    *at = feed->next;
+    kw_str_deinit(&feed->line);
+    kw_free(feed);
+    link->worker->script_feeds->reopen_us = kw_worker_now_us(link->worker) + REOPEN_US;
+}
+
+static const struct kw_link_owner feed_owner = {.received = on_received, .lost = on_lost};
+
+static void open_feed(struct kw_script_feeds *all, struct kw_node *node) {
+    struct feed *feed = all->feeds;
+    while (feed && feed->link->node != node) feed = feed->next;
+    struct kw_link *link = feed ? NULL : kw_link_new_raw(node, &feed_owner, NULL);
+    if (!link) return;
+    link->owner_ref = feed = kw_calloc(1, sizeof(*feed));
+    feed->link = link;
+    feed->next = all->feeds;
+    all->feeds = feed;
+    ask(feed, "*1\r\n$7\r\nMONITOR\r\n");
+}
+
+/* Opens the feeds that are missing. Returns true if one is about to start listening. */
+static bool open_feeds(struct kw_worker *worker) {
+    if (!worker->script_feeds) {
+        worker->script_feeds = kw_calloc(1, sizeof(*worker->script_feeds));
+        kw_script_marker_prefix(worker, &worker->script_feeds->marker_text);
+    }
+    struct kw_script_feeds *all = worker->script_feeds;
+    bool uses_replicas = kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY, starting = false;
+    for (struct kw_node *node = worker->nodes; node && kw_worker_now_us(worker) >= all->reopen_us; node = node->next) {
+        if (node->in_topology && !node->failed && (node->serves_slots || uses_replicas)) open_feed(all, node);
+    }
+    for (const struct feed *feed = all->feeds; feed; feed = feed->next)
+        starting |= !feed->listening && is_awaited(feed);
+    return starting;
+}
+
+static bool starts_script(const struct kw_session *session, const struct kw_command *cmd) {
+    if (session->transaction) return cmd->traits & KW_TRAIT_EXEC && kw_transaction_runs_scripts(session);
+    return cmd->serving->handler == KW_HANDLER_fenced || kw_name_rule_runs_script(kw_name_rule(cmd));
+}
+
+bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_worker *worker = session->worker;
+    if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) return false;
+    bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
+    /* A queued command has no line yet. */
+    bool follows_script = session->ran_script && worker->script_feeds && (is_script || !session->transaction);
+    if (starting || follows_script) {
+        if (!session->pipeline.queue_head) {
+            session->ran_script = false;
+            synchronize(session, cmd);
+        }
+        if (session->pipeline.queue_head) return session->pipeline.wait_idle = true;
+    }
+    session->ran_script |= is_script;
+    return false;
+}
+
+void kw_monitor_scripts_tick(struct kw_worker *worker) {
+    if (!worker->script_feeds) return;
+    if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) {
+        kw_monitor_scripts_stop(worker);
+    } else {
+        advance_round(worker);
+    }
+}
+
+void kw_monitor_scripts_stop(struct kw_worker *worker) {
+    struct kw_script_feeds *all = worker->script_feeds;
+    if (!all) return;
+    while (all->feeds) {
+        all->feeds->link->unwanted = true;
+        kw_link_close(all->feeds->link, "no longer needed");
+    }
+    advance_round(worker);
+    kw_str_deinit(&all->marker_text);
+    kw_free(all);
+    worker->script_feeds = NULL;
+}

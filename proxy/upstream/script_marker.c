@@ -1,0 +1,27 @@
+/* See script_marker.h. */
+#include "proxy/upstream/script_marker.h"
+
+#include "base/base.h"
+#include "cluster/names/rules.h"
+#include "proxy/thread/pipeline.h"
+#include "proxy/thread/server.h"
+#include "proxy/thread/worker.h"
+#include "proxy/upstream/upstream.h"
+
+void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out) {
+    kw_str_printf(out, "keyway-monitor:%.12s:%u:", worker->server->facts.run_id, worker->index);
+}
+
+void kw_script_marker_send(struct kw_link *link, const struct kw_request *req, enum kw_script_marker_kind kind) {
+    if (KW_LIKELY(kw_alert_word(link->worker->alert) < KW_ALERT_MONITOR) || !req || !req->pipeline) return;
+    if (!req->skip_total && !kw_name_rule_runs_script(kw_name_rule(req->cmd))) return; /* Keyway's own script */
+    struct kw_str text = {0}, frame = {0};
+    kw_script_marker_prefix(link->worker, &text);
+    kw_str_printf(&text, "%u %u %u", (unsigned)req->pipeline->database, (unsigned)req->space, (unsigned)kind);
+    kw_str_resp_array(&frame, 2);
+    kw_str_resp_text(&frame, "ECHO");
+    kw_str_resp_bulk(&frame, text.data, text.len);
+    (void)kw_link_send_internal(link, frame.data, frame.len, KW_REQF_SILENT, NULL);
+    kw_str_deinit(&text);
+    kw_str_deinit(&frame);
+}
