@@ -99,7 +99,6 @@ class Lines(MonitorTest):
         computed = "redis.call('set', KEYS[1] .. ':x', ARGV[1], 'ex', 100) return redis.call('get', KEYS[1] .. ':x')"
         library = "#!lua name=shown\nredis.register_function('shown', function(keys) return redis.call('incr', keys[1]) end)"
         script = [("EVAL", computed, 1, "{k}", bytes(range(256)))] * 5 + [("DBSIZE",), ("FCALL", "shown", 1, "n")]
-        script += [("EVAL", "redis.call('get', KEYS[1]) redis.call('get', KEYS[2]) return redis.call('get', KEYS[1])", 2, "a", "b")]
         commands = [*script, ("SELECT", 3), *script, ("EVAL", "return redis.call('ping')", 0), ("ECHO", "the end")]
         seen = []
         for where in (self.judge, self.proxy):
@@ -115,6 +114,11 @@ class Lines(MonitorTest):
         for shown, wanted in zip(seen[1], seen[0]):
             self.assertEqual(shown, wanted)
         wait_until(lambda: not any(b"flags=O" in node("CLIENT", "LIST") for node in self.cluster.nodes), 10, "the feeds to close")
+
+    def test_calls_of_a_cross_slot_script(self):
+        call = ["EVAL", "redis.call('get', KEYS[1]) redis.call('get', KEYS[2]) return redis.call('strlen', KEYS[1])", "2", "a", "b"]
+        lines = self.shown(self.proxy, self.monitor(self.proxy), [call])
+        self.assertEqual(sorted(lines[1:]), [b'"get" "a"', b'"get" "b"', b'"strlen" "a"'])
 
     def test_calls_of_a_script_in_a_transaction(self):
         call = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]

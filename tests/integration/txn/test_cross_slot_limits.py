@@ -259,6 +259,5 @@ class EndlessScripts(ComparisonTest):
         with proxy.client() as c, proxy.client() as killer:
             c.cmd("EVAL", self.WRITES, 2, "a", "b")
             wait_until(lambda: killer("SCRIPT", "KILL").code == "UNKILLABLE", 30, "the script to have written")
-            proxy.terminate()
-            self.assertEqual(proxy.wait(), 0)
+            proxy.stop()
         self.assertEqual(self.c("SET", "b", 1), b"OK")

@@ -242,7 +242,7 @@ class Scripts(harness.ProxyTest):
         for _ in range(12):
             c.ok("SLOWLOG", "RESET")
             self.assertEqual(c(*call), 0)
-            self.assertEqual([entry[3] for entry in c("SLOWLOG", "GET")], [call])
+            self.assertEqual([entry[3] for entry in c("SLOWLOG", "GET")], [call, [b"SLOWLOG", b"RESET"]])
 
     def test_a_script_that_only_the_node_has(self):
         digest = self.cluster.primary_of(0)("SCRIPT", "LOAD", "return 'only on the node'")
