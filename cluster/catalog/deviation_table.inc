@@ -213,7 +213,7 @@ DEVIATION("latency|latest", "Returns the newest sample and the highest maximum o
 DEVIATION("memory|usage", "Includes a few bytes of cluster overhead per key.")
 DEVIATION("monitor", "Shows only the clients of this proxy. Shows only the size of arguments of 1 MiB or more.")
 DEVIATION("role", "Always reports `master`, with the lowest replica count of any shard. Replicas have the proxy's address.")
-DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. The commands of a transaction share its time equally.")
+DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. The commands of a transaction share its time equally. Omits a CONFIG SET that fails, because it may contain a misplaced secret.")
 DEVIATION("slowlog|len", "Counts the entries of this proxy.")
 DEVIATION("time", "Uses the proxy's clock, or the node's inside MULTI.")
 

@@ -29,7 +29,8 @@ void kw_command_run(struct kw_session *session, const struct kw_command *cmd, co
     if (!out.len) {
         kw_slowlog_attach_call(&session->pipeline, previous, argv, argc);
     } else if (timed) {
-        kw_slowlog_consider_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000);
+        kw_slowlog_consider_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000,
+                                 out.data[0] == '-');
     }
     if (out.len) {
         kw_stats_command(&worker->stats, cmd, 0, out.data[0] == '-');

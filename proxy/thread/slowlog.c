@@ -273,6 +273,11 @@ static bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
            limits->slowlog_max_len > 0;
 }
 
+/* A CONFIG SET that fails may have a secret after the wrong name, where it would not be redacted. */
+static bool may_leak_secret(const struct kw_command *cmd, bool failed) {
+    return failed && strcmp(cmd->name, "config|set") == 0;
+}
+
 /* Returns a new entry that has everything but the arguments and the node's time. */
 static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw_pipeline *pipeline,
                                        uint64_t total_us) {
@@ -305,6 +310,7 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
 
 __attribute__((noinline)) static void add_request(struct kw_worker *worker, const struct kw_request *req,
                                                   uint64_t total_us) {
+    if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
     if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
     struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
     entry->node_us = node_time(req, kw_worker_now_us(worker), total_us);
@@ -316,8 +322,8 @@ void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req,
 }
 
 void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
-                              const struct kw_arg *argv, size_t argc, uint64_t total_us) {
-    if (!is_slow(pipeline->worker, total_us) || cmd->traits & KW_TRAIT_EXEC) return;
+                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed) {
+    if (!is_slow(pipeline->worker, total_us) || cmd->traits & KW_TRAIT_EXEC || may_leak_secret(cmd, failed)) return;
     struct kw_slow_entry *entry = add_entry(pipeline->worker, pipeline, total_us);
     entry->argc = argc;
     keep_argv(&entry->words, cmd, argv, argc);

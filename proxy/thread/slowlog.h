@@ -45,7 +45,7 @@ void kw_slowlog_free(struct kw_slowlog *log);
 void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
 /* Likewise for a command that the proxy has answered without a request. */
 void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
-                              const struct kw_arg *argv, size_t argc, uint64_t total_us);
+                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed);
 /*
  * Call after starting a command that the proxy answers later or sends to all shards. Copies the arguments to its
  * request, if it has added one after `previous`, the former tail of the pipeline.
