@@ -192,6 +192,8 @@ DEVIATION("client|no-evict", "Shown in CLIENT LIST, but has no effect.")
 DEVIATION("client|pause", "Pauses only the clients of this proxy. Keys continue to expire. FCALL always counts as a write.")
 DEVIATION("client|tracking", "Tracking clients always read from primaries. BCAST waits for every primary to confirm. The REDIRECT target must be on the same proxy.")
 DEVIATION("hello", "`id` is unique only within one proxy. `role` is always `master`. `mode` is `cluster` on `cluster-port` and `standalone` otherwise.")
+DEVIATION("replicaof", "Only `NO ONE` is supported. It has no effect, because the proxy always appears as a primary.")
+DEVIATION("slaveof", "Only `NO ONE` is supported. It has no effect, because the proxy always appears as a primary.")
 DEVIATION("select", "On `cluster-port`, only database 0 is available.")
 
 /* ---- Server. */

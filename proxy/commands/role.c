@@ -55,3 +55,21 @@ void kw_cmd_role(struct kw_command_call *call) {
     kw_local_address_of(call->session, address);
     kw_gather(call, finish_role, &(struct kw_gather_options){.context = address, .free_context = kw_free});
 }
+
+/* REPLICAOF NO ONE has no effect on a primary. */
+void kw_cmd_replicaof(struct kw_command_call *call) {
+    if (kw_cluster_is_shown(call->session)) {
+        kw_str_resp_error(call->out, "ERR REPLICAOF not allowed in cluster mode.");
+    } else if (kw_arg_is(&call->argv[1], "no") && kw_arg_is(&call->argv[2], "one")) {
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        kw_str_resp_error(
+            call->out,
+            "ERR '%s' is not supported through Keyway: use keyway-cli import to copy data from another server",
+            call->cmd->name);
+    }
+}
+
+void kw_cmd_slaveof(struct kw_command_call *call) {
+    kw_cmd_replicaof(call);
+}

@@ -93,7 +93,7 @@ test('an error in a pipeline stays at its place', async () => {
 
 test('what is not served says so, and the connection stays usable', async () => {
   const client = connect();
-  for (const call of [['REPLICAOF', 'NO', 'ONE'], ['MIGRATE', host, '1', 'a', '0', '9'], ['SWAPDB', '0', '1']]) {
+  for (const call of [['REPLICAOF', host, '1'], ['MIGRATE', host, '1', 'a', '0', '9'], ['SWAPDB', '0', '1']]) {
     const raw = new Redis.Command(call[0], call.slice(1), { replyEncoding: 'utf8' });
     await assert.rejects(client.sendCommand(raw), errors.notServed, call.join(' '));
     assert.equal(await client.set('served', '1'), 'OK');

@@ -210,7 +210,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     await assert.rejects(redis.sendCommand(['NOSUCHCOMMAND']), /ERR unknown command 'NOSUCHCOMMAND'/);
     const mixed = await Promise.allSettled([redis.get('err:s'), redis.lPush('err:s', 'y'), redis.get('err:s')]);
     assert.deepEqual(mixed.map(({ status }) => status), ['fulfilled', 'rejected', 'fulfilled']);
-    for (const call of [['REPLICAOF', 'NO', 'ONE'], ['MIGRATE', host, '1', 'a', '0', '9'], ['SWAPDB', '0', '1']]) {
+    for (const call of [['REPLICAOF', host, '1'], ['MIGRATE', host, '1', 'a', '0', '9'], ['SWAPDB', '0', '1']]) {
       await assert.rejects(redis.sendCommand(call), errors.notServed, call.join(' '));
     }
     assert.deepEqual(await redis.multi().set('err:s', 'z').get('err:s').exec(), ['OK', 'z']);

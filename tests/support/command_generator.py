@@ -775,10 +775,12 @@ MAKERS = {
     "function|load": _function_load,
     "function|restore": _function_restore,
     "hello": _hello,
+    "replicaof": lambda g: ["127.0.0.1", "1"],  # NO ONE is accepted
     "restore": _restore,
     "script|exists": lambda g: [_sha(g) for _ in range(g.r.randint(1, 3))],
     "script|load": _script_load,
     "select": _select,
+    "slaveof": lambda g: ["127.0.0.1", "1"],
     "sort": _sort,
     "sort_ro": _sort,
     "wait": _wait,

@@ -89,6 +89,7 @@ class Databases(harness.ProxyTest):
     def test_connection_commands_inside_multi(self):
         c = self.c
         self.assertEqual(transaction(c, ("SET", "a", 1), ("WAIT", 9, 0), ("GET", "a")), [b"OK", 0, b"1"])
+        self.assertEqual(transaction(c, ("REPLICAOF", "no", "one")), [b"OK"])
         replies = transaction(c, ("HELLO", 3), ("AUTH", "default", "x"), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "b"), ("GET", "a"))
         self.assertEqual(replies[1:], [b"OK", b"OK", b"1"])
         writer = self.resp3()
