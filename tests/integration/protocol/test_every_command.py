@@ -6,18 +6,25 @@ replies must be the same bytes; what cannot be is under a rule of command_rules.
 First two plain servers are compared with each other, which proves the rules. KEYWAY_EVERY_COMMANDS says how many steps
 (default 160000 in all), KEYWAY_TEST_SEED which ones, KEYWAY_EVERY_LIMIT after how many different kinds of difference to
 give up (default 12).
+
+EveryKeyedCommand is not random and runs on every supported server. It makes one valid call of each command with keys, in
+every kind of database and every context, so a new server release fails it only if Keyway or a call needs a change.
 """
 
 import os
 import random
 import unittest
 
+import pytest
+
+import command_calls
 import command_generator
 import command_rules
 import command_specs
 import harness
-from command_comparison import Run, sample_payloads, specs_of
-from command_generator import ALWAYS_ERROR, OWN_TEST, REFUSED, Generator
+from command_comparison import Run, sample_payloads, shown, specs_of
+from command_generator import ALWAYS_ERROR, OWN_TEST, REFUSED, Generator, Step, rule_of
+from cross_slot_comparison import ComparisonTest
 from harness import ReplyError, encode
 
 STEPS = int(os.environ.get("KEYWAY_EVERY_COMMANDS", "160000"))
@@ -225,3 +232,176 @@ class EveryCommand(harness.ProxyTest):
 
     def test_in_resp3(self):
         self.compare(3)
+
+
+# Commands with keys that EveryKeyedCommand does not call, and why.
+NOT_CALLED = {
+    "migrate": "rejected: see test_refused_by_design",
+    "pfdebug": "rejected: see test_refused_by_design",
+    "restore-asking": "rejected: see test_refused_by_design",
+    "move": "changes the database: see test_databases.py",
+    "object|freq": "needs an LFU eviction policy, which excludes OBJECT IDLETIME",
+}
+# The levels of a vector index are random, and its ID depends on the server's history.
+MODULE_RULES = {"vinfo": command_rules.length, "vlinks": command_rules.kind}
+# The hash tags a, b and c belong to three different shards.
+OTHER_SHARD = "b"
+SPREAD = "abc"
+FORWARD = "return redis.pcall(unpack(ARGV))"
+FORWARD_AND_COUNT = "redis.call('INCR', KEYS[1]) return redis.pcall(unpack(ARGV))"
+
+
+def command_step(argv, name=None):
+    name = name or argv[0].lower()
+    return Step(argv, name, MODULE_RULES.get(name) or rule_of(name))
+
+
+class Fenced(Step):
+    """A step that the proxy receives inside FENCED. It runs in a script, where both RESP2 nulls are the same value."""
+
+    def __init__(self, step):
+        super().__init__(step.argv, step.name, lambda want, got: want[1] is got[1] is None or step.rule(want, got))
+
+
+def transaction(*steps):
+    return [Step(["MULTI"], "multi"), *steps, Step(["EXEC"], "exec", inner=[step.rule for step in steps])]
+
+
+def script(step, text, keys, args):
+    rule = command_rules.unordered_deeply if step.rule is command_rules.unordered_pairs else step.rule
+    return [Step(["EVAL", text, len(keys), *keys, *args], step.name, rule)]
+
+
+def literal_script(step, keys):
+    """A script that names the command and its keys in its text, which lets Keyway skip some of its run-time mapping."""
+    names = {key.encode(): "KEYS[%d]" % (i + 1) for i, key in enumerate(keys)}
+    words = [names.get(word) or "'%s'" % (word.decode() if word.isalnum() else "".join("\\%03d" % c for c in word)) for word in step.argv]
+    return script(step, "return redis.pcall(%s)" % ",".join(words), keys, [])
+
+
+# The ways to run a call. Each takes its step, its keys, and a key on another shard.
+ONE_SLOT = {
+    "alone": lambda step, keys, other: [step],
+    "in MULTI": lambda step, keys, other: transaction(step),
+    "in a script": lambda step, keys, other: script(step, FORWARD, keys, step.argv),
+    "in a literal script": lambda step, keys, other: literal_script(step, keys),
+}
+FENCED = {"in FENCED": lambda step, keys, other: [Fenced(step)]}
+TWO_SHARDS = {
+    "in a cross-slot MULTI": lambda step, keys, other: transaction(command_step(["INCR", other]), step),
+    "in a cross-slot script": lambda step, keys, other: script(step, FORWARD_AND_COUNT, [other, *keys], step.argv),
+}
+
+
+@pytest.mark.core
+class EveryKeyedCommand(ComparisonTest):
+    NODE_CONFIG = QUICK
+    SHARED_SETTINGS = {"databases-spread": "5"}
+    TEST_TIMEOUT = 300
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.judge("CONFIG", "SET", "hz", QUICK["hz"])
+        cls.payload = sample_payloads(cls.judge)[0]
+        specs = specs_of(cls.judge).callable
+        cls.specs = {name.lower(): spec for name, spec in sorted(specs.items()) if spec.keyed and name not in NOT_CALLED}
+        for connect in (cls.proxy.client, cls.judge.client):
+            with connect() as c:
+                c.ok("FUNCTION", "LOAD", "REPLACE", command_calls.LIBRARY)
+                c.ok("SCRIPT", "LOAD", command_calls.SCRIPT)
+                c.ok("SCRIPT", "LOAD", command_calls.READ_SCRIPT)
+        with cls.proxy.client() as c:
+            c.ok("KEYWAY", "FAMILY", "SET", "fam", "fam:{*}:*")
+            cls.fence = ("FENCED", "lock", c.ok("LOCK", "ACQUIRE", "lock", "OWNER", "test", "PX", 3600000))
+
+    def cases(self, name_format, contexts, spread=False):
+        """Yields a label, the steps and the keys of each call, for each context and each choice of existing keys."""
+        number = 0
+        for name, spec in self.specs.items():
+            for call in command_calls.calls_of(spec):
+                count = command_calls.key_count(call)
+                every = tuple(range(count))
+                for existing in sorted({every, (), every[1:], every[:-1]}) if count > 1 or not spread else ():
+                    for context, run in contexts.items():
+                        if name == "watch" and context != "alone" or context in FENCED and "blocking" in spec.flags:
+                            continue
+                        if context == "in a literal script" and existing != every:  # each new script costs a compilation
+                            continue
+                        number += 1
+                        keys = [name_format % (SPREAD[i % 3 if spread else 0], "%d.%d" % (number, i)) for i in every]
+                        other = name_format % (OTHER_SHARD, number)
+                        steps = [step for i in existing for step in self.fill(spec, keys[i], i)]
+                        steps += run(command_step(self.with_keys(call, keys), name), keys, other)
+                        steps += [command_step(["UNWATCH"])] if name == "watch" else []
+                        yield "%s %s, existing keys %s" % (name, context, list(existing)), steps, keys
+
+    def fill(self, spec, key, number):
+        return [command_step(argv) for argv in command_calls.on_key(command_calls.fixture_of(spec), key, number)]
+
+    def with_keys(self, call, keys):
+        return [keys[int(word[1:])] if word[0] == "@" else self.payload if word == "PAYLOAD" else word for word in call]
+
+    def exchange(self, clients, label, steps, differences):
+        """Runs the steps on both sides, records the first difference, and returns the plain server's replies."""
+        replies = []
+        clients[0].send(b"".join(encode(*(self.fence if isinstance(step, Fenced) else ()), *step.argv) for step in steps))
+        clients[1].send(b"".join(encode(*step.argv) for step in steps))
+        for step in steps:
+            replies.append([c.read() for c in clients][1])
+            got, want = (c.raw for c in clients)
+            if not command_rules.same(step, want, got):
+                differences.setdefault(label, "%s\n    proxy: %.300r\n    plain: %.300r" % (shown(step.argv), got, want))
+        return replies
+
+    def check(self, database, name_format, cross_slot=True, protocols=(2, 3)):
+        """Compares the replies, then each key's type, TTL and contents, and finally the names of all keys."""
+        differences = {}
+        groups = [({**ONE_SLOT, **FENCED}, False)]
+        if cross_slot:
+            groups += [(TWO_SHARDS, False), ({k: v for k, v in ONE_SLOT.items() if "literal" not in k}, True)]
+        for resp in protocols:
+            for contexts, spread in groups:
+                with self.both(resp) as clients:
+                    for c in clients:
+                        c.ok("SELECT", database)
+                    for label, steps, keys in self.cases(name_format, contexts, spread):
+                        label = "RESP%d, %s%s" % (resp, label, ", on different shards" if spread else "")
+                        steps += [command_step([verb, key]) for verb in ("TTL", "TYPE") for key in keys]
+                        types = self.exchange(clients, label, steps, differences)[-len(keys) :]
+                        reads = [argv for key, kind in zip(keys, types) for argv in command_calls.on_key(command_calls.READERS[kind], key)]
+                        self.exchange(clients, label, [command_step(argv) for argv in reads], differences)
+                    ours, theirs = (set(c.ok("KEYS", "*")) for c in clients)
+                    if ours != theirs:
+                        differences["key names"] = sorted(ours ^ theirs)[:10]
+        self.assertFalse(len(differences), "".join("\n%s: %s" % item for item in differences.items()))
+
+    def test_every_command_has_a_valid_call(self):
+        """If a new command fails this test, add its call or its fixture to command_calls.py."""
+        invalid = []
+        with self.judge.client() as c:
+            for name, spec in self.specs.items():
+                for call in command_calls.calls_of(spec):
+                    keys = ["k%d" % i for i in range(command_calls.key_count(call))]
+                    argv = self.with_keys(call, keys)
+                    c.ok("FLUSHALL")
+                    for i, key in enumerate(keys if name != "restore" else []):
+                        self.assertNoErrors(c.pipeline([step.argv for step in self.fill(spec, key, i)]))
+                    reply, found = c(*argv), c("COMMAND", "GETKEYS", *argv)
+                    if isinstance(reply, ReplyError) or isinstance(found, ReplyError) or sorted(found) != [k.encode() for k in keys]:
+                        invalid.append((argv, reply, found))
+        self.assertFalse(invalid, "\n".join(map(repr, invalid)))
+
+    @pytest.mark.release_only
+    def test_database_0(self):
+        self.check(0, "{%s}%s")
+
+    def test_database_3(self):
+        self.check(3, "%s:%s", cross_slot=False)  # the whole database is in one slot
+
+    def test_distributed_database(self):
+        self.check(5, "{%s}%s", protocols=(3,))
+
+    @pytest.mark.release_only
+    def test_family(self):
+        self.check(0, "fam:%s:%s")

@@ -1,0 +1,131 @@
+"""
+Builds a valid call for every command with keys that a server reports, and the data for it to work on.
+
+A call consists of the required arguments in COMMAND DOCS. Every fixture contains the member, field, index, entry, group
+and consumer "1", so "1" is a meaningful value for most arguments. CALLS has the exceptions. In a call, "@0", "@1" and so
+on stand for its keys.
+"""
+
+import hashlib
+
+SCRIPT = "return{KEYS,redis.call('INCR',KEYS[1]),redis.call('GET',KEYS[2])}"
+READ_SCRIPT = "return{KEYS,redis.call('GET',KEYS[1]),redis.call('GET',KEYS[2])}"
+LIBRARY = """#!lua name=calls
+redis.register_function('write', function(keys) return {keys, redis.call('INCR', keys[1]), redis.call('GET', keys[2])} end)
+redis.register_function{function_name = 'read', flags = {'no-writes'}, callback = function(keys)
+  return {keys, redis.call('GET', keys[1]), redis.call('GET', keys[2])}
+end}"""
+
+# By the command's group. "#" is a number that differs between the keys of one call.
+FIXTURES = {
+    "string": ["SET @ 1#"],
+    "bitmap": ["SET @ 1#"],
+    "hash": ["HSET @ 1 1 2 1#"],
+    "list": ["RPUSH @ 1 2 1#"],
+    "set": ["SADD @ 1 2 1#"],
+    "sorted-set": ["ZADD @ 1 1 2.5 2 3 1#"],
+    "hyperloglog": ["PFADD @ 1 1#"],
+    "geo": ["GEOADD @ 1 1 1 2 2 1#"],
+    "stream": ["XADD @ 1 f 1", "XADD @ 2 f 1#", "XGROUP CREATE @ 1 0", "XREADGROUP GROUP 1 1 COUNT 1 STREAMS @ >"],
+    "array": ["ARSET @ 1 1 1#", "ARSET @ 5 5"],
+    "vector_set": ["VADD @ VALUES 2 1 0 1 SETATTR {}"],
+}
+FIXTURE_OF = {"sort": "list", "sort_ro": "list"}
+
+# The commands that return a key's contents, by the reply to TYPE.
+READERS = {
+    b"none": [],
+    b"string": ["GET @"],
+    b"hash": ["HGETALL @"],
+    b"list": ["LRANGE @ 0 -1"],
+    b"set": ["SMEMBERS @"],
+    b"zset": ["ZRANGE @ 0 -1 WITHSCORES"],
+    b"stream": ["XRANGE @ - +", "XINFO GROUPS @"],
+    b"array": ["ARSCAN @ 0 100"],
+    b"vectorset": ["VRANGE @ - +", "VGETATTR @ 1"],
+}
+
+# By the argument's name. Nothing may expire or block for long during a test.
+VALUES = {
+    "seconds": "100000", "milliseconds": "100000000", "unix-time-seconds": "4000000000", "unix-time-milliseconds": "4000000000000",
+    "timeout": "0.001", "cursor": "0", "start": "0", "end": "9", "stop": "9", "numkeys": "2", "min-idle-time": "0",
+}  # fmt: skip
+
+# Calls that COMMAND DOCS does not describe well enough, and forms whose options add keys or nulls.
+CALLS = {
+    "bitop": ["AND @0 @1 @2"],
+    "bitfield": ["@0 OVERFLOW FAIL INCRBY u8 0 300 SET u8 0 1"],
+    "eval": [SCRIPT + " 2 @0 @1"],
+    "eval_ro": [READ_SCRIPT + " 2 @0 @1"],
+    "evalsha": [hashlib.sha1(SCRIPT.encode()).hexdigest() + " 2 @0 @1"],
+    "evalsha_ro": [hashlib.sha1(READ_SCRIPT.encode()).hexdigest() + " 2 @0 @1"],
+    "fcall": ["write 2 @0 @1"],
+    "fcall_ro": ["read 2 @0 @1"],
+    "georadius": ["@0 1 1 900 km ASC", "@0 1 1 900 km STORE @1"],
+    "georadiusbymember": ["@0 1 900 km ASC", "@0 1 900 km STOREDIST @1"],
+    "geosearch": ["@0 FROMMEMBER 1 BYRADIUS 900 km ASC"],
+    "geosearchstore": ["@0 @1 FROMMEMBER 1 BYRADIUS 900 km"],
+    "pfmerge": ["@0 @1 @2"],
+    "restore": ["@0 0 PAYLOAD"],
+    "sort": ["@0", "@0 DESC STORE @1"],
+    "spop": ["@0 3"],
+    "xadd": ["@0 3 f v"],
+    "xgroup|create": ["@0 2 0"],
+    "xread": ["STREAMS @0 @1 0 1", "BLOCK 1 STREAMS @0 @1 0 1"],
+    "xreadgroup": ["GROUP 1 1 STREAMS @0 @1 > >"],
+    "xsetid": ["@0 9"],
+    "zlexcount": ["@0 - +"],
+    "zrangebylex": ["@0 - +"],
+    "zremrangebylex": ["@0 - +"],
+    "zrevrangebylex": ["@0 + -"],
+    "increx": ["@0", "@0 BYFLOAT 1.5"],
+    "xcfgset": ["@0 IDMP-DURATION 100"],
+    "vadd": ["@0 VALUES 2 0 1 2"],
+    "vrange": ["@0 - +"],
+    "vsetattr": ['@0 1 {"a":1}'],
+    "vsim": ["@0 ELE 1", "@0 ELE 1 WITHSCORES"],
+}
+
+
+def _required(arguments, keys):
+    """The words of the required arguments. `keys` is the list of placeholders so far. A repeated key appears twice."""
+    words = []
+    for argument in arguments:
+        flags, kind, name = argument.get("flags", []), argument["type"], argument["name"].decode()
+        if b"optional" in flags:
+            continue
+        if "token" in argument:
+            words.append(argument["token"].decode())
+        repeated = b"multiple" in flags
+        for turn in range(2 if repeated else 1):
+            if kind == b"key":
+                keys.append("@%d" % len(keys))
+                words.append(keys[-1])
+            elif kind in (b"oneof", b"block"):
+                words += _required(argument["arguments"][: 1 if kind == b"oneof" else None], keys)
+            elif kind != b"pure-token":
+                # The second of two members is missing, which puts a null into many replies.
+                words.append("7" if turn else VALUES.get(name, "2" if name.startswith("num") else "1"))
+    return words
+
+
+def calls_of(spec):
+    """The calls of a command, each as a list of strings."""
+    name = spec.name.lower()
+    rests = [text.split() for text in CALLS[name]] if name in CALLS else [_required(spec.args, [])]
+    return [name.split("|") + rest for rest in rests]
+
+
+def key_count(call):
+    return sum(word.startswith("@") for word in call)
+
+
+def on_key(texts, key, number=0):
+    """Turns a fixture or a reader into commands for one key."""
+    return [[key if word == "@" else word.replace("#", str(number)) for word in text.split()] for text in texts]
+
+
+def fixture_of(spec):
+    name = spec.name.lower()
+    group = "vector_set" if spec.group == "module" and name.startswith("v") else FIXTURE_OF.get(name, spec.group)
+    return FIXTURES.get(group, FIXTURES["string"])
