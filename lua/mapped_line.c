@@ -335,7 +335,9 @@ static void put_special_specs(const struct line *line, struct kw_str *out) {
     for (unsigned id = 0; id < kw_command_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
         unsigned sections = 0;
-        if (cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_may(cmd)) continue;
+        /* The table has the flags of Redis 7.0. Newer servers let scripts call BLPOP and similar commands. */
+        bool is_callable = !(cmd->flags & KW_CMD_NOSCRIPT) || cmd->flags & KW_CMD_BLOCKING;
+        if (cmd->parent || !is_callable || !kw_client_user_may(cmd)) continue;
         if (command_named(&(struct kw_lua_token){KW_LUA_STRING, cmd->name, cmd->name_len}) != cmd) continue;
         const char *handler = handler_of(line, cmd, &sections);
         if (!handler && (has_keys(cmd) || cmd->first_key == 0)) continue;
