@@ -40,6 +40,20 @@ local function is_callable(args)
   return #args == arity or arity < 0 and #args >= -arity
 end
 
+-- Redis 7.0 rejects blocking commands in scripts. Returns the server's error for such a call, which must not be emulated.
+local function blocking_error(args, keys)
+  local name = lower(args[1])
+  if find(name, '^b[lrz]') and not is_callable(args) then
+    return try(unpack(args))
+  elseif find(name, '^xread') and redis.REDIS_VERSION_NUM < 0x070200 then
+    for i = lower(args[2]) == 'group' and 5 or 2, #args - 2 * #keys do
+      if lower(args[i]) == 'block' then
+        return try(args[1], 'BLOCK', 0, 'COUNT', 1, 'COUNT', 1) -- the same error, without keys
+      end
+    end
+  end
+end
+
 local function dispatch_slowly(...)
   local args = { ... }
   for i = 1, select('#', ...) do
@@ -73,7 +87,7 @@ local function dispatch_slowly(...)
     suspend({ 'RESTART' }) -- the node does not allow temporary keys in a read-only call
   end
   hop.emulate = hop.emulate or create_emulator(false)
-  return hop.emulate(args, keys, writes)
+  return blocking_error(args, keys) or hop.emulate(args, keys, writes)
 end
 
 -- Commands of a client --------------------------------------------------------------------------------------------
