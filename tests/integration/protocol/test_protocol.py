@@ -164,9 +164,9 @@ class Protocol(Judged):
         """Redis skips two bytes after a bulk whatever they are, and after a header's CR. Valkey 9 rejects them."""
         self.same_all([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
 
-    @pytest.mark.known_difference("redis-8.8", reason="the proxy limits bulk headers like Redis 7.0")
     def test_oversized_bulk_header(self):
-        self.closes_without_more_input(b"*1\r\n$" + b"1" * 66000)
+        reply, closed = self.converse(self.proxy.port, b"*1\r\n$" + b"1" * 66000, mark=b"")
+        self.assertEqual((reply, closed), (b"-ERR Protocol error: too big bulk count string\r\n", True))
 
     def test_protocol_error_after_a_streamed_value(self):
         size = 2 << 20
