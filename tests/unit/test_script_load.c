@@ -35,6 +35,7 @@ static struct kw_worker *worker;
 static struct kw_link *upstream;
 
 static int set_up(void **state KW_UNUSED) {
+    kw_command_accept_newer(false); /* servers that evict no scripts */
     server.scripts = scripts = kw_scripts_new();
     worker = kw_calloc(1, sizeof(*worker));
     worker->server = &server;
@@ -126,6 +127,22 @@ static void test_a_script_is_sent_once_a_link(void **state KW_UNUSED) {
     upstream->scripts = (struct kw_script_set){0}; /* another link */
     assert_int_equal(ensure(sha1[0]), 1);
     kw_script_set_deinit(&before);
+}
+
+static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
+    char sha1[KW_SHA1_HEX + 1];
+    kw_command_accept_newer(true);
+    worker->now_valid = true; /* stops the clock */
+    known(1, sha1);
+    assert_int_equal(ensure(sha1), 1);
+    for (int i = 0; i < 5; i++) {
+        worker->eval_calls += 200;
+        assert_int_equal(ensure(sha1), 0);
+    }
+    worker->eval_calls += 300;
+    assert_int_equal(ensure(sha1), 1);
+    worker->now_us += 1000000;
+    assert_int_equal(ensure(sha1), 1);
 }
 
 static void test_the_case_of_a_digest_does_not_matter(void **state KW_UNUSED) {
@@ -295,6 +312,7 @@ static void test_the_digest_of_what_is_kept(void **state KW_UNUSED) {
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
     assert_true(kw_script_digest(&req, &word, &len));
     drain();
+    req.moment = kw_scripts_moment(scripts);
     kw_script_ensure(upstream, &req, NULL, 0);
     assert_int_equal(worker->awaited, 1);
     kw_frame_clear(worker, &req.frame);
@@ -316,6 +334,7 @@ static void test_no_memory_to_send_is_not_taken_for_sent(void **state KW_UNUSED)
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_a_script_is_sent_once_a_link),
+        TEST(test_an_idle_script_is_sent_again),
         TEST(test_the_case_of_a_digest_does_not_matter),
         TEST(test_what_is_not_known_is_asked_for_again),
         TEST(test_what_came_later_is_not_known),

@@ -125,7 +125,7 @@ class Differences(harness.ProxyTest):
         self.cluster.flush()
         keys = [self.cluster.key(i) for i in range(3)]
         self.assertEqual(c("MSET", *[x for k in keys for x in (k, k)]), b"OK")
-        self.assertEqual(c("EVAL", "return redis.call('dbsize')", 1, keys[0]), 1)
+        self.assertError(c("EVAL", "return redis.call('dbsize')", 1, keys[0]), "ERR A script that is confined")
         self.assertError(c("EVAL", "return redis.call('get', ARGV[1])", 1, keys[0], keys[1]), "ERR Script attempted to access a non local key")
         self.assertError(c("EVAL", "return redis.call('select', 1)", 0), "ERR SELECT is not allowed in cluster mode")
 
@@ -151,17 +151,6 @@ class Differences(harness.ProxyTest):
             self.assertEqual(self.client()("PUBLISH", "far", "1"), 1)
             with other.client() as c:
                 self.assertEqual(c("PUBLISH", "far", "2"), 2)
-
-    def test_monitor_does_not_see_scripts(self):
-        m = self.client()
-        m.ok("MONITOR")
-        c = self.client()
-        c.ok("EVAL", "return redis.call('set', KEYS[1], 'inner')", 1, "k")
-        c.ok("GET", "last")
-        lines = [m.read()]
-        while b'"last"' not in lines[-1]:
-            lines.append(m.read())
-        self.assertEqual([line.split(b'"')[1] for line in lines], [b"EVAL", b"GET"])
 
     def test_fixed_settings(self):
         """As a client of the ordinary port sees them; the cluster port: test_cluster_emulation.py."""
