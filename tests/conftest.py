@@ -37,9 +37,6 @@ def pytest_collection_modifyitems(config, items):
             raise pytest.UsageError("%s: a timing test runs alone, so it cannot be marked core, asan or tsan" % item.nodeid)
         if config.getoption("--skip-all"):
             item.add_marker(pytest.mark.skip(reason=config.getoption("--skip-all")))
-        for marker in item.iter_markers("known_difference"):
-            if harness.server_release() in marker.args:
-                item.add_marker(pytest.mark.xfail(reason=marker.kwargs["reason"], raises=AssertionError))
         if "timeout" not in markers:
             seconds = getattr(item.cls, "TEST_TIMEOUT", DEFAULT_TIMEOUT_S)
             item.add_marker(pytest.mark.timeout(seconds * harness.TIME_SCALE))
