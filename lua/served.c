@@ -95,6 +95,10 @@ void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_s
     for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, more[i].data, more[i].len);
 }
 
+bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc) {
+    return argc == 1 || (argc == 2 && (kw_arg_is(&argv[1], "async") || kw_arg_is(&argv[1], "sync")));
+}
+
 void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor) {
     struct kw_str script = {0};
     kw_str_append_text(&script, MARK OTHERS);

@@ -44,6 +44,9 @@ struct kw_space;
 /* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
 void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
 
+/* Returns true if the options of this FLUSHDB command are valid. */
+bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc);
+
 /* Appends a call of lua/database/flush_shard.lua for database `own`, or NULL for 0. The first cursor is "0". */
 void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor);
 

@@ -179,15 +179,11 @@ void kw_cmd_keyway_databases(struct kw_command_call *call) {
 
 /* ---- Which command it is. */
 
-bool kw_flush_is_valid(const struct kw_arg *argv, size_t argc) {
-    return argc == 1 || (argc == 2 && (kw_arg_is(&argv[1], "async") || kw_arg_is(&argv[1], "sync")));
-}
-
 bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                         size_t argc) {
     if (kw_server_limits(session->worker->server)->databases <= 1) return false;
     if (strcmp(cmd->name, "flushdb") == 0) {
-        if (!kw_flush_is_valid(argv, argc)) return false; /* the nodes will say so */
+        if (!kw_served_flush_is_valid(argv, argc)) return false; /* the nodes will say so */
         flush_database(session, cmd);
         return true;
     }

@@ -28,9 +28,6 @@ bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd
 /* keyspace.c: runs KEYS where families are configured. False otherwise: it goes to every shard as it is. */
 bool kw_keys_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/* database.c: returns true if the options of FLUSHDB are valid. */
-bool kw_flush_is_valid(const struct kw_arg *argv, size_t argc);
-
 /* copy.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key names. */
 
 /* Returns true for MOVE, and for a COPY whose DB option is not the client's database. */

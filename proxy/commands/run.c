@@ -635,7 +635,7 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
         return true;
     }
     if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
-    if (kw_names_change_holds(session, cmd, worker->argv, argc)) return false;
+    if (kw_names_change_holds(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session))) return false;
     if (kw_monitor_scripts_hold(session, cmd)) return false;
     struct kw_str line = {0};
     bool queued = false;

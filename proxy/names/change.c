@@ -9,7 +9,6 @@
 #include "cluster/catalog/command.h"
 #include "cluster/names/family_change.h"
 #include "cluster/names/rules.h"
-#include "proxy/commands/transaction.h"
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
@@ -21,11 +20,10 @@ static bool may_make(const struct kw_command *cmd) {
 }
 
 /* Whether the command has to do with keys of database 0. */
-static bool is_concerned(const struct kw_session *session, const struct kw_command *cmd) {
+static bool is_concerned(const struct kw_command *cmd, bool may_use_database_0) {
     if (cmd->traits & KW_TRAIT_DATABASE) return true;
     enum kw_name_rule rule = kw_name_rule(cmd);
-    return rule != KW_NAMES_NONE && rule != KW_NAMES_SELECT &&
-           (!session->pipeline.database || kw_transaction_spans_databases(session));
+    return rule != KW_NAMES_NONE && rule != KW_NAMES_SELECT && may_use_database_0;
 }
 
 static void note_written(struct kw_names_change *change, const struct kw_arg *name) {
@@ -50,10 +48,10 @@ static void watch(struct kw_names_change *change, const struct kw_command *cmd, 
 }
 
 bool kw_names_change_holds(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc) {
+                           size_t argc, bool spans_databases) {
     struct kw_names_change *change = session->worker->server->names_change;
     int phase = atomic_load(&change->phase);
-    if (phase == KW_NAMES_ORDINARY || !is_concerned(session, cmd)) return false;
+    if (phase == KW_NAMES_ORDINARY || !is_concerned(cmd, !session->pipeline.database || spans_databases)) return false;
     if (phase == KW_NAMES_HELD)
         session->wait_unpause = true;
     else

@@ -27,9 +27,12 @@ struct kw_names_change {
     char written[128]; /* under the lock; a key that a client has written, and would not find any more; "": none */
 };
 
-/* Whether the command has to wait. If so, the session is marked and goes on when kw_pause_recheck() is called. */
+/*
+ * Returns true if the command has to wait. The session then resumes when kw_pause_recheck() is called.
+ * `spans_databases` is true inside a transaction that has selected another database.
+ */
 bool kw_names_change_holds(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc);
+                           size_t argc, bool spans_databases);
 
 /* Whether commands, as nodes get them, name a key that would get another name. `frames` is contiguous RESP. */
 bool kw_names_change_concerns(const struct kw_names_change *change, const char *frames, size_t len);

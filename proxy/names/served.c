@@ -5,8 +5,8 @@
 #include "cluster/catalog/command.h"
 #include "cluster/names/space.h"
 #include "lua/served.h"
-#include "proxy/commands/database.h"
 #include "proxy/names/mapping.h"
+#include "proxy/names/reserved.h"
 
 static bool serve_by_script(struct kw_mapping *mapping, const char *script, const struct kw_key_positions *keys,
                             bool reads) {
@@ -28,6 +28,9 @@ static bool serve_by_script(struct kw_mapping *mapping, const char *script, cons
 
 bool kw_map_sort(struct kw_mapping *mapping) {
     if (!kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc)) return kw_map_keys(mapping);
+    /* The later check sees only the script that replaces the command. */
+    if (kw_names_reserved_anywhere(mapping->session, mapping->cmd, mapping->argv, mapping->argc, mapping->error))
+        return false;
     struct kw_str script = {0};
     kw_served_put_sort(mapping->space, &script);
     struct kw_key_positions keys;
@@ -42,7 +45,7 @@ bool kw_map_sort(struct kw_mapping *mapping) {
 
 /* Inside MULTI, FLUSHDB of a database in one slot is part of the atomic step. */
 bool kw_map_queued_flush(struct kw_mapping *mapping) {
-    if (!kw_space_is_whole(mapping->space) || !kw_flush_is_valid(mapping->argv, mapping->argc)) return true;
+    if (!kw_space_is_whole(mapping->space) || !kw_served_flush_is_valid(mapping->argv, mapping->argc)) return true;
     return serve_by_script(mapping, kw_served_script(mapping->cmd), NULL, false);
 }
 

@@ -13,7 +13,8 @@ base/net base/metrics
 base/http
 cluster
 cluster/catalog cluster/topology cluster/status
-cluster/names cluster/acl
+cluster/names
+cluster/acl
 cluster/failover cluster/moves
 cluster/txn
 lua
