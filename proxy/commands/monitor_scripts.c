@@ -284,6 +284,8 @@ static bool starts_script(const struct kw_session *session, const struct kw_comm
 bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
     if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) return false;
+    /* An EXEC that runs in steps (see aside.h) comes here again for each step, but starts its scripts only once. */
+    if (session->rare && session->pipeline.rare->gathers) return false;
     bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
     /* A queued command has no line yet. */
     bool follows_script = session->ran_script && worker->script_feeds && (is_script || !session->transaction);

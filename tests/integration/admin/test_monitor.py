@@ -125,6 +125,12 @@ class Lines(MonitorTest):
         lines = self.shown(self.proxy, self.monitor(self.proxy), [["MULTI"], call, call, ["EXEC"], ["GET", "k"]])
         self.assertEqual(lines[3:], [b'"EXEC"', b'"incr" "k"', b'"incr" "k"', b'"GET" "k"'])
 
+    def test_a_transaction_with_a_script_and_a_command_for_the_proxy_finishes(self):
+        self.monitor(self.proxy)
+        c, call = self.open(self.proxy), ("EVAL", "return redis.call('incr', KEYS[1])", 1, "k")
+        self.assertEqual(c.pipeline([("MULTI",), call, ("CLIENT", "GETNAME"), ("EXEC",)])[-1], [1, None])
+        self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 3), call, ("EXEC",)])[-1], [b"OK", 1])
+
     def test_nested_multi(self):
         self.same(["MULTI"], ["MULTI"], ["EXEC"])
 
