@@ -76,11 +76,15 @@ void kw_cross_slot_note_rejected(const struct kw_session *session, const struct 
 
 /* ---- Scripts */
 
-/* The built-in functions use only their declared keys. */
+/*
+ * The built-in functions use only their declared keys. With a hash tag, a function's other keys are assumed to have the
+ * same tag, but a command such as FLUSHDB still needs all shards, and must not reach other databases' keys.
+ */
 static bool function_may_leave_slot(const struct kw_worker *worker, const struct kw_arg *name,
                                     const struct kw_arg *first_key) {
-    if (kw_library_has(name) || (first_key && kw_slot_has_tag(first_key->data, first_key->len))) return false;
-    return kw_functions_reach(worker->functions, name) & KW_REACH_ROAMS;
+    if (kw_library_has(name)) return false;
+    bool tagged = first_key && kw_slot_has_tag(first_key->data, first_key->len);
+    return kw_functions_reach(worker->functions, name) & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS);
 }
 
 static bool has_text(struct kw_worker *worker, const struct kw_script_use *use) {

@@ -374,8 +374,10 @@ static uint64_t code_within_us(struct kw_session *session, const struct kw_comma
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
     if (session->transaction || plan.crosses) return FUNCTIONS_US;
-    if (kw_library_has(&argv[1]) || (plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len))) return native_us;
-    return kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_ROAMS ? FUNCTIONS_US : NATIVE_US;
+    if (kw_library_has(&argv[1])) return native_us;
+    bool tagged = plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len);
+    unsigned reach = kw_functions_reach(session->worker->functions, &argv[1]);
+    return reach & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS) ? FUNCTIONS_US : NATIVE_US;
 }
 
 static enum kw_script_turn turn_of_function(struct kw_session *session, const struct kw_command *cmd,

@@ -50,6 +50,21 @@ class CrossSlotFeatures(harness.JudgedTest):
             with self.subTest(code):
                 self.check("EVAL", WRITE_BOTH + code, 2, self.a, self.b)
 
+    def test_a_function_with_a_hash_tag_sees_exactly_its_database(self):
+        library = "#!lua name=any\nredis.register_function('any', function(_, args) return redis.call(unpack(args)) end)"
+        self.check("FUNCTION", "LOAD", "REPLACE", library)
+        self.addCleanup(self.check, "FUNCTION", "FLUSH")
+        for command in (("SELECT", 3), ("SET", "kept", 1), ("SELECT", 0), ("SET", self.a, 1)):
+            self.check(*command)
+        for shard in range(self.PRIMARIES):
+            self.check("FCALL", "any", 1, self.cluster.key(shard), "KEYS", "*")
+        for shard in range(self.PRIMARIES):
+            call = ("FCALL", "any", 1, self.cluster.key(shard), "FLUSHDB")
+            for command in (("SET", self.a, 1), call, ("DBSIZE",), ("SET", self.b, 1), ("MULTI",), call, ("EXEC",), ("DBSIZE",)):
+                self.check(*command)
+        self.check("SELECT", 3)
+        self.assertEqual(self.c("GET", "kept"), b"1")
+
     def test_a_push_after_a_flush_returns_the_new_length(self):
         script = """redis.call('RPUSH', KEYS[2], 1, 2)
         redis.call('FLUSHDB')
