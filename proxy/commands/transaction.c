@@ -52,7 +52,8 @@ struct kw_transaction {
     bool calls_scripts; /* some command calls a script by its SHA-1 */
     bool brings_scripts;
     bool calls_functions;
-    bool sets_seed;     /* one of its scripts may call math.randomseed */
+    bool sets_seed;   /* one of its scripts may call math.randomseed */
+    bool needs_guard; /* one of its scripts may call FLUSHDB or a similar command, and relies on cross-slot execution */
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
     bool spans_databases;
@@ -170,8 +171,10 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
-        session->transaction->may_leave_slot |=
-            cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan);
+        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan)) {
+            session->transaction->may_leave_slot = true;
+            session->transaction->needs_guard |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_NODE;
+        }
         if (kw_client_user_may(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
@@ -527,6 +530,12 @@ bool kw_transaction_fence(struct kw_session *session, const struct kw_arg *lock,
         /* A fenced function runs as a script, and its code is fetched when it is queued. */
         kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced FCALL in a transaction. Put FENCED in front of "
                                  "the first FCALL.");
+        return false;
+    }
+    if (!fence->lock.len && session->transaction->needs_guard) {
+        /* A fenced transaction stays on one node, and a script gets the node guard when it is queued. */
+        kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced script that may need all shards. Put FENCED in "
+                                 "front of the first script.");
         return false;
     }
     if (!fence->lock.len) {

@@ -313,6 +313,13 @@ class ScriptsAndTransactions(FencedTest):
         self.client().ok("INCR", "k")
         self.assertIsNone(self.c.pipeline(attempt[1:])[-1])
 
+    def test_a_script_before_the_first_fenced_command_cannot_flush_its_node(self):
+        fence, flush = self.acquire("a"), ("EVAL", "return redis.call('FLUSHDB')", 1, "k")
+        self.c.ok("SET", "k", 1)
+        self.assertError(self.c.pipeline([("MULTI",), flush, (*fence, "INCR", "k"), ("EXEC",)])[-1], "EXECABORT")
+        self.assertError(self.c.pipeline([("MULTI",), (*fence, "INCR", "k"), flush, ("EXEC",)])[-1][1], "ERR A script that is confined")
+        self.assertEqual(self.c("GET", "k"), b"2")
+
     def test_a_transaction_that_cannot_be_fenced_does_not_run(self):
         fence = self.acquire("a")
         for command in (("SET", "other", 1), ("DBSIZE",), ("FENCED", "other", 1, "INCR", "k"), (*fence, "RESET", 1)):
