@@ -57,6 +57,8 @@ struct kw_transaction {
     uint16_t *commands; /* own; ids of the queued commands, for the statistics */
     unsigned commands_cap;
     bool spans_databases;
+    unsigned idle_selects; /* asides that select the database that is already selected */
+    unsigned aside_count;
     bool executing;          /* EXEC has started to run the asides */
     uint8_t exit_database;   /* the client's database after the transaction; until it has run, the one at MULTI */
     uint8_t mapped_database; /* of the last command in `frames` that was queued outside database 0, or 0 */
@@ -126,6 +128,11 @@ int kw_transaction_length(const struct kw_session *session) {
 
 const struct kw_str *kw_transaction_frames(const struct kw_session *session) {
     return session->transaction ? &session->transaction->frames : NULL;
+}
+
+static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
+    long long database;
+    return kw_arg_int(number, &database) && database == session->pipeline.database;
 }
 
 /* Switches to the database for the commands that are queued next. EXEC reports an invalid number. */
@@ -257,6 +264,21 @@ static void note_command(struct kw_transaction *txn, const struct kw_command *cm
     txn->commands[txn->count++] = (uint16_t)cmd->id;
 }
 
+/* A fenced transaction cannot have asides, so the node answers a SELECT that changes nothing. */
+static void queue_idle_select(struct kw_transaction *txn) {
+    note_command(txn, kw_command_lookup("select", 6), -1);
+    kw_str_append_text(&txn->frames, "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
+}
+
+/* Does the same for the SELECTs before the first FENCED, if nothing else has been queued. */
+static void requeue_idle_selects(struct kw_transaction *txn) {
+    if (txn->count > 0 || txn->idle_selects != txn->aside_count) return;
+    for (unsigned i = 0; i < txn->idle_selects; i++) queue_idle_select(txn);
+    kw_asides_free(txn->asides);
+    txn->asides = NULL;
+    txn->spans_databases = false;
+}
+
 /* Counts each queued command as run once. Its own time is not known. */
 static void count_commands(struct kw_session *session) {
     const struct kw_transaction *txn = session->transaction;
@@ -319,8 +341,14 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
                           cmd->name, slot, txn->slot);
         ok = false;
     }
-    if (aside) {
+    bool idle_select = selects && is_current_database(session, &argv[1]);
+    if (idle_select && kw_transaction_is_fenced(session)) {
+        queue_idle_select(txn);
+        kw_str_resp_simple(&reply, "QUEUED");
+    } else if (aside) {
         kw_asides_add(&txn->asides, session, txn->count, argv, argc);
+        txn->aside_count++;
+        txn->idle_selects += idle_select;
         if (selects) queue_select(session, &argv[1]);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
@@ -539,6 +567,7 @@ bool kw_transaction_fence(struct kw_session *session, const struct kw_arg *lock,
         return false;
     }
     if (!fence->lock.len) {
+        requeue_idle_selects(session->transaction);
         kw_str_append(&fence->lock, lock->data, lock->len);
         kw_str_printf(&fence->token, "%lld", token);
         return true;

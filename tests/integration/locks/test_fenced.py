@@ -313,6 +313,16 @@ class ScriptsAndTransactions(FencedTest):
         self.client().ok("INCR", "k")
         self.assertIsNone(self.c.pipeline(attempt[1:])[-1])
 
+    def test_select_of_the_current_database(self):
+        fence = self.acquire("a")
+        for database in (0, 3):
+            select = ("SELECT", database)
+            self.c.ok(*select)
+            replies = self.c.pipeline([("MULTI",), select, (*fence, "INCR", "k"), select, ("GET", "k"), ("EXEC",)])
+            self.assertEqual(replies[-1], [b"OK", 1, b"OK", b"1"])
+            self.assertError(self.c.pipeline([("MULTI",), ("SELECT", 4), (*fence, "INCR", "k"), ("EXEC",)])[-1], "EXECABORT")
+            self.assertEqual(self.c("GET", "k"), b"1")
+
     def test_a_script_before_the_first_fenced_command_cannot_flush_its_node(self):
         fence, flush = self.acquire("a"), ("EVAL", "return redis.call('FLUSHDB')", 1, "k")
         self.c.ok("SET", "k", 1)
