@@ -46,9 +46,11 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
     }
 }
 
-/* Gives the keys the names that the client has sent. Returns the memory that has them, own. */
-static char *restore_names(const struct kw_space *space, const struct kw_command *cmd, struct kw_arg *argv,
-                           size_t argc) {
+/*
+ * Gives the keys the names that the client sent. A transaction can span databases, so each stored name determines its
+ * own. The caller frees the result, which holds the names.
+ */
+static char *restore_names(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
     struct kw_key_positions keys;
     size_t bytes = 0;
     kw_key_positions_init(&keys);
@@ -56,7 +58,9 @@ static char *restore_names(const struct kw_space *space, const struct kw_command
     for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
     char *room = kw_malloc(bytes + 1), *next = room;
     for (unsigned i = 0; i < keys.count; i++) {
-        struct kw_arg *key = &argv[keys.pos[i]], name = kw_space_restore(space, key->data, key->len, next);
+        struct kw_arg *key = &argv[keys.pos[i]];
+        const struct kw_space *space = kw_space_of_stored(key->data, key->len);
+        struct kw_arg name = space ? kw_space_restore(space, key->data, key->len, next) : *key;
         next += key->len;
         if (name.data) *key = name;
     }
@@ -66,8 +70,7 @@ static char *restore_names(const struct kw_space *space, const struct kw_command
 
 bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    const struct kw_space *space = kw_space_of(session->pipeline.space);
-    char *names = space ? restore_names(space, cmd, argv, argc) : NULL;
+    char *names = session->pipeline.space ? restore_names(cmd, argv, argc) : NULL;
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A script has the rights in its text with which it was queued. */
     if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {

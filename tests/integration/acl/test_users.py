@@ -224,6 +224,14 @@ class Rights(UsersTest):
         self.admin.ok("ACL", "SETUSER", "ann", "-exists")
         self.assertError(c("EXEC")[0], "NOPERM ACLs rules changed")
 
+    def test_new_key_patterns_apply_to_each_database_of_a_queued_transaction(self):
+        c = self.user("+@all ~*")
+        c.pipeline([["MULTI"], ["SELECT", 3], ["EXISTS", "mine"], ["EXISTS", "other"], ["SELECT", 4], ["EXISTS", "mine"]])
+        self.admin.ok("ACL", "SETUSER", "ann", "resetkeys", "~mine", "~{*")
+        replies = c("EXEC")
+        self.assertError(replies.pop(2), "NOPERM ACLs rules changed")
+        self.assertEqual(replies, [b"OK", 0, b"OK", 0])
+
     def test_the_library(self):
         harness.load_library(self.proxy)
         c = self.user("+@all -del ~once")
