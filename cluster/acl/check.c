@@ -202,7 +202,8 @@ bool kw_selector_allows_script_database(const struct kw_selector *selector, unsi
                                         const struct kw_command *cmd) {
     /* On a node, database 0 also holds the other databases. */
     bool reaches_others = is_named(cmd, "select") || is_named(cmd, "move") || is_named(cmd, "swapdb") ||
-                          is_named(cmd, "flushall") || (database == 0 && is_named(cmd, "flushdb"));
+                          is_named(cmd, "flushall") || is_named(cmd, "cluster|getkeysinslot") ||
+                          (database == 0 && is_named(cmd, "flushdb"));
     if (reaches_others) return allows_all_databases(selector);
     return !uses_selected_database(cmd) || kw_selector_allows_database(selector, database);
 }

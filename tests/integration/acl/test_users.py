@@ -132,6 +132,7 @@ class ServerRules(UsersTest):
         self.assertIsInstance(ours("EVAL", call, 0, "GET", "a"), ReplyError)
         zero = self.user("+@all db=0 ~*", "bob")
         self.assertEqual(zero("SORT", "list"), [])
+        self.assertError(zero("EVAL", call, 0, "CLUSTER", "GETKEYSINSLOT", 0, 1), IN_SCRIPT + " run this command")
         self.assertError(zero("SORT", "list", "GET", "x*"), "NOPERM")
         self.assertIn("ACL", zero("EVAL", call, 1, "list", "SORT", "list", "GET", "x*").text)
 
