@@ -141,6 +141,8 @@ static void ask_node(struct kw_worker *worker, struct search *search) {
     worker->async_requests--;
     req->flags &= ~(uint32_t)(KW_REQF_ASYNC | KW_REQF_LOCAL);
     req->flags |= KW_REQF_ADMIN;
+    kw_frame_clear(worker, &req->frame); /* the copy for SLOWLOG */
+    req->has_call = false;
     req->target = kw_node_get(worker, search->host, search->port);
     kw_dispatch_new(req->pipeline, req, text.data, text.len);
     kw_str_deinit(&text);
