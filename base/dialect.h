@@ -13,6 +13,7 @@ enum kw_dialect_feature {
     KW_DIALECT_LOGLEVEL_NOTHING,   /* CONFIG SET accepts "loglevel nothing" */
     KW_DIALECT_RESET_NO_EVICT,     /* RESET turns CLIENT NO-EVICT off */
     KW_DIALECT_WAIT_OWN_WRITES,    /* WAIT covers only the connection's own writes */
+    KW_DIALECT_NOPERM_NAMES_USER,  /* ACL errors are reworded, and name the user */
     KW_DIALECT_UNSIGNED_CURSOR,    /* a SCAN cursor cannot be empty or negative, but may start with spaces */
     KW_DIALECT_SHORT_UNKNOWN,      /* the error for an unknown command omits an empty argument list */
     KW_DIALECT_NOAUTH_FIRST,       /* NOAUTH takes precedence over an unknown command or a wrong argument count */

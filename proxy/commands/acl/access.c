@@ -5,6 +5,7 @@
 #include <strings.h>
 
 #include "base/alloc.h"
+#include "base/dialect.h"
 #include "cluster/acl/category.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
@@ -31,6 +32,7 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
         return;
     }
     kw_acl_log(session, verdict, false);
+    bool reworded = kw_dialect_has(KW_DIALECT_NOPERM_NAMES_USER);
     if (queued) {
         kw_str_resp_error(error,
                           "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
@@ -38,6 +40,11 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
                           since_queued[verdict->denial]);
     } else if (verdict->denial == KW_DENIED_DATABASE) {
         kw_str_resp_error(error, "NOPERM No permissions to access database");
+    } else if (reworded && verdict->denial == KW_DENIED_COMMAND) {
+        kw_str_resp_error(error, "NOPERM User %s has no permissions to run the '%s' command", session->user->name,
+                          verdict->object.data);
+    } else if (reworded) {
+        kw_str_resp_error(error, "NOPERM No permissions to access a %s", kw_denial_names[verdict->denial]);
     } else if (verdict->denial == KW_DENIED_COMMAND) {
         kw_str_resp_error(error, "NOPERM this user has no permissions to run the '%s' command", verdict->object.data);
     } else {

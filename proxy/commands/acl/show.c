@@ -4,6 +4,7 @@
 #include <sys/random.h>
 
 #include "base/base.h"
+#include "base/dialect.h"
 #include "cluster/acl/category.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
@@ -74,7 +75,9 @@ static void say_verdict(const struct kw_user *user, struct kw_verdict verdict, s
         kw_str_printf(&text, "User %s has no permissions to access database %.*s", user->name, (int)verdict.object.len,
                       verdict.object.data);
     } else {
-        kw_str_printf(&text, "This user has no permissions to %s the '%.*s' %s",
+        bool names_user = kw_dialect_has(KW_DIALECT_NOPERM_NAMES_USER);
+        kw_str_printf(&text, "%s%s", names_user ? "User " : "This user", names_user ? user->name : "");
+        kw_str_printf(&text, " has no permissions to %s the '%.*s' %s",
                       verdict.denial == KW_DENIED_COMMAND ? "run" : "access", (int)verdict.object.len,
                       verdict.object.data, kw_denial_names[verdict.denial]);
     }

@@ -16,8 +16,8 @@ import web
 from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster
 
-NO_KEY = "NOPERM this user has no permissions to access one of the keys"
-NO_COMMAND = "NOPERM this user has no permissions to run"
+NO_KEY = ("NOPERM this user has no permissions to access one of the keys", "NOPERM No permissions to access a key")
+NO_COMMAND = ("NOPERM this user has no permissions to run", "NOPERM User ")
 IN_SCRIPT = "ERR The user executing the script can't"
 ESCAPES = [  # each would answer the value of KEY
     "return redis.call('get',KEY)",
@@ -102,6 +102,16 @@ class ServerRules(UsersTest):
                 self.assertError(c(*argv), "NOPERM")
                 self.assertNotEqual(self.admin("ACL", "DRYRUN", "ann", *argv), b"OK")
             self.assertError(self.user("~* +@all -@array", "bob")("ARGET", "a", 0), "NOPERM")
+
+    def test_denials_have_the_servers_wording(self):
+        rules = "~a* &c +get +publish"
+        self.judge.ok("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
+        ours = self.user(rules)
+        with self.judge_server.client() as theirs:
+            theirs.ok("AUTH", "ann", "pw")
+            for argv in (("set", "a", 1), ("get", "b"), ("publish", "d", 1)):
+                self.assertEqual(repr(ours(*argv)), repr(theirs(*argv)))
+                self.assertSame("ACL", "DRYRUN", "ann", *argv)
 
     def test_database_rule_syntax(self):
         self.addCleanup(self.admin, "ACL", "DELUSER", "ann")
