@@ -1,5 +1,13 @@
 -- Handlers for commands that copy or combine entire values.
 
+local function restore(...)
+  local reply = try('RESTORE', ...)
+  return is_error(reply) and find(reply.err, 'payload version', 1, true) and {
+    err = 'ERR Cannot copy a value between shards whose DUMP formats differ. The command changed nothing. '
+      .. 'Upgrade all shards to the same server version.',
+  } or reply
+end
+
 -- Calls action(name_for), where name_for(payload) returns a temporary key in the slot that holds the DUMP payload.
 -- The temporary keys are replicated only if a replicated command uses them.
 local function with_temporary_keys(slot, replicated, action)
@@ -7,11 +15,7 @@ local function with_temporary_keys(slot, replicated, action)
   local function name_for(payload)
     names[#names + 1] = slot .. 'tmp:' .. #names + 1
     if payload then
-      local reply = try('RESTORE', names[#names], 0, payload, 'REPLACE')
-      check(is_error(reply) and find(reply.err, 'payload version', 1, true) and {
-        err = 'ERR Cannot copy a value between shards whose DUMP formats differ. The command changed nothing. '
-          .. 'Upgrade all shards to the same server version.',
-      } or reply)
+      check(restore(names[#names], 0, payload, 'REPLACE'))
     end
     return names[#names]
   end
@@ -80,7 +84,7 @@ local function move(source, destination)
     return 0
   end
   check(invoke('RESTORE', destination, nil, true, with_marker, 'as move_to', function()
-    return try('RESTORE', destination, value[2] == '-1' and 0 or value[2], value[1], 'ABSTTL')
+    return restore(destination, value[2] == '-1' and 0 or value[2], value[1], 'ABSTTL')
   end))
   check(invoke('UNLINK', source, nil, true, with_marker, 'as move_from', function()
     return try('UNLINK', source)
