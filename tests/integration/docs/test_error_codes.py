@@ -28,8 +28,8 @@ def codes_on_page():
 
 
 def test_every_code_is_documented():
-    # WRONGTYPE is Redis's own error. The page mentions it without a row. UNVERIFIED never leaves the proxy.
-    assert codes_in_sources() - codes_on_page() == {"WRONGTYPE", "UNVERIFIED"}
+    # WRONGTYPE is Redis's own error. The page mentions it without a row. The other two never leave the proxy.
+    assert codes_in_sources() - codes_on_page() == {"WRONGTYPE", "BUSYKEY", "UNVERIFIED"}
 
 
 def test_every_documented_code_exists():

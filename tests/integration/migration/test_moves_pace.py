@@ -85,10 +85,15 @@ class Pace(harness.ProxyTest):
     def test_keys_that_arrived_too_late_do_not_come_back(self):
         """The source gives up on a frozen target, which takes the batch when it thaws. Meanwhile these keys are deleted."""
         self.begin("late", hashes=True)
+        self.addCleanup(self.source.thaw)
         self.addCleanup(self.target.thaw)
 
         def given_up():
+            # Each batch contacts the target first. Its script reaches the source only while the target responds.
+            with self.source.receiving(1000):
+                self.source.freeze()
             self.target.freeze()
+            self.source.thaw()
             try:
                 return wait_until(lambda: "errorstat_IOERR" in self.source.info("errorstats"), 1.5)
             except harness.WaitTimeout:  # it was frozen in another step
