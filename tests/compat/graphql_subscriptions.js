@@ -17,6 +17,9 @@ function connect(options = {}) {
   return pubsub;
 }
 
+/* The library drops messages until it has handled the reply to SUBSCRIBE, which can be after NUMSUB counts the client. */
+const listening = (pubsub, ...triggers) => until(() => triggers.every((name) => pubsub.subsRefsMap.get(name)?.size), 'the listeners');
+
 test('publish and subscribe: two servers, two listeners on one trigger, unsubscribe', async () => {
   const [one, two] = [connect(), connect()];
   const [first, second, other] = [inbox(), inbox(), inbox()];
@@ -66,7 +69,8 @@ test('asyncIterator over two triggers, and its end', async () => {
   const iterator = pubsub.asyncIterator(['ADDED', 'REMOVED']);
   const pending = iterator.next();
   const subscribers = async () => (await observer.pubsub('NUMSUB', 'ADDED', 'REMOVED')).filter((_, i) => i % 2).join();
-  await until(async () => (await subscribers()) === '1,1', 'both subscriptions');
+  await listening(pubsub, 'ADDED', 'REMOVED');
+  assert.equal(await subscribers(), '1,1');
   await pubsub.publish('ADDED', { n: 1 });
   assert.deepEqual(await pending, { value: { n: 1 }, done: false });
   for (const n of range(50)) await pubsub.publish(n % 2 ? 'ADDED' : 'REMOVED', { n });
@@ -93,7 +97,8 @@ test('a GraphQL subscription with a filter', async () => {
   const document = parse('subscription { message(room: 7) { room text } }');
   const results = await subscribeTo({ schema, document });
   const next = results.next();
-  await until(async () => (await observer.pubsub('NUMSUB', 'MESSAGE'))[1] === 1, 'the subscription');
+  await listening(pubsub, 'MESSAGE');
+  assert.equal((await observer.pubsub('NUMSUB', 'MESSAGE'))[1], 1);
   await pubsub.publish('MESSAGE', { message: { room: 8, text: 'not here' } });
   await pubsub.publish('MESSAGE', { message: { room: 7, text: 'here' } });
   const { value } = await next;
