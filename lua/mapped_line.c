@@ -292,7 +292,7 @@ static bool analyze(struct line *line) {
         if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &before, &scan, &uses_key);
         for (size_t i = 0; i < KW_ARRAY_LEN(escapes); i++) {
             if (shadowed[i] || !kw_lua_is(&token, escapes[i])) continue;
-            /* A declaration without a value in the outermost block hides the global for good, as in rights.c. */
+            /* A declaration without a value in the outermost block always shadows the global, as in rights.c. */
             struct kw_lua_scan ahead = scan;
             shadowed[i] = depth == 0 && kw_lua_is(&before, "local") && !take(&ahead, "=") && !take(&ahead, ",");
             if (!shadowed[i]) line->sections |= SECTION_GLOBALS;

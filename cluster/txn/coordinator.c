@@ -532,7 +532,7 @@ static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *ti
 
 /*
  * A hop that locks its own key must not arrive after the transaction has finished. So only the original coordinator
- * sends one, and never repeats one that was lost. Whoever continues in its place leaves a tombstone in the key's slot.
+ * sends one, and never repeats one that was lost. A retry or a recovery first leaves a tombstone in the key's slot.
  */
 static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *time) {
     return !txn->recovering && time->now_us - txn->attempt_us < txn->deadline_ms * 1000ULL;
