@@ -20,7 +20,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log_format.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 
 enum { SUBJECT_SIZE = 128 };
 

@@ -1,7 +1,7 @@
 /*
  * The log: one line for each event, with Redis's levels, to standard output or a file. Thread-safe: each line is one
  * write(2). Code that runs for each request logs at notice or above only through kw_log_limited. Problems that last are
- * reported through trouble.h. A log that cannot be written neither blocks nor ends the process: lines are lost, and the
+ * reported through warning.h. A log that cannot be written neither blocks nor ends the process: lines are lost, and the
  * next one that can be written says how many.
  */
 #ifndef KW_BASE_LOG_H

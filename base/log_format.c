@@ -8,7 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/json.h"
+#include "base/resp/json.h"
 
 enum { TIME_SIZE = 48 };
 

@@ -15,7 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/error.h"
 #include "cli/args.h"
 #include "cli/help.h"

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "base/json.h"
+#include "base/resp/json.h"
 #include "cli/reply.h"
 
 void kw_cli_json_text(struct kw_str *out, const char *text) {

@@ -2,7 +2,7 @@
 #include "lua/calls.h"
 
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "lua/scripts.h"
 #include "lua/sent_scripts.h"
 

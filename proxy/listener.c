@@ -9,9 +9,9 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/error.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 
 enum { ACCEPTS_A_TURN = 256, PAUSE_MS = 100 };
 

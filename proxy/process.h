@@ -5,7 +5,7 @@
 #ifndef KW_PROXY_PROCESS_H
 #define KW_PROXY_PROCESS_H
 
-#include "base/config.h"
+#include "base/config/config.h"
 #include "proxy/settings.h"
 
 /*

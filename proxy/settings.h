@@ -11,8 +11,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "base/config.h"
-#include "base/resp_request.h"
+#include "base/config/config.h"
+#include "base/resp/request.h"
 #include "base/tls/settings.h"
 #include "cluster/status/settings.h"
 #include "cluster/topology/proxies.h"

@@ -19,14 +19,14 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/bind.h"
-#include "base/descriptors.h"
+#include "base/net/bind.h"
+#include "base/net/descriptors.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/notify.h"
+#include "base/systemd.h"
 #include "base/pidfile.h"
 #include "base/tls/tls.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/api/api.h"
 #include "raft/leader/failover.h"
 #include "raft/leader/leases.h"

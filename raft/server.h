@@ -5,7 +5,7 @@
 #ifndef KW_RAFT_SERVER_H
 #define KW_RAFT_SERVER_H
 
-#include "base/config.h"
+#include "base/config/config.h"
 
 struct kw_meta_settings;
 

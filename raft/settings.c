@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/tls/tls.h"

@@ -9,7 +9,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/tls/settings.h"
 #include "cluster/moves/pace.h"
 #include "cluster/status/settings.h"

@@ -11,7 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/net/stream.h"
 #include "base/str.h"
 

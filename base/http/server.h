@@ -15,7 +15,7 @@ struct kw_http_server;
 struct kw_http_exchange;
 
 struct kw_http_options {
-    const char *bind; /* see base/bind.h */
+    const char *bind; /* see base/net/bind.h */
     unsigned port;
     bool tls;            /* by the configuration of base/tls/tls.h */
     const char *headers; /* borrowed; lines for every response, each with its CRLF */

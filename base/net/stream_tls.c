@@ -15,7 +15,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/address.h"
+#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"

@@ -12,7 +12,7 @@
 
 #include "base/arg.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 
 struct build {
     SSL_CTX *ctx;

@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "cluster/acl/describe.h"
 
 static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanitize-payload";

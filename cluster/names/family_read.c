@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/error.h"
 #include "cluster/names/family_internal.h"
 

@@ -5,13 +5,13 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/address.h"
+#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/http/server.h"
 #include "base/log.h"
 #include "base/metrics/process.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/status/page.h"
 #include "cluster/status/throttle.h"
 

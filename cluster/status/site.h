@@ -10,7 +10,7 @@
 #include <uv.h>
 
 #include "base/arg.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/metrics/exposition.h"
 #include "base/str.h"
 #include "cluster/status/settings.h"

@@ -14,7 +14,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/topology/discovery_internal.h"
 
 /* What helps against a problem, by a word of its description. The first row that matches counts. */

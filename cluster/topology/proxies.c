@@ -11,7 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/digest.h"
 #include "base/error.h"
 #include "cluster/slot.h"

@@ -10,7 +10,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
-#include "base/resp_reader.h"
+#include "base/resp/reader.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "cluster/txn/scripts.h"

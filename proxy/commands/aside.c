@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/names/rules.h"
 #include "proxy/commands/run.h"
 #include "proxy/request/elements.h"

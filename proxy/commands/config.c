@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/dialect.h"
 #include "base/glob.h"
 #include "base/secret.h"
@@ -308,7 +308,7 @@ static const char *failed_node(const struct kw_worker *worker) {
 
 /*
  * The name of a secret that would be set to what CONFIG GET shows in its place; probably somebody has copied that.
- * base/config.h checks Keyway's own directives.
+ * base/config/config.h checks Keyway's own directives.
  */
 static const struct kw_arg *shown_secret(const struct args *theirs) {
     for (size_t i = 0; i < theirs->argc; i += 2) {

@@ -12,7 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "cluster/names/family.h"
 #include "cluster/names/family_change.h"
 #include "cluster/names/space.h"

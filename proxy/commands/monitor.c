@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/secret.h"
 #include "lua/own_words.h"
 #include "proxy/commands/handlers.h"

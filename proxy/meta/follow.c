@@ -11,11 +11,11 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/failover/witness.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"

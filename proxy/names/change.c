@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/catalog/command.h"
 #include "cluster/names/family_change.h"
 #include "cluster/names/rules.h"

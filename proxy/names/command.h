@@ -9,7 +9,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/session/intake.h"
 

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp_cursor.h"
+#include "base/resp/cursor.h"
 #include "cluster/names/space.h"
 #include "lua/events.h"
 #include "proxy/pubsub/event_filter.h"

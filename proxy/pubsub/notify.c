@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/glob.h"
-#include "base/resp_cursor.h"
+#include "base/resp/cursor.h"
 #include "cluster/names/family.h"
 #include "cluster/names/space.h"
 #include "lua/events.h"

@@ -8,8 +8,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp_reply.h"
-#include "base/resp_request.h"
+#include "base/resp/reply.h"
+#include "base/resp/request.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"

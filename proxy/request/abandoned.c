@@ -15,7 +15,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/request/group.h"
 #include "proxy/request/put_back.h"

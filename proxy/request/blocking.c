@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/worker.h"

@@ -6,7 +6,7 @@
 
 #include "base/arg.h"
 #include "base/base.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "proxy/thread/worker.h"
 
 long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type) {

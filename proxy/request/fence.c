@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/slot.h"
 #include "lua/fence.h"
 #include "proxy/request/complete.h"

@@ -11,7 +11,7 @@
 #include "base/digest.h"
 #include "base/error.h"
 #include "base/glob.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/names/rules.h"
 #include "cluster/names/space.h"
 #include "lua/fence.h"

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/slots.h"
 #include "proxy/thread/pipeline.h"

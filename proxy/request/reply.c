@@ -15,7 +15,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/bundle.h"

@@ -8,7 +8,7 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/names/family.h"
 #include "cluster/names/family_uses.h"
 #include "cluster/names/space.h"

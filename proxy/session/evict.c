@@ -5,7 +5,7 @@
 #include <string.h>
 #include <uv.h>
 
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/log.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"

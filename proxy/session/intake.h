@@ -6,7 +6,7 @@
 #include <stddef.h>
 
 #include "base/buffer.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "proxy/thread/pipeline.h"
 
 struct kw_command;

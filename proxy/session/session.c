@@ -13,7 +13,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/address.h"
+#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/str.h"

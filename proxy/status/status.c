@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/json.h"
+#include "base/resp/json.h"
 #include "cluster/acl/users.h"
 #include "cluster/status/site.h"
 #include "proxy/meta/follow.h"

@@ -1,7 +1,7 @@
-/* Arithmetic on top of base/descriptors.h. Only CONFIG SET can fail. */
+/* Arithmetic on top of base/net/descriptors.h. Only CONFIG SET can fail. */
 #include "proxy/thread/client_limit.h"
 
-#include "base/descriptors.h"
+#include "base/net/descriptors.h"
 #include "proxy/settings.h"
 
 enum {

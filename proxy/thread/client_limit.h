@@ -16,7 +16,7 @@ struct kw_client_limit {
     long long wanted; /* maxclients as configured */
     unsigned workers, nodes;
     _Atomic long long clients; /* the limit in force; the setting shows the same */
-    _Atomic int end;           /* see base/descriptors.h */
+    _Atomic int end;           /* see base/net/descriptors.h */
     _Atomic int links_end;
 };
 

@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/acl/users.h"
 #include "proxy/thread/worker.h"
 

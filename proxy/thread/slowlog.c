@@ -13,11 +13,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/address.h"
+#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/clock.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/secret.h"
 #include "lua/own_words.h"
 #include "lua/rights.h"

@@ -18,7 +18,7 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/clock.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/slot.h"

@@ -7,7 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp_reader.h"
+#include "base/resp/reader.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/txn/engine_internal.h"

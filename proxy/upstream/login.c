@@ -26,7 +26,7 @@
 #include "base/log.h"
 #include "base/secret.h"
 #include "base/str.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"

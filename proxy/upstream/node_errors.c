@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "proxy/upstream/upstream.h"
 
 static const struct {

@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/catalog/command.h"
 #include "lua/calls.h"
 #include "lua/scripts.h"

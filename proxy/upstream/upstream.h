@@ -16,7 +16,7 @@
 #include "base/metrics/histogram.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 #include "lua/sent_scripts.h"
 #include "proxy/thread/request.h"

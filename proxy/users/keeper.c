@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "proxy/meta/follow.h"
 #include "proxy/meta/users.h"
 #include "proxy/thread/server.h"

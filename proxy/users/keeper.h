@@ -14,7 +14,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "base/config.h"
+#include "base/config/config.h"
 #include "cluster/acl/users.h"
 
 struct kw_keeper;

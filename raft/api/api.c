@@ -16,7 +16,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/topology/lease.h"
 #include "raft/api/api_internal.h"
 #include "raft/api/status/status.h"

@@ -11,7 +11,7 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "base/config.h"
+#include "base/config/config.h"
 #include "raft/leader/failover.h"
 #include "raft/leader/leases.h"
 #include "raft/leader/moves.h"

@@ -14,10 +14,10 @@
 #include <uv.h>
 
 #include "base/arg.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/buffer.h"
 #include "base/net/stream.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "raft/api/api.h"

@@ -3,10 +3,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/address.h"
+#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/api/api_internal.h"
 
 enum { ADDR_MAX = 80, DENIED_MS = 1000 };

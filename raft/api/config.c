@@ -1,4 +1,4 @@
-/* CONFIG GET, SET, REWRITE and RESETSTAT: the settings of this process (base/config.h). KEYWAY CONFIG has the
+/* CONFIG GET, SET, REWRITE and RESETSTAT: the settings of this process (base/config/config.h). KEYWAY CONFIG has the
  * cluster-wide ones. */
 #include <string.h>
 

@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/resp_cursor.h"
+#include "base/resp/cursor.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/recipe/recipe.h"
 

@@ -10,7 +10,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/api/api_internal.h"
 
 enum { KEEPALIVE_S = 60, UNKNOWN_BULK_MAX = 16384, UNKNOWN_ARGS_MAX = 10, CARRY_FIRST = 16 * 1024 };

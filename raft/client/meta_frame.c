@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/error.h"
-#include "base/resp_cursor.h"
+#include "base/resp/cursor.h"
 
 static bool arg_is(const struct kw_arg *arg, const char *text) {
     return arg->len == strlen(text) && memcmp(arg->data, text, arg->len) == 0;

@@ -1,7 +1,7 @@
 /*
  * Parses what the metadata service sends, as far as a client needs it: pushes,
  * the members in STATUS, NOTLEADER; and converts replies to RESP2. The bytes
- * are one whole RESP value (base/resp_reply.h has found its end) and otherwise
+ * are one whole RESP value (base/resp/reply.h has found its end) and otherwise
  * untrusted. Pure; any thread.
  */
 #ifndef KW_RAFT_CLIENT_META_FRAME_H

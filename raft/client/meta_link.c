@@ -15,7 +15,7 @@
 #include "base/error.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 #include "raft/client/meta_client.h"
 

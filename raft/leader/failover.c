@@ -17,7 +17,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "cluster/topology/lease.h"
 #include "raft/leader/cross_slot.h"
 #include "raft/leader/durability.h"

@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/leader/cross_slot.h"
 #include "raft/leader/failover_internal.h"
 #include "raft/leader/tend.h"

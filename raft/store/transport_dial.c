@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/store/transport_internal.h"
 
 static void dial_begin(struct kw_meta_dial *dial);

@@ -12,7 +12,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/log.h"
 #include "base/net/dial.h"
 #include "raft/store/handshake.h"

@@ -12,7 +12,7 @@
 
 #include "base/base.h"
 #include "base/net/relay.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "raft/store/transport_filter.h"
 #include "raft/store/transport_internal.h"
 

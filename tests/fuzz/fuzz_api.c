@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 #include "raft/api/api.h"
 #include "raft/server.h"

@@ -12,7 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/config.h"
+#include "base/config/config.h"
 #include "base/error.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/reply.h"

@@ -1,5 +1,5 @@
 /* RESP that another process has sent, as JSON. Whatever it is, it must not break out of its place in a document. */
-#include "base/json.h"
+#include "base/resp/json.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_str json = {0};

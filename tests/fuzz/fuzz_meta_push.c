@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_nodes.h"
 #include "raft/state/map_internal.h"

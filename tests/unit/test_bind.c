@@ -13,7 +13,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/bind.h"
+#include "base/net/bind.h"
 #include "base/error.h"
 
 /* From a block that is kept for documentation: no machine has it. */

@@ -20,7 +20,7 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "failover_plan/sim_events.h"
 #include "raft/leader/tend.h"
 

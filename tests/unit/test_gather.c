@@ -15,7 +15,7 @@
 
 #include "base/base.h"
 #include "base/buffer.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 #include "proxy/commands/gather.h"
 

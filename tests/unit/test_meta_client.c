@@ -21,7 +21,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "cluster/topology/discovery_internal.h"
 #include "raft/client/meta_client.h"
 #include "raft/client/meta_frame.h"

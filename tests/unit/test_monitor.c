@@ -15,7 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp_request.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/session/intake.h"

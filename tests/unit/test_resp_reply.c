@@ -11,7 +11,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 
 #define BYTES(text) text, sizeof(text) - 1

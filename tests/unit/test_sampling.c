@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "base/json.h"
+#include "base/resp/json.h"
 #include "base/metrics/sketch.h"
 #include "proxy/thread/history.h"
 #include "proxy/thread/hot_keys.h"

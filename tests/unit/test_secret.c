@@ -11,7 +11,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/config_internal.h"
+#include "base/config/internal.h"
 #include "base/secret.h"
 #include "cluster/catalog/command.h"
 #include "proxy/settings.h"

@@ -18,7 +18,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 
 static void assert_text(struct kw_str *str, const char *want, size_t len) {

@@ -11,7 +11,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 
 static uint64_t now_ms = 1000;
 static char path[] = "/tmp/keyway-trouble-XXXXXX";

@@ -12,7 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/trouble.h"
+#include "base/warning.h"
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/handlers.h"

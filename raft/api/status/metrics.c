@@ -1,7 +1,7 @@
 /* The metrics of a metadata node. docs/reference/metrics.md lists them. */
 #include <string.h>
 
-#include "base/resp_cursor.h"
+#include "base/resp/cursor.h"
 #include "cluster/moves/operation.h"
 #include "raft/api/keyway_health.h"
 #include "raft/api/quota.h"

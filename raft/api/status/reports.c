@@ -6,7 +6,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/json.h"
+#include "base/resp/json.h"
 #include "raft/api/status/status.h"
 #include "raft/leader/reporter.h"
 

@@ -1,7 +1,7 @@
 /* The content of `metrics-port`. It is this node's own state, so that it can be seen without a quorum, too. */
 #include "cluster/status/site.h"
 
-#include "base/json.h"
+#include "base/resp/json.h"
 #include "raft/api/status/status.h"
 
 enum { BEHIND_MAX = 1024 }; /* committed entries that a ready node may not have applied yet */

@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "base/buffer.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "base/str.h"
 #include "tests/bench/load/nodes.h"
 

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp_reply.h"
+#include "base/resp/reply.h"
 #include "tests/bench/load/load.h"
 #include "tests/bench/load_meta/link.h"
 

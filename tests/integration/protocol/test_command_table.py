@@ -28,7 +28,7 @@ SAMPLES = 60  # generated requests a command
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_docs.c", "cluster/catalog/command_keys.c",
            "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/declared.c",
            "cluster/catalog/serving.c", "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c",
-           "base/glob.c", "base/json.c", "base/log.c", "base/log_format.c", "base/resp_cursor.c", "base/str.c"]
+           "base/glob.c", "base/resp/json.c", "base/log.c", "base/log_format.c", "base/resp/cursor.c", "base/str.c"]
 
 
 class Failure(str):

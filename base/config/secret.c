@@ -1,0 +1,57 @@
+/*
+ * Reads secrets from the environment, and hides those on the command line from `ps`. The environment counts only where
+ * neither a file nor the command line names the directive. Both functions overwrite the process's own copy of the text,
+ * so that /proc does not show it either.
+ */
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/config/internal.h"
+
+enum { NAME_BYTES = 80 };
+
+/* The environment variable of a directive: KEYWAY_META_SECRET for "meta-secret". */
+static void variable_of(const struct kw_config_row *row, char name[NAME_BYTES]) {
+    snprintf(name, NAME_BYTES, "KEYWAY_%s", row->name);
+    for (char *c = name; *c; c++) *c = *c == '-' ? '_' : (char)toupper((unsigned char)*c);
+}
+
+static void blank(char *text) {
+    for (; *text; text++) *text = '*';
+}
+
+int kw_config_load_environment(struct kw_config *cfg, struct kw_config_error *err) {
+    int rc = 0;
+    for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
+        const struct kw_config_row *row = &cfg->rows[i];
+        char variable[NAME_BYTES];
+        if (!kw_config_is_secret(row) || row->type == KW_CONFIG_TABLE) continue; /* KEYWAY_USER may mean anything */
+        variable_of(row, variable);
+        char *value = getenv(variable);
+        if (!value || !value[0]) continue;
+        struct kw_arg words[] = {{row->name, strlen(row->name)}, {value, strlen(value)}};
+        rc = kw_config_take(cfg, variable, "", words, KW_ARRAY_LEN(words), err);
+        blank(value);
+    }
+    return rc;
+}
+
+void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv) {
+    bool secret = false;
+    for (int i = 1; i < argc; i++) {
+        char *arg = argv[i];
+        size_t name_len = strncmp(arg, "--", 2) == 0 ? strcspn(arg + 2, "= \t") : 0;
+        const struct kw_config_row *row = name_len ? kw_config_find(cfg, arg + 2, name_len) : NULL;
+        if (row) {
+            secret = kw_config_is_secret(row);
+            arg += 2 + name_len;
+            if (secret && *arg) blank(arg + 1);
+        } else if (secret) {
+            blank(arg);
+            secret = false; /* the directive has only one value */
+        }
+    }
+}

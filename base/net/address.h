@@ -1,0 +1,15 @@
+/* Socket addresses as text. Any thread. */
+#ifndef KW_BASE_NET_ADDRESS_H
+#define KW_BASE_NET_ADDRESS_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <sys/socket.h>
+
+/* Writes ip:port, with an IPv6 address in brackets. Writes ?:0 for an address that is neither IPv4 nor IPv6. */
+void kw_address_print(const struct sockaddr *addr, char *out, size_t len);
+
+/* Whether it is in 127.0.0.0/8, or ::1. */
+bool kw_address_is_loopback(const struct sockaddr *addr);
+
+#endif

@@ -1,0 +1,35 @@
+/* See reader.h. */
+#include "base/resp/reader.h"
+
+static const struct kw_arg empty = {"", 0};
+
+char kw_resp_peek(const struct kw_resp_reader *reader) {
+    if (reader->failed || reader->cursor.at == reader->cursor.end) return '\0';
+    return *reader->cursor.at;
+}
+
+struct kw_arg kw_resp_take_raw(struct kw_resp_reader *reader) {
+    const char *start = reader->cursor.at;
+    reader->failed = reader->failed || !kw_resp_skip(&reader->cursor, 1);
+    return reader->failed ? empty : (struct kw_arg){start, (size_t)(reader->cursor.at - start)};
+}
+
+static struct kw_resp_item take(struct kw_resp_reader *reader, char type) {
+    struct kw_resp_item item = {0};
+    reader->failed = kw_resp_peek(reader) != type || !kw_resp_next(&reader->cursor, &item) || item.null ||
+                     item.count > (size_t)(reader->cursor.end - reader->cursor.at);
+    return reader->failed ? (struct kw_resp_item){.at = empty} : item;
+}
+
+size_t kw_resp_take_array(struct kw_resp_reader *reader) {
+    return take(reader, '*').count;
+}
+
+struct kw_arg kw_resp_take_string(struct kw_resp_reader *reader) {
+    return take(reader, '$').at;
+}
+
+long long kw_resp_take_integer(struct kw_resp_reader *reader) {
+    struct kw_arg text = take(reader, ':').at;
+    return kw_signed_digits(text.data, text.data + text.len);
+}

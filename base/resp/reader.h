@@ -1,0 +1,37 @@
+/*
+ * Reads a complete RESP reply of a known shape, without copying or allocating. After an unexpected or missing
+ * element, `failed` is set and every function returns an empty result. Any thread.
+ */
+#ifndef KW_BASE_RESP_READER_H
+#define KW_BASE_RESP_READER_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/resp/cursor.h"
+
+struct kw_resp_reader {
+    struct kw_resp_cursor cursor; /* borrowed; the unread bytes */
+    bool failed;
+};
+
+static inline struct kw_resp_reader kw_resp_reader_over(const char *bytes, size_t len) {
+    return (struct kw_resp_reader){{bytes, bytes + len}, false};
+}
+
+/* Returns the type byte of the next element, or 0 at the end. */
+char kw_resp_peek(const struct kw_resp_reader *reader);
+
+/* Returns the bytes of the next element, of any type, including its header and nested elements. */
+struct kw_arg kw_resp_take_raw(struct kw_resp_reader *reader);
+
+/* Reads the header of an array and returns its length, which is at most the number of unread bytes. */
+size_t kw_resp_take_array(struct kw_resp_reader *reader);
+
+/* Returns the contents of a bulk string. Its data is never NULL. */
+struct kw_arg kw_resp_take_string(struct kw_resp_reader *reader);
+
+long long kw_resp_take_integer(struct kw_resp_reader *reader);
+
+#endif
