@@ -17,8 +17,8 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/screen.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 
 enum { OPT_FAMILY = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE };

@@ -20,8 +20,8 @@
 #include "cli/meta.h"
 #include "cli/reply.h"
 #include "cli/report.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 
 #define FAMILIES_ROW "of-all-proxies" /* as proxies write it: proxy/meta/families_internal.h */
 

@@ -14,7 +14,7 @@
 #include "base/clock.h"
 #include "cli/process.h"
 #include "cli/reply.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/topology/lock_module.h"
 
 enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, WORDS_MAX = 4 };

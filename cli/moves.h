@@ -67,7 +67,7 @@ int kw_cli_moves_watch(struct kw_cli_meta_link *link, const struct kw_cli_meta_t
 /* How far a move is, for people, from that text. */
 void kw_cli_moves_describe(struct kw_str *out, const char *text);
 
-/* The number behind " name=" in the text of an operation (cluster/moves/operation.c); 0: there is none. */
+/* The number behind " name=" in the text of an operation (cluster/migration/operation.c); 0: there is none. */
 unsigned long long kw_cli_moves_number(const char *text, const char *name);
 
 #endif

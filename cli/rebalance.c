@@ -17,7 +17,7 @@
 #include "cli/reply.h"
 #include "cli/report.h"
 #include "cli/slot_costs.h"
-#include "cluster/moves/rebalance.h"
+#include "cluster/migration/rebalance.h"
 
 enum { OPT_BY = KW_CLI_MOVES_OPT_LAST + 1, OPT_WEIGHTS, OPT_USER };
 enum { WEIGHTS_MAX = 256, LEG_WORDS = 6 };

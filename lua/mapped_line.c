@@ -9,9 +9,9 @@
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
-#include "cluster/names/family.h"
-#include "cluster/names/rules.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/shebang.h"
 #include "lua/tokens.h"
 

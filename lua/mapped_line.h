@@ -1,6 +1,6 @@
 /*
  * The line of Lua that lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
- * such keys under other names (see cluster/names/space.h), and a script can compute names that it did not declare. The
+ * such keys under other names (see cluster/keyspace/namespace.h), and a script can compute names that it did not declare. The
  * line therefore restores the client's names in KEYS, and replaces `redis` by a table whose call() and pcall()
  * translate the names in each command and its reply. Its source is scripts/names/line.lua.
  *

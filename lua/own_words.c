@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/mapped_line.h"
 #include "lua/rights.h"
 #include "lua/served.h"

@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/node_guard.h"
 #include "lua/shebang.h"
 #include "lua/tokens.h"

@@ -4,7 +4,7 @@
 -- R: the node's `redis`. own: the new one. selectors: {patterns of keys, of channels, access to all keys} each.
 -- A pattern is three values: its access (1 read, 2 write, 3 both), a text, and how many bytes of a name must be that text;
 -- false where the text is a pattern of Lua.
--- Those of keys also have `databases`: the words in the tags of cluster/names/space.h.
+-- Those of keys also have `databases`: the words in the tags of cluster/keyspace/namespace.h.
 -- named, listed: the entries of commands, in a table and in lines. An entry is + or - for each selector, and then five bytes for
 -- each place of names: its kind, its access, three numbers around M. A | in front: there may be one for the first argument.
 --

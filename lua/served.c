@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/mapped_line.h"
 
 #define MARK "--keyway\n"

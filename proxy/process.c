@@ -28,7 +28,7 @@
 #include "base/pidfile.h"
 #include "base/tls/tls.h"
 #include "base/warning.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"

@@ -11,8 +11,8 @@
 
 #include "base/config/config.h"
 #include "base/tls/settings.h"
-#include "cluster/moves/pace.h"
-#include "cluster/status/settings.h"
+#include "cluster/migration/pace.h"
+#include "base/status/settings.h"
 #include "raft/store/address.h"
 
 /* The largest quotas, in bytes, with which a backup still fits (raft/api/quota.c). */

@@ -11,7 +11,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 
 enum { FENCED_WORDS = 3 }; /* in front of its command */
 

@@ -7,7 +7,7 @@
 
 #include <string.h>
 
-#include "cluster/moves/slot_set.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/txn/coordinator.h"
 
 /*

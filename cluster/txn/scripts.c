@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 
 enum { TAG_TABLE_SLOTS = 128 };

@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "proxy/commands/run.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/watch.h"

@@ -14,8 +14,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "lua/served.h"
 #include "proxy/commands/cross_slot.h"

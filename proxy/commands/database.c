@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/served.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/complete.h"

@@ -13,9 +13,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/family.h"
-#include "cluster/names/family_uses.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/family_stats.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"

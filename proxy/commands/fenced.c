@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/calls.h"
 #include "lua/fence.h"
 #include "lua/functions.h"

@@ -19,7 +19,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/tls/tls.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/served.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/info_merge.h"

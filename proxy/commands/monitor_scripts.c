@@ -15,8 +15,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/rules.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/own_words.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/transaction.h"

@@ -12,7 +12,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/catalog/client_user.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/calls.h"
 #include "lua/reach.h"
 #include "lua/scripts.h"

@@ -9,7 +9,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 

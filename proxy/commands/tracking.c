@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"

@@ -11,7 +11,7 @@
 #include "base/dialect.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/calls.h"
 #include "lua/reach.h"
 #include "proxy/commands/acl/access.h"

@@ -14,9 +14,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "cluster/names/family.h"
-#include "cluster/names/family_change.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/family_change.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/meta/families_internal.h"
 
 enum {

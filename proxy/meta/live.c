@@ -15,7 +15,7 @@
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "raft/state/recipe/recipe.h"
 
 /* Settings that are compared with those of the whole: they decide which names keys have at the nodes. */

@@ -1,6 +1,6 @@
 /*
  * Commands of clients in a numbered database, as the nodes are to get them: with the names that the keys have there
- * (see cluster/names/space.h), and sometimes as another command. Replies are mapped by request/names.h. Worker's
+ * (see cluster/keyspace/namespace.h), and sometimes as another command. Replies are mapped by request/names.h. Worker's
  * thread.
  */
 #ifndef KW_PROXY_NAMES_COMMAND_H

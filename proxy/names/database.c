@@ -1,6 +1,6 @@
 /* Commands that name a database, or what its names begin with: see mapping.h. */
 #include "cluster/catalog/command.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/names/mapping.h"
 #include "proxy/session/session.h"
 

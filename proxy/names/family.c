@@ -5,8 +5,8 @@
 #include "proxy/names/family.h"
 
 #include "cluster/catalog/command.h"
-#include "cluster/names/family.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/rules.h"
 
 static enum kw_family_way judge_name(const struct kw_families *families, const struct kw_arg *name,
                                      struct kw_family_found *found, struct kw_str *error) {

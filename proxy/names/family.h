@@ -1,5 +1,5 @@
 /*
- * Commands of clients in database 0, where families are configured (see cluster/names/family.h). Worker's thread.
+ * Commands of clients in database 0, where families are configured (see cluster/keyspace/family.h). Worker's thread.
  */
 #ifndef KW_PROXY_NAMES_FAMILY_H
 #define KW_PROXY_NAMES_FAMILY_H

@@ -5,8 +5,8 @@
 
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
-#include "cluster/names/rules.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/names/command.h"
 #include "proxy/thread/worker.h"
 

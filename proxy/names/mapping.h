@@ -46,7 +46,7 @@ void kw_mapping_put_args(const struct kw_mapping *mapping, size_t from, struct k
 /* Makes `text` the command that is sent, and frees it. */
 bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd, struct kw_str *text);
 
-/* ---- The ways: a function for each rule of cluster/names/rules.h. */
+/* ---- The ways: a function for each rule of cluster/keyspace/rules.h. */
 
 bool kw_map_keys(struct kw_mapping *mapping);
 

@@ -1,7 +1,7 @@
 /* See reserved.h. */
 #include "proxy/names/reserved.h"
 
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/thread/server.h"

@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 
 #include "proxy/session/session.h"
 #include "proxy/settings.h"

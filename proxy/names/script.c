@@ -3,9 +3,9 @@
 #include <string.h>
 
 #include "cluster/catalog/command.h"
-#include "cluster/names/family.h"
-#include "cluster/names/rules.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/calls.h"
 #include "lua/functions.h"
 #include "lua/library.h"

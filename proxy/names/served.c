@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "cluster/catalog/command.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/served.h"
 #include "proxy/names/mapping.h"
 #include "proxy/names/reserved.h"

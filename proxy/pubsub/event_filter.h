@@ -15,7 +15,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
-#include "cluster/moves/slot_set.h"
+#include "cluster/migration/slot_set.h"
 #include "proxy/pubsub/notify.h"
 
 struct kw_topo_view;

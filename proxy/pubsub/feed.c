@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/cursor.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/events.h"
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"

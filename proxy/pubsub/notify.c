@@ -8,8 +8,8 @@
 #include "base/buffer.h"
 #include "base/glob.h"
 #include "base/resp/cursor.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/events.h"
 
 /*

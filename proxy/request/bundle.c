@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/locked.h"

@@ -8,8 +8,8 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"

@@ -5,7 +5,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/exclusive.h"

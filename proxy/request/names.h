@@ -1,5 +1,5 @@
 /*
- * Names of keys in replies to clients, where the node has others (see cluster/names/space.h). Only
+ * Names of keys in replies to clients, where the node has others (see cluster/keyspace/namespace.h). Only
  * replies that may have names are looked at: KW_REQF_NAMES. Worker's thread.
  */
 #ifndef KW_PROXY_REQUEST_NAMES_H

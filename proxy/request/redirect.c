@@ -11,7 +11,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/calls.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/dispatch.h"

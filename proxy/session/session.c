@@ -17,7 +17,7 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/release.h"
 #include "proxy/session/delivery.h"

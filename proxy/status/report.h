@@ -1,4 +1,4 @@
-/* What a proxy contributes to the status page, as maps in RESP3. cluster/status/page/model.js reads them. Main thread.
+/* What a proxy contributes to the status page, as maps in RESP3. base/status/page/model.js reads them. Main thread.
  */
 #ifndef KW_PROXY_STATUS_REPORT_H
 #define KW_PROXY_STATUS_REPORT_H

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/resp/json.h"
 #include "cluster/acl/users.h"
-#include "cluster/status/site.h"
+#include "base/status/site.h"
 #include "proxy/meta/follow.h"
 #include "proxy/status/metrics.h"
 #include "proxy/status/report.h"

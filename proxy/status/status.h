@@ -1,5 +1,5 @@
 /*
- * The proxy's side of `metrics-port` (cluster/status/site.h), and its reports for the page of the metadata service.
+ * The proxy's side of `metrics-port` (base/status/site.h), and its reports for the page of the metadata service.
  * Main thread: workers only add their counters to a snapshot.
  */
 #ifndef KW_PROXY_STATUS_STATUS_H

@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/metrics/sketch.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 
 enum {

@@ -1,6 +1,6 @@
 /*
  * While slots move, a worker reports how long its clients wait to the leader of the metadata service, which sets the
- * pace by it (cluster/moves/pace.h). At other times it only remembers what is usual. Thread of the worker.
+ * pace by it (cluster/migration/pace.h). At other times it only remembers what is usual. Thread of the worker.
  */
 #ifndef KW_PROXY_THREAD_MOVE_LATENCY_H
 #define KW_PROXY_THREAD_MOVE_LATENCY_H

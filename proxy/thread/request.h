@@ -169,7 +169,7 @@ struct kw_request {
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
     bool has_call : 1;          /* `frame` is never sent. It has the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
-    uint8_t space;              /* whose names the frame has: see cluster/names/space.h */
+    uint8_t space;              /* whose names the frame has: see cluster/keyspace/namespace.h */
     uint8_t guard;              /* enum kw_guard */
     uint8_t replicas;           /* with KW_REQF_DURABLE: how many must have what it writes */
     uint8_t fence;              /* enum kw_fenced */

@@ -12,7 +12,7 @@
 #include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 
 enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
 

@@ -9,7 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/flow.h"

@@ -2,7 +2,7 @@
 #include "proxy/upstream/script_marker.h"
 
 #include "base/base.h"
-#include "cluster/names/rules.h"
+#include "cluster/keyspace/rules.h"
 #include "proxy/thread/pipeline.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"

@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/moves/rebalance.h"
+#include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/api/api_internal.h"
 #include "raft/leader/cross_slot.h"
@@ -278,7 +278,7 @@ static bool take_slots(struct kw_api_call *call, struct plan *plan, const struct
     return true;
 }
 
-/* See cluster/moves/rebalance.h. */
+/* See cluster/migration/rebalance.h. */
 static bool goes_one_way(struct kw_api_call *call, const struct kw_move_op *op) {
     for (unsigned i = 0; i < op->leg_count; i++) {
         for (unsigned j = 0; j < op->leg_count; j++) {

@@ -9,7 +9,7 @@
 
 #include "base/str.h"
 #include "cluster/failover/operation.h"
-#include "cluster/moves/operation.h"
+#include "cluster/migration/operation.h"
 #include "raft/state/map.h"
 #include "raft/state/state.h"
 

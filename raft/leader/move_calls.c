@@ -13,7 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/moves/plan.h"
+#include "cluster/migration/plan.h"
 #include "cluster/slot.h"
 #include "lua/events.h"
 #include "raft/leader/expiry.h"

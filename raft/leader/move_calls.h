@@ -14,7 +14,7 @@
 #include <stdbool.h>
 
 #include "base/str.h"
-#include "cluster/moves/slot_set.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/prober.h"
 

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/events.h"
 #include "raft/leader/moves_internal.h"
 

@@ -1,5 +1,5 @@
 /*
- * Slots on their way to other shards. The leader does what cluster/moves/plan.h says is next, and records the steps, so
+ * Slots on their way to other shards. The leader does what cluster/migration/plan.h says is next, and records the steps, so
  * that the next leader goes on where it stopped. A failover comes first; the move goes on after it. An operation begins
  * when its record is written (raft/api/keyway_moves.c).
  *
@@ -10,8 +10,8 @@
 
 #include <uv.h>
 
-#include "cluster/moves/pace.h"
-#include "cluster/moves/slot_set.h"
+#include "cluster/migration/pace.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/topology/control_link.h"
 
 struct kw_failover;

@@ -2,7 +2,7 @@
 #ifndef KW_RAFT_LEADER_MOVES_INTERNAL_H
 #define KW_RAFT_LEADER_MOVES_INTERNAL_H
 
-#include "cluster/moves/plan.h"
+#include "cluster/migration/plan.h"
 #include "raft/leader/failover.h"
 #include "raft/leader/move_calls.h"
 #include "raft/leader/moves.h"

@@ -15,7 +15,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/moves/operation.h"
+#include "cluster/migration/operation.h"
 #include "raft/state/map.h"
 
 enum { KW_TOGETHER_MAX = 1024 };

@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "cluster/moves/slot_set.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/topology/topology.h"
 
 struct kw_map_node {

@@ -18,7 +18,7 @@ from harness import wait_until
 
 TAG = "stepped"
 NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
-STEPS = "look measure record begin accept mark confirm send confirm clear record take tell settle record".split()  # cluster/moves/plan.c
+STEPS = "look measure record begin accept mark confirm send confirm clear record take tell settle record".split()  # cluster/migration/plan.c
 FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "replace"), ("source", "target"))] + ["kill_leader"]
 
 

@@ -16,8 +16,8 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/mapped_line.h"
 #include "lua/reach.h"
 #include "lua/tokens.h"

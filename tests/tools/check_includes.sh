@@ -12,7 +12,7 @@ base/tls
 base/net base/metrics
 base/http
 cluster
-cluster/catalog cluster/topology cluster/status
+cluster/catalog cluster/topology base/status
 cluster/names
 cluster/acl
 cluster/failover cluster/moves

@@ -15,8 +15,8 @@
 
 #include "base/alloc.h"
 #include "base/glob.h"
-#include "cluster/names/family.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/mapped_line.h"
 
 static struct kw_families *make(const char *lines) {

@@ -7,8 +7,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/names/family.h"
-#include "cluster/names/family_change.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/family_change.h"
 
 static struct kw_families *make(const char *lines) {
     char why[160] = "";

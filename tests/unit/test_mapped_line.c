@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "../fuzz/lua_oracle.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/mapped_line.h"
 #include "lua/tokens.h"
 

@@ -16,7 +16,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/moves/plan.h"
+#include "cluster/migration/plan.h"
 
 enum {
     SLOTS = 6,

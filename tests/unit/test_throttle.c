@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "cluster/status/throttle.h"
+#include "base/status/throttle.h"
 
 enum { START_MS = 5000 };
 

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/names/rules.h"
-#include "cluster/names/space.h"
+#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/functions.h"
 #include "lua/library.h"
 #include "lua/node_guard.h"

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/resp/cursor.h"
-#include "cluster/moves/operation.h"
+#include "cluster/migration/operation.h"
 #include "raft/api/keyway_health.h"
 #include "raft/api/quota.h"
 #include "raft/api/status/status.h"

@@ -1,5 +1,5 @@
 /* The content of `metrics-port`. It is this node's own state, so that it can be seen without a quorum, too. */
-#include "cluster/status/site.h"
+#include "base/status/site.h"
 
 #include "base/resp/json.h"
 #include "raft/api/status/status.h"

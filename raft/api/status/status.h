@@ -1,5 +1,5 @@
 /*
- * What a metadata node shows on `metrics-port` (cluster/status/site.h), and the commands by which the pages of proxies
+ * What a metadata node shows on `metrics-port` (base/status/site.h), and the commands by which the pages of proxies
  * and of other nodes get their part. Thread of the loop.
  */
 #ifndef KW_RAFT_API_STATUS_STATUS_H

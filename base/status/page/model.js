@@ -1,0 +1,104 @@
+// Turns status.json into what the panels show. It has:
+//   cluster  shards and nodes, as KEYWAY SHARDS and KEYWAY NODES have them
+//   service  KEYWAY OVERVIEW; null: the metadata service does not answer; missing: there is none
+//   reports  traffic, slow commands and hot keys: of this proxy, or of all proxies at a metadata node
+import { counted, hue } from "./view.js";
+
+export const SLOTS = 16384;
+const ROWS = 10;
+
+export const sum = (list, value) => list.reduce((total, item) => total + value(item), 0);
+const highest = (list, field) => list.sort((a, b) => b[field] - a[field]).slice(0, ROWS);
+export const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { numeric: true });
+
+// Shards are numbered by their lowest slots, as in keyway-cli and in the metrics.
+function readCluster(cluster) {
+  const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 }));
+  const shards = cluster.shards
+    .sort((a, b) => a.slots[0][0] - b.slots[0][0])
+    .map(({ primary, slots }, i) => (
+      { number: i + 1, color: hue(i), ranges: slots, primary: nodes.find((node) => node.id === primary) }));
+  for (const node of nodes) node.shard = shards.find((shard) => shard.primary.id === (node.primary || node.id));
+  const rank = (node) => 2 * (node.shard?.number ?? SLOTS) + (node.role === "replica");
+  nodes.sort((a, b) => rank(a) - rank(b) || byAddress(a, b));
+  return { nodes, shards, served: sum(shards, ({ primary }) => (primary.up ? primary.slots : 0)) };
+}
+
+// Newest first. Rates add up over proxies; quantiles do not, so those of the slowest proxy are taken.
+export function readHistory(reports) {
+  const points = [];
+  for (const { history } of reports) {
+    [...history.points].reverse().forEach(([commands, errors, p50, p99], i) => {
+      if (!points[i]) points[i] = { age: i * history.step, commands: 0, errors: 0 };
+      const point = points[i];
+      point.commands += commands / history.step;
+      point.errors += errors / history.step;
+      if (p99 > (point.p99 ?? 0)) Object.assign(point, { p50, p99 });
+    });
+  }
+  return points;
+}
+
+function readHot(lists, shards) {
+  const total = sum(lists, (list) => list[0]?.of ?? 0);
+  const merged = new Map();
+  for (const row of lists.flat()) {
+    const id = `${row.slot} ${row.stored}`;
+    const { rate, share } = merged.get(id) ?? { rate: 0, share: 0 };
+    const shard = shards.find(({ ranges }) => ranges.some(([first, last]) => first <= row.slot && row.slot <= last));
+    merged.set(id, { ...row, shard, rate: rate + row.per_second, share: share + row.uses / total });
+  }
+  return highest([...merged.values()], "share");
+}
+
+// The detail has words name=value, legs from>to:ranges, and sentences at its end: see cluster/migration/operation.c.
+function readOperation({ kind, step, detail }, nodes) {
+  const node = (id) => nodes.find((one) => one.id === id);
+  const [words, ...remarks] = detail.split(/ (?:why|waits)=/);
+  const facts = Object.fromEntries([...words.matchAll(/(\w+)=(\S+)/g)].map((match) => match.slice(1)));
+  const legs = [...words.matchAll(/(\w+)>(\w+):(\S+)/g)].map(([, from, to, slots]) => ({
+    from: node(from),
+    to: node(to),
+    ranges: [...slots.matchAll(/(\d+)(?:-(\d+))?/g)].map(([, first, last]) => [Number(first), Number(last ?? first)]),
+  }));
+  if (facts.from) legs.push({ from: node(facts.from), to: node(facts.to), ranges: [] });
+  return { kind, step, facts, legs, remarks };
+}
+
+// [tone, sentence], the worst first.
+function findProblems({ unready, service, nodes, served }) {
+  const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
+  const down = nodes.filter((node) => !node.up);
+  const unlinked = nodes.filter((node) => node.up && node.linked === 0);
+  return [
+    unready && ["bad", `Not ready: ${unready}.`],
+    nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
+    ...(service?.status.problems ?? []).map((text) => ["bad", text]),
+    down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
+    unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],
+    service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
+    service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
+    service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is unreachable."],
+    ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
+  ].filter(Boolean);
+}
+
+// Only the leader keeps a connection with every member.
+export const isAbsent = (member, status) => status.role === "leader" && !member.format_level;
+
+export function readModel(status) {
+  const reports = status.reports.filter((report) => report?.history);
+  const cluster = readCluster(status.cluster);
+  const model = {
+    ...status,
+    ...cluster,
+    reports,
+    atProxy: status.program === "keyway-proxy",
+    history: readHistory(reports),
+    hotKeys: readHot(reports.map((report) => report.hot_keys), cluster.shards),
+    hotSlots: readHot(reports.map((report) => report.hot_slots), cluster.shards),
+    slow: highest(reports.flatMap((report) => report.slow), "timestamp"),
+    operations: (status.service?.operations ?? []).map((operation) => readOperation(operation, cluster.nodes)),
+  };
+  return { ...model, unavailable: model.nodes.length ? SLOTS - model.served : 0, problems: findProblems(model) };
+}

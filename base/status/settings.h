@@ -1,0 +1,13 @@
+/* The directives metrics-port, metrics-bind and metrics-tls. Both servers embed this struct in their settings. */
+#ifndef KW_BASE_STATUS_SETTINGS_H
+#define KW_BASE_STATUS_SETTINGS_H
+
+#include <stdbool.h>
+
+struct kw_site_settings {
+    long long port; /* 0: none */
+    char *bind;     /* "": that of the program */
+    bool tls;
+};
+
+#endif

@@ -1,0 +1,284 @@
+/* See family.h. The lines of a configuration become families, and these become lines again. */
+#include <ctype.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/config/config.h"
+#include "base/error.h"
+#include "cluster/keyspace/family_internal.h"
+
+const struct kw_families kw_families_none;
+
+static struct kw_piece piece(const char *text, size_t len) {
+    return (struct kw_piece){kw_strndup(text, len), len};
+}
+
+/* A pattern that changes no name. */
+static const char *parse_plain(struct kw_family *family, const char *pattern) {
+    size_t len = strlen(pattern);
+    family->open = len > 0 && pattern[len - 1] == '*';
+    len -= family->open;
+    if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
+        return "a pattern without braces must be literal text, optionally followed by one '*'";
+    family->pattern = kw_strdup(pattern);
+    family->before = piece(pattern, len);
+    family->tag = piece("", 0);
+    family->after = piece("", 0);
+    return NULL;
+}
+
+/* Takes the pattern apart. Returns why that cannot be done; NULL: it is. */
+static const char *parse(struct kw_family *family, const char *pattern) {
+    const char *open = strchr(pattern, '{'), *close = open ? strchr(open, '}') : NULL;
+    if (!close) return "the pattern must mark the hash tag with braces, as in limiter:{*}:*";
+    const char *after = close + 1;
+    size_t tag_len = (size_t)(close - open) - 1, after_len = strlen(after);
+    family->any = tag_len == 1 && open[1] == '*';
+    family->open = after_len > 0 && after[after_len - 1] == '*';
+    after_len -= family->open;
+    if (memchr(pattern, '*', (size_t)(open - pattern))) return "'*' is not allowed before the braces";
+    if (tag_len == 0) return "the braces must not be empty";
+    if (!family->any && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
+        return "the braces must contain either a single '*' or text without '*' and '{'";
+    if (memchr(after, '*', after_len)) return "after the braces, '*' is allowed only at the end";
+    if (strpbrk(after, "{}")) return "the pattern has more than one pair of braces";
+    if (family->any && family->open && after_len == 0) return "a separator is required between '{*}' and the final '*'";
+    family->pattern = kw_strdup(pattern);
+    family->before = piece(pattern, (size_t)(open - pattern));
+    family->tag = piece(open + 1, family->any ? 0 : tag_len);
+    family->after = piece(after, after_len);
+    return NULL;
+}
+
+/* ---- Lines. */
+
+void kw_family_put_word(struct kw_str *out, const char *word, size_t len) {
+    bool plain = len > 0 && word[0] != '#';
+    for (size_t i = 0; i < len; i++) plain = plain && isgraph((unsigned char)word[i]) && !strchr("\"'\\", word[i]);
+    if (plain) {
+        kw_str_append(out, word, len);
+        return;
+    }
+    kw_str_append(out, "\"", 1);
+    for (size_t i = 0; i < len; i++) {
+        unsigned char byte = (unsigned char)word[i];
+        bool safe = byte == ' ' || (isgraph(byte) && byte != '"' && byte != '\\');
+        kw_str_printf(out, safe ? "%c" : "\\x%02x", byte);
+    }
+    kw_str_append(out, "\"", 1);
+}
+
+static const char *const ways[] = {"add", "required", "warn"};
+
+/* The options behind the pattern that have a number. */
+static const struct number {
+    const char *name;
+    size_t at; /* in the rules */
+    long long most;
+} numbers[] = {
+    {"stream-maxlen", offsetof(struct kw_family_rules, stream_maxlen), 1000LL * 1000 * 1000 * 1000},
+    {"member-max", offsetof(struct kw_family_rules, member_max), 512LL * 1024 * 1024},
+    {"script-budget", offsetof(struct kw_family_rules, script_ms), 3600LL * 1000},
+    {"durable", offsetof(struct kw_family_rules, durable), 5},
+};
+
+static long long *number_at(struct kw_family_rules *rules, const struct number *number) {
+    return (long long *)(void *)((char *)rules + number->at);
+}
+
+void kw_family_put_line(struct kw_str *out, const struct kw_family *family) {
+    struct kw_family_rules rules = family->rules;
+    if (out->len) kw_str_append(out, "\n", 1);
+    kw_family_put_word(out, family->name, strlen(family->name));
+    kw_str_append(out, " ", 1);
+    kw_family_put_word(out, family->pattern, strlen(family->pattern));
+    if (family->requires || family->warns) kw_str_printf(out, " tag %s", ways[family->requires ? 1 : 2]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        long long value = *number_at(&rules, &numbers[i]);
+        if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
+    }
+}
+
+static bool is_taken(const struct kw_families *families, const char *name) {
+    for (size_t i = 0; i < families->count; i++) {
+        if (strcmp(families->list[i].name, name) == 0) return true;
+    }
+    return false;
+}
+
+/* What suits the keys of well-known libraries and uses: %s is the prefix of their names. */
+static const struct preset {
+    const char *name, *prefix, *pattern;
+    const char *option, *number; /* NULL: none */
+} presets[] = {
+    {"bullmq", "bull", "%s:{*}:*", NULL, NULL},
+    {"bullmq-flows", "bull", "{%s}:*", NULL, NULL},
+    {"rq", "rq", "{%s}:*", NULL, NULL},
+    {"leaderboard", "leaderboard", "%s:{*}:*", "member-max", "64"},
+    {"limiter", "limiter", "%s:{*}:*", "script-budget", "10"},
+    {"stream", "stream", "%s:*", "stream-maxlen", "100000"},
+};
+
+static const char *read_words(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
+                              size_t count);
+
+/* NAME preset PRESET [prefix TEXT] [OPTION ...]. Options that are given come last, and win. */
+static const char *read_preset(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
+                               size_t count) {
+    enum { WORDS_MAX = 24 };
+    struct kw_arg whole[WORDS_MAX];
+    char pattern[512];
+    const struct preset *preset = NULL;
+    for (size_t i = 0; i < KW_ARRAY_LEN(presets) && !preset; i++) {
+        if (kw_arg_is(&words[2], presets[i].name)) preset = &presets[i];
+    }
+    if (!preset) return "unknown preset (expected bullmq, bullmq-flows, rq, leaderboard, limiter or stream)";
+    bool prefixed = count > 4 && kw_arg_is(&words[3], "prefix");
+    size_t from = prefixed ? 5 : 3, at = 2;
+    if (count - from + 4 > WORDS_MAX) return "too many options";
+    const char *prefix = prefixed ? words[4].data : preset->prefix;
+    const char *place = strstr(preset->pattern, "%s");
+    snprintf(pattern, sizeof(pattern), "%.*s%s%s", (int)(place - preset->pattern), preset->pattern, prefix, place + 2);
+    whole[0] = words[0];
+    whole[1] = (struct kw_arg){pattern, strlen(pattern)};
+    if (preset->option) {
+        whole[at++] = (struct kw_arg){preset->option, strlen(preset->option)};
+        whole[at++] = (struct kw_arg){preset->number, strlen(preset->number)};
+    }
+    for (size_t i = from; i < count; i++) whole[at++] = words[i];
+    return read_words(families, family, whole, at);
+}
+
+static const char *read_number(struct kw_family *family, const struct kw_arg *name, const struct kw_arg *value) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        long long *to = number_at(&family->rules, &numbers[i]);
+        if (!kw_arg_is(name, numbers[i].name)) continue;
+        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].most
+                   ? NULL
+                   : "an option value is not a positive integer or is out of range";
+    }
+    return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
+}
+
+/* Reads the options. `tag` is what they say of it; NULL: nothing. */
+static const char *read_options(struct kw_family *family, const struct kw_arg *words, size_t count,
+                                const struct kw_arg **tag) {
+    const char *wrong = count % 2 ? "each option requires one value" : NULL;
+    for (size_t i = 0; i + 1 < count && !wrong; i += 2) {
+        if (kw_arg_is(&words[i], "tag"))
+            *tag = &words[i + 1];
+        else
+            wrong = read_number(family, &words[i], &words[i + 1]);
+    }
+    return wrong;
+}
+
+static const char *read_words(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
+                              size_t count) {
+    const struct kw_arg *tag = NULL;
+    if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
+    if (is_taken(families, words[0].data)) return "duplicate family name";
+    if (count > 2 && kw_arg_is(&words[1], "preset")) return read_preset(families, family, words, count);
+    const char *wrong = read_options(family, words + 2, count - 2, &tag);
+    if (wrong) return wrong;
+    if (!tag && count > 2 && !strpbrk(words[1].data, "{}")) return parse_plain(family, words[1].data);
+    family->requires = tag && kw_arg_is(tag, ways[1]);
+    family->warns = tag && kw_arg_is(tag, ways[2]);
+    family->tags = !tag || kw_arg_is(tag, ways[0]);
+    if (!family->requires && !family->warns && !family->tags) return "'tag' must be add, required or warn";
+    return parse(family, words[1].data);
+}
+
+static int add(void *ctx, const struct kw_arg *words, size_t count) {
+    struct kw_families *families = ctx;
+    struct kw_family family = {0};
+    const char *wrong = read_words(families, &family, words, count);
+    if (wrong) {
+        snprintf(families->why, families->why_size, "family '%.64s': %s", count ? words[0].data : "", wrong);
+        return KW_EINVALID;
+    }
+    family.name = kw_strdup(words[0].data);
+    families->list = kw_realloc(families->list, (families->count + 1) * sizeof(family));
+    families->list[families->count++] = family;
+    kw_family_put_line(&families->text, &family);
+    return 0;
+}
+
+static void note_strictest(struct kw_family_rules *most, const struct kw_family_rules *rules) {
+    if (rules->stream_maxlen && (!most->stream_maxlen || rules->stream_maxlen < most->stream_maxlen))
+        most->stream_maxlen = rules->stream_maxlen;
+    if (rules->durable > most->durable) most->durable = rules->durable;
+    if (rules->script_ms && (!most->script_ms || rules->script_ms < most->script_ms))
+        most->script_ms = rules->script_ms;
+}
+
+static void note_first_bytes(struct kw_families *families) {
+    for (size_t i = 0; i < families->count; i++) {
+        const struct kw_family *family = &families->list[i];
+        note_strictest(&families->strictest, &family->rules);
+        if (family->before.len) {
+            families->concerned[(unsigned char)family->before.data[0]] = true;
+        } else if (family->any) {
+            memset(families->concerned, true, sizeof(families->concerned));
+        } else {
+            families->concerned[(unsigned char)family->tag.data[0]] = families->concerned['{'] = true;
+        }
+    }
+}
+
+struct kw_families *kw_families_new(const char *lines, char *why, size_t why_size) {
+    struct kw_families *families = kw_calloc(1, sizeof(*families));
+    families->why = why;
+    families->why_size = why_size;
+    if (lines[0] && kw_config_table_each(lines, add, families)) {
+        kw_families_free(families);
+        return NULL;
+    }
+    note_first_bytes(families);
+    kw_family_put_lua(families->list, families->count, &families->lua);
+    return families;
+}
+
+void kw_families_free(struct kw_families *families) {
+    for (size_t i = 0; families && i < families->count; i++) {
+        struct kw_family *family = &families->list[i];
+        kw_free(family->name);
+        kw_free(family->pattern);
+        kw_free(family->before.data);
+        kw_free(family->tag.data);
+        kw_free(family->after.data);
+    }
+    if (families) {
+        kw_str_deinit(&families->text);
+        kw_str_deinit(&families->lua);
+        kw_free(families->list);
+    }
+    kw_free(families);
+}
+
+size_t kw_families_count(const struct kw_families *families) {
+    return families->count;
+}
+
+const char *kw_families_name(const struct kw_families *families, size_t family) {
+    return families->list[family].name;
+}
+
+const struct kw_family_rules *kw_families_rules(const struct kw_families *families, size_t family) {
+    return &families->list[family].rules;
+}
+
+const struct kw_family_rules *kw_families_strictest(const struct kw_families *families) {
+    return &families->strictest;
+}
+
+const char *kw_families_text(const struct kw_families *families) {
+    return families->text.data ? families->text.data : "";
+}
+
+const char *kw_families_lua(const struct kw_families *families) {
+    return families->lua.data;
+}

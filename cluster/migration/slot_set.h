@@ -1,0 +1,40 @@
+/* A set of hash slots, and its text: "0-99,120,300-341". Pure. */
+#ifndef KW_CLUSTER_MIGRATION_SLOT_SET_H
+#define KW_CLUSTER_MIGRATION_SLOT_SET_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/str.h"
+#include "cluster/slot.h"
+
+struct kw_slot_set {
+    uint64_t bits[KW_SLOT_COUNT / 64];
+};
+
+static inline bool kw_slot_set_has(const struct kw_slot_set *set, unsigned slot) {
+    return (set->bits[slot / 64] >> (slot % 64)) & 1U;
+}
+
+static inline void kw_slot_set_add(struct kw_slot_set *set, unsigned slot) {
+    set->bits[slot / 64] |= UINT64_C(1) << (slot % 64);
+}
+
+static inline void kw_slot_set_remove(struct kw_slot_set *set, unsigned slot) {
+    set->bits[slot / 64] &= ~(UINT64_C(1) << (slot % 64));
+}
+
+unsigned kw_slot_set_count(const struct kw_slot_set *set);
+/* The lowest slot from `slot` on; KW_SLOT_COUNT: there is none. */
+unsigned kw_slot_set_next(const struct kw_slot_set *set, unsigned slot);
+/* KW_SLOT_COUNT: it is empty. */
+unsigned kw_slot_set_last(const struct kw_slot_set *set);
+/* Takes those of `less` out. */
+void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *less);
+
+void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set);
+/* Reads up to `end` or a blank. The first byte that was not read; NULL: it is no such text. */
+const char *kw_slot_set_parse(struct kw_slot_set *set, const char *at, const char *end);
+
+#endif
