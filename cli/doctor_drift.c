@@ -8,7 +8,7 @@
 #include "cli/reply.h"
 #include "cluster/failover/witness.h"
 #include "cluster/topology/node_config.h"
-#include "lua/script_probe.h"
+#include "lua/rewrite/probe.h"
 
 enum { SAFE_SYNC_DELAY_S = 5 };
 

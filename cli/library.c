@@ -15,7 +15,7 @@
 #include "cli/link.h"
 #include "cli/reply.h"
 #include "cli/report.h"
-#include "lua/library.h"
+#include "lua/library/library.h"
 
 enum { TIMEOUT_MS = 10000, DEFAULT_PORT = 7379 };
 enum { OPT_HOST = KW_CLI_ARGS_LAST + 1, OPT_PORT };

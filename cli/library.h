@@ -1,4 +1,4 @@
-/* Gives the bundled library of functions (lua/library.h) to a cluster. Main thread. */
+/* Gives the bundled library of functions (lua/library/library.h) to a cluster. Main thread. */
 #ifndef KW_CLI_LIBRARY_H
 #define KW_CLI_LIBRARY_H
 

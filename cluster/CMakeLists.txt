@@ -8,6 +8,6 @@ foreach(path resp3 txn/control txn/batch txn/hops)
   set(script ${CMAKE_CURRENT_BINARY_DIR}/${name}.lua)
   add_custom_command(OUTPUT ${script}
     COMMAND ${CMAKE_COMMAND} -DIN=${PROJECT_SOURCE_DIR}/lua/scripts/${path}.lua -DOUT=${script} -DMINIFY=ON -P ${assembler}
-    DEPENDS ${parts} ${PROJECT_SOURCE_DIR}/lua/events.lua ${assembler} VERBATIM)
+    DEPENDS ${parts} ${PROJECT_SOURCE_DIR}/lua/scripts/events.lua ${assembler} VERBATIM)
   kw_embed(kw_cluster kw_lua_${name} cluster/txn/scripts.h ${script})
 endforeach()

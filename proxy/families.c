@@ -16,7 +16,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/mapper.h"
+#include "lua/registry/mapper.h"
 #include "proxy/commands/pause.h"
 #include "proxy/commands/transaction.h"
 #include "proxy/names/change.h"

@@ -3,7 +3,7 @@
  * start at once with different settings one at least sees the other's.
  */
 #include "proxy/fingerprint.h"
-#include "lua/library.h"
+#include "lua/library/library.h"
 
 #include <hiredis/hiredis.h>
 #include <string.h>

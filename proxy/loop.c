@@ -14,7 +14,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/acl/users.h"
-#include "lua/mapper.h"
+#include "lua/registry/mapper.h"
 #include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/family_stats.h"
 #include "proxy/commands/lock.h"

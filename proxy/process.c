@@ -33,7 +33,7 @@
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/txn/advice.h"
-#include "lua/scripts.h"
+#include "lua/registry/scripts.h"
 #include "proxy/commands/pause.h"
 #include "proxy/families.h"
 #include "proxy/fingerprint.h"

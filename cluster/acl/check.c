@@ -3,7 +3,7 @@
  * approximate the options of a few commands: those are also read as the command itself reads them. Where it cannot be
  * told which keys a command touches, it needs all.
  *
- * lua/rights.lua does the same for what scripts call.
+ * lua/scripts/acl_preamble.lua does the same for what scripts call.
  */
 #include "cluster/acl/check.h"
 

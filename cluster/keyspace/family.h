@@ -92,7 +92,7 @@ void kw_families_clean(const struct kw_families *families, const char *text, siz
 /* Whether any family changes names or limits streams, so that a script's calls have to be translated. */
 bool kw_families_affect_scripts(const struct kw_families *families);
 
-/* The families as a Lua table on one line, for lua/scripts/names/families.lua. Borrowed. */
+/* The families as a Lua table on one line, for lua/scripts/keyspace/families.lua. Borrowed. */
 const char *kw_families_lua(const struct kw_families *families);
 
 #endif

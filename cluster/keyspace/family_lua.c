@@ -1,4 +1,4 @@
-/* Writes the families as a Lua table. lua/scripts/names/families.lua describes its fields. */
+/* Writes the families as a Lua table. lua/scripts/keyspace/families.lua describes its fields. */
 #include <ctype.h>
 #include <string.h>
 

@@ -31,7 +31,7 @@ enum kw_txn_script_kind {
 
 const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind);
 
-/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/script_profile.c supplies. */
+/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/registry/profile.c supplies. */
 struct kw_arg kw_txn_runtime(void);
 
 /* The assembled and minified files. */

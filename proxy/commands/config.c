@@ -15,7 +15,7 @@
 #include "base/glob.h"
 #include "base/secret.h"
 #include "cluster/topology/node_config.h"
-#include "lua/uses.h"
+#include "lua/registry/stats.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/keyway.h"

@@ -17,7 +17,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
-#include "lua/served.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/cross_slot.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/gather.h"

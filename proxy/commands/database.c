@@ -1,6 +1,6 @@
 /*
  * DBSIZE and FLUSHDB where there are several databases. A node has one only, so it cannot tell them apart: scripts do
- * (see lua/served.h). FLUSHDB deletes a large database in batches, so that it does not block the node. Keys that are
+ * (see lua/rewrite/database_scripts.h). FLUSHDB deletes a large database in batches, so that it does not block the node. Keys that are
  * written between two batches may remain.
  */
 #include "proxy/commands/database.h"
@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/served.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/elements.h"

@@ -20,7 +20,7 @@
 #include "base/clock.h"
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/served.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/info_merge.h"
 #include "proxy/meta/follow.h"

@@ -15,7 +15,7 @@
 #include "base/dialect.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/served.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/database.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/scan_cursor.h"

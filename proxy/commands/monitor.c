@@ -14,7 +14,7 @@
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
-#include "lua/own_words.h"
+#include "lua/rewrite/original_args.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/intake.h"

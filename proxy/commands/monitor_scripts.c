@@ -17,7 +17,7 @@
 #include "base/base.h"
 #include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/own_words.h"
+#include "lua/rewrite/original_args.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/transaction.h"
 #include "proxy/request/complete.h"
@@ -139,7 +139,7 @@ static void take_command(struct feed *feed, const char *address, const struct kw
     if (argc == 2 && kw_arg_is(argv, "echo")) take_marker(feed, address, &argv[1]);
     if (!is_script && !kw_arg_is(argv, "multi") && !kw_arg_is(argv, "exec")) return;
     struct marker *marker = find_marker(feed, address);
-    bool is_served = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/served.h */
+    bool is_served = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/rewrite/database_scripts.h */
     feed->running = marker && is_script && !is_served ? *marker : (struct marker){0};
     if (!marker) return;
     marker->in_multi = is_script ? marker->in_multi : kw_arg_is(argv, "multi");

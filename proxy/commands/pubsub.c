@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/table.h"
-#include "lua/events.h"
+#include "lua/rewrite/events.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
 #include "proxy/pubsub/pubsub.h"

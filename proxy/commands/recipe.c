@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "cluster/acl/user.h"
-#include "lua/scripts.h"
+#include "lua/registry/scripts.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/lock.h"
 #include "proxy/commands/transaction.h"

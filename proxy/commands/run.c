@@ -13,9 +13,9 @@
 #include "base/log.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
-#include "lua/calls.h"
-#include "lua/reach.h"
-#include "lua/scripts.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/analysis.h"
+#include "lua/registry/scripts.h"
 #include "proxy/commands/acl/access.h"
 #include "proxy/commands/acl/scripts.h"
 #include "proxy/commands/cross_slot.h"
@@ -237,7 +237,7 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
     kw_request_complete(session->worker, req);
 }
 
-/* An EVALSHA records which scripts are known now. See lua/scripts.h. */
+/* An EVALSHA records which scripts are known now. See lua/registry/scripts.h. */
 static void note_call(struct kw_worker *worker, struct kw_request *req) {
     req->script_use = worker->script_use;
     bool unsteady = worker->any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */

@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "lua/scripts.h"
+#include "lua/registry/scripts.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"

@@ -1,15 +1,15 @@
 /*
  * KEYWAY SCRIPTS: the scripts and functions that clients of this process have called, those first that took most time.
- * Each worker has counted its own (lua/uses.h).
+ * Each worker has counted its own (lua/registry/stats.h).
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "lua/scripts.h"
-#include "lua/title.h"
-#include "lua/uses.h"
+#include "lua/registry/scripts.h"
+#include "lua/registry/title.h"
+#include "lua/registry/stats.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"

@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "lua/scripts.h"
+#include "lua/registry/scripts.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "raft/client/meta_client.h"

@@ -1,4 +1,4 @@
-/* Scripts and functions of clients: see mapping.h, and lua/mapped_line.h. */
+/* Scripts and functions of clients: see mapping.h, and lua/rewrite/keyspace_preamble.h. */
 #include <stdio.h>
 #include <string.h>
 
@@ -6,12 +6,12 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/calls.h"
-#include "lua/functions.h"
-#include "lua/library.h"
-#include "lua/mapper.h"
-#include "lua/reach.h"
-#include "lua/uses.h"
+#include "lua/registry/calls.h"
+#include "lua/registry/functions.h"
+#include "lua/library/library.h"
+#include "lua/registry/mapper.h"
+#include "lua/rewrite/analysis.h"
+#include "lua/registry/stats.h"
 #include "proxy/names/mapping.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/session.h"
@@ -74,7 +74,7 @@ bool kw_map_script(struct kw_mapping *mapping) {
     }
     long long key_count = 0;
     (void)kw_arg_int(&mapping->argv[2], &key_count);
-    /* See lua/mapped_line.h for the additional arguments. */
+    /* See lua/rewrite/keyspace_preamble.h for the additional arguments. */
     bool lined = fit != KW_SCRIPT_PLAIN && kw_space_is_whole(mapping->space);
     bool needs_prefix = fit != KW_SCRIPT_PLAIN && mapping->space->spread && key_count == 0;
     size_t names = fit != KW_SCRIPT_PLAIN && mapping->space->families ? (size_t)key_count : 0;

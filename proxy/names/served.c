@@ -1,10 +1,10 @@
-/* Commands that Keyway serves by a script of its own: see lua/served.h, and mapping.h. */
+/* Commands that Keyway serves by a script of its own: see lua/rewrite/database_scripts.h, and mapping.h. */
 #include <stdio.h>
 #include <string.h>
 
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/served.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/names/mapping.h"
 #include "proxy/names/reserved.h"
 

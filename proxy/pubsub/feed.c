@@ -13,7 +13,7 @@
 #include "base/log.h"
 #include "base/resp/cursor.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/events.h"
+#include "lua/rewrite/events.h"
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"

@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "base/resp/request.h"
 #include "cluster/slot.h"
-#include "lua/fence.h"
+#include "lua/rewrite/fence.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/elements.h"

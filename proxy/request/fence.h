@@ -3,7 +3,7 @@
  *
  *   MULTI, EVAL gate, command ..., EXEC
  *
- * The slot has a record of the lock's holders (lua/fence/). Every command that writes first checks that the record
+ * The slot has a record of the lock's holders (lua/scripts/fence/). Every command that writes first checks that the record
  * lists the token. Reads need no check, because their replies are discarded unless the gate accepts the token.
  *
  * If the record neither lists the token nor knows that it is stale, the gate replies with the record's nonce. The

@@ -115,7 +115,7 @@ bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
     if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT) return false;
-    /* A part that runs a script runs one of the proxy's own (lua/served.h), and those can be repeated. */
+    /* A part that runs a script runs one of the proxy's own (lua/rewrite/database_scripts.h), and those can be repeated. */
     return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
 }
 

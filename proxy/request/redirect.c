@@ -12,7 +12,7 @@
 
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/calls.h"
+#include "lua/registry/calls.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/dispatch.h"
 #include "proxy/request/exclusive.h"

@@ -12,7 +12,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/uses.h"
+#include "lua/registry/stats.h"
 #include "proxy/thread/request.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"

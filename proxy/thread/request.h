@@ -146,7 +146,7 @@ struct kw_request {
     uint32_t reply_bytes;
     union {
         uint32_t part_index; /* of a part */
-        uint32_t script_use; /* of a call of a script: see lua/uses.h */
+        uint32_t script_use; /* of a call of a script: see lua/registry/stats.h */
     };
     uint32_t skip_total; /* replies in front of the one that counts: to MULTI and to what was queued */
     uint32_t skip;       /* how many of these are still to come */

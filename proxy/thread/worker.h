@@ -186,14 +186,14 @@ struct kw_worker {
     struct kw_script_feeds *script_feeds; /* own; NULL: none are open; see commands/monitor_scripts.h */
     struct kw_pubsub *pubsub;             /* own */
     struct kw_leader_client *leader;      /* own; NULL: not needed yet; see thread/leader.h */
-    struct kw_script_uses *script_uses;   /* own; NULL: no client has called a script; see lua/uses.h */
+    struct kw_script_uses *script_uses;   /* own; NULL: no client has called a script; see lua/registry/stats.h */
     uint32_t script_use;                  /* reference to the row of the command that is being handled; 0: none */
     struct kw_script_ask *script_asks;    /* own; list; see commands/script_texts.h */
     unsigned script_writes;               /* texts on their way to the metadata service */
     uint64_t script_turn_us;              /* when the next text may go there beside its EVAL */
     uint64_t script_report_us;
     uint64_t eval_calls;            /* at least the number of script texts sent to nodes; see upstream/script_load.c */
-    struct kw_functions *functions; /* own; NULL: none was needed as a script; see lua/functions.h */
+    struct kw_functions *functions; /* own; NULL: none was needed as a script; see lua/registry/functions.h */
     uint64_t functions_us;          /* when a node was asked for them */
     struct kw_tracker *trackers;    /* list; sessions own them */
     struct kw_session **targets;    /* own array; clients to which others redirect their invalidations */

@@ -7,7 +7,7 @@
 #include <uv.h>
 
 #include "cluster/slot.h"
-#include "lua/script_profile.h"
+#include "lua/registry/profile.h"
 #include "proxy/thread/request.h"
 #include "proxy/txn/engine.h"
 

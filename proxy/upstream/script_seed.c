@@ -5,7 +5,7 @@
 #include <stdint.h>
 
 #include "base/base.h"
-#include "lua/seed.h"
+#include "lua/rewrite/seed.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
 #include "proxy/upstream/upstream.h"

@@ -18,7 +18,7 @@
 #include "base/net/stream.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "lua/sent_scripts.h"
+#include "lua/registry/sent_scripts.h"
 #include "proxy/thread/request.h"
 #include "proxy/upstream/confirm.h"
 #include "proxy/upstream/handshakes.h"

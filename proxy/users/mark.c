@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
-#include "lua/library.h"
+#include "lua/library/library.h"
 #include "proxy/settings.h"
 
 #define LIBRARY KW_USERS_LIBRARY

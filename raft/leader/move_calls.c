@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "cluster/migration/plan.h"
 #include "cluster/slot.h"
-#include "lua/events.h"
+#include "lua/rewrite/events.h"
 #include "raft/leader/expiry.h"
 
 /* Where a slot moves, Redis 7.4 and 8.0 look for a key in the slot of the command before: PING has none. */

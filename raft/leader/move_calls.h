@@ -45,7 +45,7 @@ enum kw_move_script {
     KW_SCRIPT_REPAIR,  /* at the target: spare, then state, key, value of the spare, ... */
     KW_SCRIPT_TAKE,    /* at the target: its id, slots; it owns them, and tells all others */
     KW_SCRIPT_BUMP,    /* at the target: it gets the highest epoch */
-    KW_SCRIPT_MARKER,  /* on the target: a marker (lua/events.h); returns 1 if a proxy has received it */
+    KW_SCRIPT_MARKER,  /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
     KW_SCRIPTS,
 };
 

@@ -8,7 +8,7 @@
 
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/events.h"
+#include "lua/rewrite/events.h"
 #include "raft/leader/moves_internal.h"
 
 enum {

@@ -27,7 +27,7 @@
 #include "base/secret.h"
 #include "base/table.h"
 #include "cluster/topology/node_config.h"
-#include "lua/script_probe.h"
+#include "lua/rewrite/probe.h"
 #include "raft/store/replica.h"
 
 enum {

@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
-#include "lua/rights.h"
+#include "lua/rewrite/acl_preamble.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -17,7 +17,7 @@
 #include "base/glob.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/mapped_line.h"
+#include "lua/rewrite/keyspace_preamble.h"
 
 static struct kw_families *make(const char *lines) {
     char why[160] = "";

@@ -9,8 +9,8 @@
 
 #include "../fuzz/lua_oracle.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/mapped_line.h"
-#include "lua/tokens.h"
+#include "lua/rewrite/keyspace_preamble.h"
+#include "lua/rewrite/tokens.h"
 
 static const struct {
     enum kw_script_fit fit;

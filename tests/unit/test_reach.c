@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "lua/reach.h"
+#include "lua/rewrite/analysis.h"
 
 static const struct {
     unsigned reach;

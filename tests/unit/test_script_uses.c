@@ -9,8 +9,8 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "lua/title.h"
-#include "lua/uses.h"
+#include "lua/registry/title.h"
+#include "lua/registry/stats.h"
 
 enum { MANY = 5000 };
 

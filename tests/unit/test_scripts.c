@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
-#include "lua/scripts.h"
+#include "lua/registry/scripts.h"
 
 static void test_registry_finds_what_it_was_given(void **state) {
     (void)state;

@@ -24,8 +24,8 @@
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator.h"
-#include "lua/script_profile.h"
-#include "lua/scripts.h"
+#include "lua/registry/profile.h"
+#include "lua/registry/scripts.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };

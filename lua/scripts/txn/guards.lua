@@ -1,7 +1,7 @@
 -- Replaces the globals through which a script could catch its suspension, make different calls when it is replayed, or
 -- reach the server's own `redis` table.
 
--- The names that a script gets as parameters instead of as globals. lua/script_profile.c and direct.lua have the same list.
+-- The names that a script gets as parameters instead of as globals. lua/registry/profile.c and direct.lua have the same list.
 local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv'
 
 -- A script must not catch its own suspension.

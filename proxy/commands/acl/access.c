@@ -9,7 +9,7 @@
 #include "cluster/acl/category.h"
 #include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/library.h"
+#include "lua/library/library.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/recipe.h"
 #include "proxy/commands/transaction.h"

@@ -14,7 +14,7 @@
 #include <lua.h>
 #include <string.h>
 
-#include "lua/tokens.h"
+#include "lua/rewrite/tokens.h"
 #include "raft/state/recipe/recipe_internal.h"
 
 enum {

@@ -21,7 +21,7 @@ def test_reports_broken_links_and_anchors(tmp_path):
 
 
 def test_reports_banned_phrases_across_line_breaks():
-    text = "Copyrights are fine, and so is `rights.h`.\nUse this in place\nof that.\nFolder"
+    text = "Copyrights are fine, and so is `acl_preamble.h`.\nUse this in place\nof that.\nFolder"
     assert sorted(line for line, _ in check_pages.banned_phrases(text)) == [2, 4]
 
 

@@ -1,0 +1,29 @@
+/* See library.h. The names are read out of the text, where each stands in a define('kw_...'. */
+#include "lua/library/library.h"
+
+#include <string.h>
+#include <strings.h>
+
+#include "base/base.h"
+
+enum { FUNCTIONS_MAX = 128 };
+
+/* Borrowed from the text; constant after start. */
+static struct kw_arg names[FUNCTIONS_MAX];
+static size_t name_count;
+
+__attribute__((constructor)) static void fill(void) {
+    static const char define[] = "\ndefine('";
+    for (const char *at = kw_library_text; (at = strstr(at, define));) {
+        at += sizeof(define) - 1;
+        KW_ASSERT(name_count < FUNCTIONS_MAX);
+        names[name_count++] = (struct kw_arg){at, strcspn(at, "'")};
+    }
+}
+
+bool kw_library_has(const struct kw_arg *name) {
+    for (size_t i = 0; name->data && i < name_count; i++) {
+        if (names[i].len == name->len && strncasecmp(names[i].data, name->data, name->len) == 0) return true;
+    }
+    return false;
+}

@@ -1,0 +1,115 @@
+/* Finds calls of scripts. See calls.h. */
+#include "lua/registry/calls.h"
+
+#include "base/base.h"
+#include "base/resp/request.h"
+#include "lua/registry/scripts.h"
+#include "lua/registry/sent_scripts.h"
+
+/* Iterates over commands. Has the name of each and the two words behind it, which are empty when they are missing. */
+struct walk {
+    struct kw_request_parse parse;
+    const char *at;
+    size_t left;
+    struct kw_arg name, word, third;
+    size_t argc;
+};
+
+static bool walk_next(struct walk *walk) {
+    kw_request_parse_reset(&walk->parse);
+    if (walk->left == 0 ||
+        kw_request_parse(&walk->parse, &kw_request_unlimited, walk->at, walk->left) != KW_REQUEST_COMPLETE) {
+        return false;
+    }
+    struct kw_arg *const words[] = {&walk->name, &walk->word, &walk->third};
+    for (size_t i = 0; i < KW_ARRAY_LEN(words); i++) {
+        const struct kw_request_arg *arg = i < walk->parse.argc ? &walk->parse.args[i] : NULL;
+        *words[i] = arg ? (struct kw_arg){walk->at + arg->off, arg->len} : (struct kw_arg){"", 0};
+    }
+    walk->argc = walk->parse.argc;
+    walk->at += walk->parse.frame_len;
+    walk->left -= walk->parse.frame_len;
+    return true;
+}
+
+bool kw_script_takes_text(const struct kw_arg *number_of_keys, size_t argc) {
+    long long keys;
+    return kw_arg_int(number_of_keys, &keys) && keys >= 0 && keys <= (long long)argc - 3;
+}
+
+bool kw_script_is_flush(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (!(cmd->traits & KW_TRAIT_SCRIPT_FLUSH)) return false;
+    return argc == 2 || (argc == 3 && (kw_arg_is(&argv[2], "async") || kw_arg_is(&argv[2], "sync")));
+}
+
+void kw_scripts_remember_all(struct kw_scripts *scripts, const char *bytes, size_t len) {
+    struct walk walk = {.at = bytes, .left = len};
+    kw_request_parse_init(&walk.parse);
+    while (walk_next(&walk)) {
+        bool by_text = kw_arg_is(&walk.name, "eval") || kw_arg_is(&walk.name, "eval_ro");
+        if (by_text && kw_script_takes_text(&walk.third, walk.argc)) {
+            kw_scripts_remember(scripts, walk.word.data, walk.word.len);
+        }
+    }
+    kw_request_parse_deinit(&walk.parse);
+}
+
+void kw_scripts_forget_call(struct kw_scripts *scripts, const char *bytes, size_t len) {
+    struct walk walk = {.at = bytes, .left = len};
+    kw_request_parse_init(&walk.parse);
+    if (walk_next(&walk)) {
+        const struct kw_arg *text = kw_arg_is(&walk.name, "script") ? &walk.third : &walk.word;
+        kw_scripts_forget(scripts, text->data, text->len);
+    }
+    kw_request_parse_deinit(&walk.parse);
+}
+
+void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *context, const struct kw_arg *sha1),
+                           void *context) {
+    struct walk walk = {.at = bytes, .left = len};
+    kw_request_parse_init(&walk.parse);
+    while (walk_next(&walk)) {
+        bool by_digest = kw_arg_is(&walk.name, "evalsha") || kw_arg_is(&walk.name, "evalsha_ro");
+        if (by_digest && walk.argc > 1) each(context, &walk.word);
+    }
+    kw_request_parse_deinit(&walk.parse);
+}
+
+/* Appends the current command as EVAL. Returns false if its script is unknown. */
+static bool append_as_eval(struct kw_scripts *scripts, const struct walk *walk, struct kw_str *out) {
+    struct kw_str text = {0};
+    bool known = kw_scripts_find(scripts, walk->word.data, walk->word.len, kw_scripts_moment(scripts), &text);
+    if (known) {
+        const char *rest = walk->word.data + walk->word.len + 2;
+        kw_str_resp_array(out, walk->argc);
+        kw_str_resp_text(out, kw_arg_is(&walk->name, "evalsha") ? "EVAL" : "EVAL_RO");
+        kw_str_resp_bulk(out, text.data ? text.data : "", text.len);
+        kw_str_append(out, rest, (size_t)(walk->at - rest));
+    }
+    kw_str_deinit(&text);
+    return known;
+}
+
+void kw_scripts_inline(struct kw_scripts *scripts, struct kw_str *frames) {
+    enum { MAX_DISTANCE = 400 }; /* commands; a node keeps the last 500 scripts */
+    struct walk walk = {.at = frames->data, .left = frames->len};
+    struct kw_script_set sent = {0};
+    struct kw_str out = {0};
+    kw_request_parse_init(&walk.parse);
+    for (uint64_t position = 0; walk_next(&walk); position++) {
+        bool by_digest = kw_arg_is(&walk.name, "evalsha") || kw_arg_is(&walk.name, "evalsha_ro");
+        /* A call with an invalid number of keys would not leave its script on the node. */
+        bool valid = by_digest && walk.word.len == KW_SHA1_HEX && kw_script_takes_text(&walk.third, walk.argc);
+        struct kw_script_entry *entry = valid ? kw_script_set_find(&sent, walk.word.data) : NULL;
+        bool cached = entry && position - entry->used <= MAX_DISTANCE;
+        if (valid && !cached && append_as_eval(scripts, &walk, &out)) {
+            (entry ? entry : kw_script_set_add(&sent, walk.word.data))->used = position;
+        } else {
+            kw_str_append(&out, walk.at - walk.parse.frame_len, walk.parse.frame_len);
+        }
+    }
+    kw_request_parse_deinit(&walk.parse);
+    kw_script_set_deinit(&sent);
+    kw_str_deinit(frames);
+    *frames = out;
+}

@@ -1,0 +1,112 @@
+/* See functions.h. The script keeps the lines of the library, so that errors name the right one. */
+#include "lua/registry/functions.h"
+
+#include <hiredis/hiredis.h>
+#include <string.h>
+#include <strings.h>
+
+#include "base/alloc.h"
+#include "base/digest.h"
+#include "lua/rewrite/analysis.h"
+#include "lua/registry/scripts.h"
+
+struct function {
+    const redisReply *name, *flags, *code; /* borrowed from the list */
+    uint64_t known;                        /* kw_scripts_changes() when its script was made; 0: never */
+    char sha1[KW_SHA1_HEX + 1];
+    unsigned reach; /* 0: not needed so far */
+};
+
+struct kw_functions {
+    redisReply *list;      /* own */
+    struct function *rows; /* own */
+    size_t count;
+};
+
+/* Of a list of names and values. NULL: there is none of this type. */
+static const redisReply *field(const redisReply *pairs, const char *name, int type) {
+    for (size_t i = 0; i + 1 < pairs->elements; i += 2) {
+        const char *word = pairs->element[i]->str;
+        if (word && strcmp(word, name) == 0 && pairs->element[i + 1]->type == type) return pairs->element[i + 1];
+    }
+    return NULL;
+}
+
+static void add_library(struct kw_functions *functions, const redisReply *library) {
+    const redisReply *code = field(library, "library_code", REDIS_REPLY_STRING);
+    const redisReply *list = field(library, "functions", REDIS_REPLY_ARRAY);
+    if (!code || !list || !memchr(code->str, '\n', code->len)) return;
+    functions->rows = kw_realloc(functions->rows, (functions->count + list->elements + 1) * sizeof(*functions->rows));
+    for (size_t i = 0; i < list->elements; i++) {
+        struct function row = {.name = field(list->element[i], "name", REDIS_REPLY_STRING),
+                               .flags = field(list->element[i], "flags", REDIS_REPLY_ARRAY),
+                               .code = code};
+        if (row.name && row.flags) functions->rows[functions->count++] = row;
+    }
+}
+
+struct kw_functions *kw_functions_new(const char *reply, size_t len) {
+    redisReader *reader = len && reply[0] == '*' ? redisReaderCreate() : NULL;
+    void *list = NULL;
+    if (!reader) return NULL;
+    if (redisReaderFeed(reader, reply, len) == REDIS_OK) (void)redisReaderGetReply(reader, &list);
+    redisReaderFree(reader);
+    if (!list) return NULL;
+    struct kw_functions *functions = kw_calloc(1, sizeof(*functions));
+    functions->list = list;
+    for (size_t i = 0; i < functions->list->elements; i++) add_library(functions, functions->list->element[i]);
+    return functions;
+}
+
+void kw_functions_free(struct kw_functions *functions) {
+    if (!functions) return;
+    freeReplyObject(functions->list);
+    kw_free(functions->rows);
+    kw_free(functions);
+}
+
+static struct function *find(const struct kw_functions *functions, const struct kw_arg *name) {
+    for (size_t i = 0; functions && name->data && i < functions->count; i++) {
+        struct function *row = &functions->rows[i];
+        if (row->name->len == name->len && strncasecmp(row->name->str, name->data, name->len) == 0) return row;
+    }
+    return NULL;
+}
+
+unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name) {
+    struct function *row = find(functions, name);
+    if (row && !row->reach) {
+        row->reach =
+            kw_library_reach(row->code->str, row->code->len) | kw_script_side_effects(row->code->str, row->code->len);
+    }
+    return row ? row->reach : 0;
+}
+
+/* Names of functions have nothing but letters, digits and underscores. */
+static void write_script(const struct function *row, struct kw_str *out) {
+    const char *body = (const char *)memchr(row->code->str, '\n', row->code->len) + 1;
+    kw_str_append_text(out, "#!lua");
+    for (size_t i = 0; i < row->flags->elements && row->flags->element[i]->str; i++) {
+        kw_str_printf(out, "%s%s", i ? "," : " flags=", row->flags->element[i]->str);
+    }
+    kw_str_printf(out,
+                  "\nlocal kw_called local redis=setmetatable({register_function=function(n,f) "
+                  "if type(n)=='table' then n,f=n.function_name,n.callback end if n=='%s' then kw_called=f end end},"
+                  "{__index=redis}) local server=redis;(function() ",
+                  row->name->str);
+    kw_str_append(out, body, row->code->len - (size_t)(body - row->code->str));
+    kw_str_append_text(out, "\nend)() return kw_called(KEYS,ARGV)");
+}
+
+const char *kw_functions_script(struct kw_functions *functions, const struct kw_arg *name, struct kw_scripts *scripts) {
+    struct function *row = find(functions, name);
+    if (!row) return NULL;
+    if (row->known != kw_scripts_changes(scripts)) {
+        struct kw_str text = {0};
+        write_script(row, &text);
+        row->known = kw_scripts_changes(scripts);
+        (void)kw_scripts_add(scripts, text.data, text.len, row->sha1);
+        kw_str_deinit(&text);
+    }
+    return row->sha1;
+}

@@ -1,0 +1,81 @@
+/*
+ * What one worker knows about the scripts that run in the cross-slot runtime.
+ *
+ * A new script is on probation. The runtime compiles it on every call, and it takes the token in case it needs an
+ * undeclared key on another shard. Once it has run, it is embedded in its own copy of the runtime, which the nodes
+ * compile once. After several runs on one shard, it is forwarded without a coordinator. A script that does need
+ * another shard takes the token until it has not done so for a while.
+ *
+ * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
+ * finishes after reading on that key's shard.
+ *
+ * One thread.
+ */
+#ifndef KW_LUA_REGISTRY_PROFILE_H
+#define KW_LUA_REGISTRY_PROFILE_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "cluster/txn/scripts.h"
+
+struct kw_scripts;
+
+struct kw_script_profile {
+    struct kw_table_node node;
+    char sha1[KW_SHA1_HEX + 1];
+    struct kw_str source;          /* own */
+    struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
+    uint64_t source_known;         /* kw_scripts_changes() when the registry last had the source */
+    uint64_t runtime_known;        /* likewise for the runtime */
+    uint64_t remote_us;            /* when it last needed an undeclared key on another shard; 0: never */
+    unsigned runs;                 /* completed ones, up to a small limit */
+    unsigned home_key;             /* the index of the declared key that it is expected to use first */
+    unsigned home_score;           /* rises with calls that only read on the home shard, and falls with others */
+    unsigned reach;                /* see analysis.h */
+    bool mentions_writes;          /* it contains the name of a write command */
+};
+
+/* An empty cache is all zeros. It is emptied when it outgrows its memory limit. */
+struct kw_script_profiles {
+    struct kw_table table;
+    size_t bytes;
+};
+
+void kw_script_profiles_deinit(struct kw_script_profiles *profiles);
+
+/*
+ * Return a script's profile, which is valid until the next call of either function. The first returns NULL if `scripts`
+ * does not have the script. The second adds it there.
+ */
+struct kw_script_profile *kw_script_profile_of_digest(struct kw_script_profiles *profiles, struct kw_scripts *scripts,
+                                                      const struct kw_arg *sha1);
+struct kw_script_profile *kw_script_profile_of_text(struct kw_script_profiles *profiles, struct kw_scripts *scripts,
+                                                    const struct kw_arg *text);
+
+/* Returns the profile if it is cached, even after SCRIPT FLUSH. Otherwise returns NULL. `sha1` is in lowercase. */
+struct kw_script_profile *kw_script_profile_find(const struct kw_script_profiles *profiles, const char *sha1);
+
+/*
+ * Returns the runtime with the script embedded, borrowed, and makes sure that `scripts` has it. Returns NULL if the
+ * script has not run yet: only a text that compiles by itself cannot break out of the function that it is embedded in.
+ */
+struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles, struct kw_script_profile *profile,
+                                                struct kw_scripts *scripts);
+
+/* Returns true if the script is on probation, or has recently needed an undeclared key on another shard. */
+bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint64_t now_us);
+
+/* Records a call. `completed` is true if the script compiled and ran to its end or to an error of its own. */
+void kw_script_profile_note_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us);
+
+/* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
+bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
+
+/* Records whether a completed call with keys on several shards only read on its home shard. */
+void kw_script_profile_note_home(struct kw_script_profile *profile, bool read_at_home);
+
+#endif

@@ -1,0 +1,57 @@
+/*
+ * A set of digests. See sent_scripts.h. When it is full it is emptied, which costs one more SCRIPT LOAD for each
+ * script.
+ */
+#include "lua/registry/sent_scripts.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+
+enum { SET_FIRST = 16, SET_MAX = 8192 };
+
+void kw_script_set_deinit(struct kw_script_set *set) {
+    kw_free(set->entries);
+    *set = (struct kw_script_set){0};
+}
+
+/* Made of 16 digits of the digest, in any case; never 0. */
+static uint64_t key_of(const char *sha1) {
+    static const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
+    uint64_t words[2];
+    memcpy(words, sha1, sizeof(words));
+    uint64_t key = ((words[0] | lower) * 0x9e3779b97f4a7c15U) ^ (words[1] | lower);
+    return (key ^ key >> 32) | 1;
+}
+
+/* Returns the entry with the key, or the free one where it belongs. */
+static struct kw_script_entry *probe(struct kw_script_entry *entries, uint32_t cap, uint64_t key) {
+    uint32_t at = (uint32_t)(key >> 1) & (cap - 1);
+    while (entries[at].key && entries[at].key != key) at = (at + 1) & (cap - 1);
+    return &entries[at];
+}
+
+struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, const char *sha1) {
+    struct kw_script_entry *entry = set->cap ? probe(set->entries, set->cap, key_of(sha1)) : NULL;
+    return entry && entry->key ? entry : NULL;
+}
+
+struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1) {
+    if (set->count * 2 >= set->cap) {
+        uint32_t cap = set->cap ? set->cap * 2 : SET_FIRST;
+        bool keep = cap <= SET_MAX;
+        if (!keep) cap = SET_FIRST;
+        struct kw_script_entry *entries = kw_calloc(cap, sizeof(*entries));
+        for (uint32_t i = 0; keep && i < set->cap; i++) {
+            if (set->entries[i].key) *probe(entries, cap, set->entries[i].key) = set->entries[i];
+        }
+        if (!keep) set->count = 0;
+        kw_free(set->entries);
+        set->entries = entries;
+        set->cap = cap;
+    }
+    struct kw_script_entry *entry = probe(set->entries, set->cap, key_of(sha1));
+    entry->key = key_of(sha1);
+    set->count++;
+    return entry;
+}

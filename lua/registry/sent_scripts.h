@@ -1,0 +1,30 @@
+/*
+ * The scripts that were loaded over one connection to a node, by SHA-1. The connection owns the set. All zeros is an
+ * empty set. One thread.
+ */
+#ifndef KW_LUA_REGISTRY_SENT_SCRIPTS_H
+#define KW_LUA_REGISTRY_SENT_SCRIPTS_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+struct kw_script_entry {
+    uint64_t key;  /* 0 marks a free entry */
+    uint64_t used; /* when the script was last called, in the caller's unit */
+};
+
+struct kw_script_set {
+    struct kw_script_entry *entries; /* own */
+    uint32_t cap;                    /* a power of two */
+    uint32_t count;
+    /* kw_scripts_generation() when the set was filled; if that has changed, the set is out of date. */
+    uint64_t generation;
+};
+
+/* `sha1` has 40 characters. An entry is valid until the next change of the set. Returns NULL if there is none. */
+struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, const char *sha1);
+/* The script must not be in the set. */
+struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1);
+void kw_script_set_deinit(struct kw_script_set *set);
+
+#endif

@@ -1,0 +1,24 @@
+/*
+ * Markers that keep Keyway's own commands out of the keyspace notifications that clients receive.
+ *
+ * A script publishes a marker on the node that it runs on, so a subscribed connection receives it in order with that
+ * node's notifications. The cluster bus also forwards it to the other nodes, so the payload starts with the node's ID
+ * ("-" without cluster mode) and a space. One of these follows:
+ *
+ *   mute           Notifications are internal until "end", except for expirations and evictions.
+ *   as EVENT       Until "end", clients receive "restore" and "del" as EVENT.
+ *   end
+ *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
+ *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
+ *
+ * proxy/pubsub/event_filter.h describes the receiving side.
+ */
+#ifndef KW_LUA_REWRITE_EVENTS_H
+#define KW_LUA_REWRITE_EVENTS_H
+
+#define KW_EVENTS_CHANNEL "__keyway__:events"
+
+/* The text of events.lua, to put at the start of a script. It defines publish_marker() and with_marker(). */
+extern const char kw_events_text[];
+
+#endif

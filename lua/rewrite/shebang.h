@@ -1,0 +1,23 @@
+/* What a script declares on its first line: "#!lua flags=no-writes,allow-stale" (Redis 7.0). Any thread. */
+#ifndef KW_LUA_REWRITE_SHEBANG_H
+#define KW_LUA_REWRITE_SHEBANG_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/str.h"
+
+/* Returns false, and writes Redis's error to the empty string `error`, if the script has an invalid first line. */
+bool kw_script_check_shebang(const char *text, size_t len, struct kw_str *error);
+
+/* Returns true if the script declares the flag, such as "allow-oom". */
+bool kw_script_has_flag(const char *text, size_t len, const char *flag);
+
+static inline bool kw_script_declares_no_writes(const char *text, size_t len) {
+    return kw_script_has_flag(text, len, "no-writes");
+}
+
+/* Where the script begins behind "#!lua". */
+size_t kw_script_behind_shebang(const char *text, size_t len);
+
+#endif
