@@ -9,7 +9,7 @@
 #include "cli/reply.h"
 
 enum {
-    FAR_BEHIND = 8 * 1024 * 1024, /* bytes; raft/api/keyway_warnings.c has the same */
+    FAR_BEHIND = 8 * 1024 * 1024, /* bytes; raft/commands/warnings.c has the same */
     UNEVEN_PERCENT = 150,         /* of what a shard has on average */
     UNEVEN_KEYS = 10000,          /* smaller differences do not matter, nor do those below */
     UNEVEN_BYTES = 256 * 1024 * 1024,

@@ -28,12 +28,12 @@
 #include "base/tls/tls.h"
 #include "base/warning.h"
 #include "raft/api/api.h"
-#include "raft/leader/failover.h"
+#include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
-#include "raft/leader/moves.h"
+#include "raft/migration/migration.h"
 #include "raft/leader/observer.h"
 #include "raft/settings.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 enum {
     HAND_ON_MS = 1000,

@@ -15,7 +15,7 @@
 #include "base/status/settings.h"
 #include "raft/store/address.h"
 
-/* The largest quotas, in bytes, with which a backup still fits (raft/api/quota.c). */
+/* The largest quotas, in bytes, with which a backup still fits (raft/commands/quota.c). */
 enum { KW_LOCK_QUOTA_MAX = 200 * 1024 * 1024, KW_PREFIX_QUOTA_MAX = 96 * 1024 * 1024 };
 
 struct kw_meta_settings {

@@ -1,7 +1,7 @@
 /*
  * Cuts a Lua 5.1 text into words, without comments. It judges no syntax: any bytes will do. Any thread.
  *
- * The metadata service prices scripts by their tokens (raft/state/recipe/meter.c), so a change to the result needs a
+ * The metadata service prices scripts by their tokens (raft/state/emulation/meter.c), so a change to the result needs a
  * new format level.
  */
 #ifndef KW_LUA_REWRITE_TOKENS_H

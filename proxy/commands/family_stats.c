@@ -1,5 +1,5 @@
 /*
- * See family_stats.h. Each worker tells the leader of the metadata service its own counts (raft/api/keyway_counts.c).
+ * See family_stats.h. Each worker tells the leader of the metadata service its own counts (raft/commands/family_stats.c).
  * Who asks for the sum gets those of this proxy from its workers, and then those of the others from the leader. Without
  * a leader they are missing.
  */

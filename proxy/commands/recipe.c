@@ -18,7 +18,7 @@
 #include "proxy/session/session.h"
 #include "proxy/thread/server.h"
 #include "proxy/thread/worker.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 
 enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
 

@@ -1,6 +1,6 @@
 /*
  * Drop-in mode for lock libraries (docs/develop/locks.md): commands whose first key is on the prefix `lock-prefix` are
- * not for a shard. The metadata service carries them out (raft/state/recipe/recipe.h). Worker's thread.
+ * not for a shard. The metadata service carries them out (raft/state/emulation/emulation.h). Worker's thread.
  */
 #ifndef KW_PROXY_COMMANDS_RECIPE_H
 #define KW_PROXY_COMMANDS_RECIPE_H

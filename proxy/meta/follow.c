@@ -29,7 +29,7 @@
 #include "proxy/thread/server.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_guard.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */

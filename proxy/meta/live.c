@@ -16,7 +16,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/keyspace/namespace.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 
 /* Settings that are compared with those of the whole: they decide which names keys have at the nodes. */
 static const struct {

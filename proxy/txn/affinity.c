@@ -1,6 +1,6 @@
 /*
  * Records which keys are used together: by name for KEYWAY ADVICE, and by slot so that the metadata leader can move
- * slots to one shard (raft/leader/together.h).
+ * slots to one shard (raft/migration/affinity.h).
  *
  * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
  * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other

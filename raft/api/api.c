@@ -19,7 +19,7 @@
 #include "base/warning.h"
 #include "cluster/topology/lease.h"
 #include "raft/api/api_internal.h"
-#include "raft/api/status/status.h"
+#include "raft/admin/status.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
 

@@ -12,12 +12,12 @@
 #include <uv.h>
 
 #include "base/config/config.h"
-#include "raft/leader/failover.h"
+#include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
-#include "raft/leader/moves.h"
+#include "raft/migration/migration.h"
 #include "raft/leader/observer.h"
 #include "raft/settings.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 struct kw_api;
 

@@ -21,7 +21,7 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "raft/api/api.h"
-#include "raft/api/scheduler.h"
+#include "raft/commands/scheduler.h"
 
 enum {
     KW_API_READ_SIZE = 64 * 1024,
@@ -217,29 +217,29 @@ struct kw_api {
     size_t config_count;
     /* lock.c */
     uint64_t lock_attempts; /* ACQUIRE commands on connections that are not tagged */
-    /* keyway_proxies.c */
+    /* commands/proxies.c */
     struct kw_table heard;
     bool leading;
     /* recipe.c: the state's clock stood at the one when this node's was at the other; 0: not known */
     uint64_t recipe_stood_ms, recipe_since_ms;
     struct kw_scheduler scheduler; /* of commands on the lock prefix */
     size_t lock_bytes_reserved;    /* by lock requests that are not applied yet (quota.h) */
-    /* keyway_scripts.c */
+    /* commands/scripts.c */
     struct kw_table script_uses;
     struct kw_api_flush *flushes; /* own; list */
     uint64_t scripts_judged;      /* newest version of the table when it was last found small enough */
     uint64_t scripts_flushed;     /* version of the flush that watchers were last told of; 0: none */
-    /* keyway_moves.c */
+    /* commands/migration.c */
     uint64_t move_version; /* of the record of slots that move; 0: none */
     uint32_t move;         /* names the move that watchers were last told of; 0: none */
     uint64_t users_newest; /* version of the users that watchers were last told of */
 
-    /* keyway_families.c */
+    /* commands/families.c */
     uint64_t families_newest; /* version of the families, or of a change, that watchers were last told of */
     size_t families_count;
     uint64_t family_change;   /* version of the change that is watched here; 0: none */
     uint64_t family_asked_ms; /* when its proxy last asked for it */
-    /* keyway_counts.c */
+    /* commands/family_stats.c */
     struct kw_api_counts *counts; /* own; list */
     /* status/ */
     struct kw_site *site;           /* own; NULL: there is no metrics-port */
@@ -365,14 +365,14 @@ void kw_api_syntax(struct kw_api_call *call);
 /* ---- watch.c */
 void kw_api_watch_applied(struct kw_api *api);
 void kw_api_watch_alive(struct kw_api *api);
-void kw_api_watch_ask_reports(struct kw_api *api); /* see status/reports.c */
+void kw_api_watch_ask_reports(struct kw_api *api); /* see admin/reports.c */
 void kw_api_watch_stop(struct kw_api_session *session);
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
 void kw_api_watch_leader(struct kw_api_session *session); /* tells it who leads, now and after each change */
 void kw_api_watch_deinit(struct kw_api *api);
 kw_api_handler kw_api_watch;
 
-/* ---- keyway_proxies.c */
+/* ---- commands/proxies.c */
 void kw_api_proxies_tick(struct kw_api *api);
 void kw_api_proxies_role(struct kw_api *api);
 void kw_api_proxies_deinit(struct kw_api *api);
@@ -386,7 +386,7 @@ size_t kw_api_proxy_begins(struct kw_api *api, const struct kw_arg *id);
 size_t kw_api_proxies_disagree(struct kw_api *api, uint64_t version, struct kw_str *list);
 kw_api_handler kw_api_proxy_agrees;
 
-/* ---- keyway_families.c */
+/* ---- commands/families.c */
 void kw_api_families_tick(struct kw_api *api);
 uint64_t kw_api_families_version(const struct kw_api *api); /* of those in force; 0: none were ever set */
 /* A proxy is forgotten because it is silent. It may serve clients still. */
@@ -395,24 +395,24 @@ void kw_api_families_lost(struct kw_api *api, const struct kw_ptable_item *proxy
 void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
 kw_api_handler kw_api_family_state, kw_api_family_agreed;
 
-/* ---- keyway_counts.c */
+/* ---- commands/family_stats.c */
 void kw_api_counts_tick(struct kw_api *api);
 void kw_api_counts_deinit(struct kw_api *api);
 kw_api_handler kw_api_family_counts;
 
-/* ---- keyway_scripts.c */
+/* ---- commands/scripts.c */
 uint64_t kw_api_scripts_flushed(const struct kw_api *api); /* version of the last flush; 0: there was none */
 void kw_api_scripts_acknowledged(struct kw_api *api);      /* a proxy has said that it knows of a flush */
 void kw_api_scripts_tick(struct kw_api *api);
 void kw_api_scripts_deinit(struct kw_api *api);
 kw_api_handler kw_api_scripts_flush, kw_api_scripts_get, kw_api_scripts_used;
 
-/* ---- keyway_config.c */
+/* ---- cluster_config.c */
 /* True after an error was written: secrets are not replicated. */
 bool kw_api_is_secret_setting(struct kw_api_call *call, const struct kw_api_table *table, const struct kw_arg *name);
 kw_api_handler kw_api_table_config_get, kw_api_table_config_set, kw_api_table_config_del;
 
-/* ---- keyway_tables.c */
+/* ---- tables.c */
 struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_table *table, const struct kw_arg *key,
                                const struct kw_arg *value, uint64_t expect);
 
@@ -428,7 +428,7 @@ bool kw_api_lock_read(struct kw_str *out, enum kw_lock_op op, const struct kw_ar
 /* The request id that REQ stands for, all zero without it. Another command with the same REQ has another one. */
 void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_lock_words *words);
 
-/* ---- lock.c, lock_show.c */
+/* ---- lock.c, lock_info.c */
 /* As kw_api_outcome, in the words of LOCK. */
 void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code);
 /* Writes a lock as LOCK LIST has it: name, kind, holders, waiters, and the first holder. */
@@ -450,7 +450,7 @@ kw_api_handler kw_api_recipe;
 void kw_api_recipe_role(struct kw_api *api); /* role or term changed */
 void kw_api_recipe_tick(struct kw_api *api); /* once a second: time goes on for what will be over some day */
 
-/* ---- keyway_failover.c, keyway_moves.c */
+/* ---- commands/failover.c, commands/migration.c */
 /* Index of the node with that id or address; -1 after an error was written. */
 int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
 /* The last move of slots stays in the table when it has ended; it is not shown as running. */
@@ -461,12 +461,12 @@ void kw_api_move_read(struct kw_api *api);
 unsigned kw_api_op_count(const struct kw_meta_state *state);
 kw_api_handler kw_api_rebalance, kw_api_reshard, kw_api_cancel, kw_api_halt, kw_api_go_on, kw_api_together, kw_api_pace;
 
-/* ---- keyway_status.c, keyway_map.c, keyway_tables.c, keyway_members.c, keyway_attach.c, keyway_failover.c,
- * keyway_backup.c */
+/* ---- commands/status.c, commands/map.c, tables.c, members.c, commands/attach.c, commands/failover.c,
+ * backup.c */
 void kw_api_members(struct kw_api *api, const struct kw_replica_facts *facts, struct kw_str *out, int resp);
 kw_api_handler kw_api_status, kw_api_ops;
 
-/* ---- keyway_warnings.c: what will hurt when the next node dies, and what to do about it */
+/* ---- warnings.c: what will hurt when the next node dies, and what to do about it */
 /* An array of sentences about the whole cluster. */
 void kw_api_warnings(const struct kw_api *api, struct kw_str *out);
 /* An array of short ones about one shard, by the index of its primary. */

@@ -116,7 +116,7 @@ struct kw_meta_client_ask {
 int kw_meta_client_ask(struct kw_meta_client *client, const struct kw_meta_client_ask *ask);
 
 /* The report on cluster-wide settings that goes with the next registration, which is sent soon
- * (raft/api/keyway_config.c). NULL: none. */
+ * (raft/commands/cluster_config.c). NULL: none. */
 void kw_meta_client_report(struct kw_meta_client *client, const char *settings);
 
 void kw_meta_client_facts(const struct kw_meta_client *client, struct kw_meta_client_facts *facts);

@@ -20,7 +20,7 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "raft/state/lock.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 enum {
     AGAIN_MS = 1000,       /* until an END is tried once more */

@@ -19,7 +19,7 @@
 #include "base/str.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/seeds.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 struct kw_observer {
     uv_loop_t *loop;

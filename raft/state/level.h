@@ -1,7 +1,7 @@
 /*
  * Format levels: which records and snapshots a metadata node can read. Level 1 is all that was there before levels
  * were. What is new belongs to a higher one and is written only once every member has said that it reads it
- * (raft/store/replica_level.c); older formats always stay readable. See
+ * (raft/store/node_level.c); older formats always stay readable. See
  * docs/decisions/0009-format-levels.md. Pure.
  */
 #ifndef KW_RAFT_STATE_LEVEL_H

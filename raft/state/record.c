@@ -19,7 +19,7 @@
 #include "base/error.h"
 #include "raft/state/bytes.h"
 #include "raft/state/lock.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
 

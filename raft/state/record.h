@@ -33,11 +33,11 @@ enum {
     X(SESSIONS, "sessions", 128, 4096, 10000000, 1)          /* leases */                                              \
     X(LOCKS, "locks", 1024, 4096, 10000000, 1)               /* name -> its holders and queue (lock.h) */              \
     X(CLAIMS, "claims", 8, 1024, 20000000, 3)                /* what one owner has at one lock */                      \
-    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* what lock libraries write (recipe/recipe.h) */         \
+    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* what lock libraries write (state/emulation/emulation.h) */         \
     X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
     X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
     X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */         \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)  /* Redis setting -> value, and progress (leader/tend.c) */
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)  /* Redis setting -> value, and progress (failover/maintenance.c) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count, level) KW_META_##name,
@@ -56,7 +56,7 @@ enum kw_record_type {
     KW_RECORD_GROUP = 7,   /* all or nothing: `value` is 1 to KW_GROUP_MAX records of the first four types, encoded */
     KW_RECORD_LEVEL = 8,   /* what needs this format level may follow (kw_record_level); of the replica alone */
     KW_RECORD_LOCK = 9,    /* a request about locks (lock.h) in `value` */
-    KW_RECORD_RECIPE = 10, /* a command of a lock library (recipe/recipe.h) in `value` */
+    KW_RECORD_RECIPE = 10, /* a command of a lock library (state/emulation/emulation.h) in `value` */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX

@@ -16,7 +16,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 #include "raft/state/state_internal.h"
 
 void kw_meta_state_init(struct kw_meta_state *state) {

@@ -71,7 +71,7 @@ void kw_lock_replaced(const struct kw_meta_state *state);
 /* lock_check.c: whether the locks of a loaded snapshot can have come about. */
 bool kw_lock_state_valid(const struct kw_meta_state *state);
 
-/* recipe/apply.c: what a RECIPE record does, and whether what a snapshot has of them can have come about. */
+/* state/emulation/apply.c: what a RECIPE record does, and whether what a snapshot has of them can have come about. */
 void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 bool kw_recipe_state_valid(const struct kw_meta_state *state);
 /* Returns true if a RECIPE record must be skipped because the current entry has reached its work limit. */

@@ -22,7 +22,7 @@
 #include "raft/server.h"
 #include "raft/settings.h"
 #include "raft/state/state.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

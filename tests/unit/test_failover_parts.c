@@ -14,7 +14,7 @@
 #include "cluster/failover/loss.h"
 #include "cluster/failover/operation.h"
 #include "cluster/topology/node_info.h"
-#include "raft/leader/votes.h"
+#include "raft/failover/votes.h"
 #include "raft/state/map_internal.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"

@@ -17,7 +17,7 @@
 #include "base/str.h"
 #include "raft/leader/leases.h"
 #include "raft/state/lock.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 
 enum { SECOND = 1000, LEASE = 10 * SECOND };
 

@@ -15,7 +15,7 @@
 
 #include "base/base.h"
 #include "raft/state/bytes.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 #include "tests/unit/next_record.h"
 
 /* ---- driving a state ---- */

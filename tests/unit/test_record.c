@@ -23,7 +23,7 @@
 #include "raft/state/bytes.h"
 #include "raft/state/lock.h"
 #include "raft/state/map.h"
-#include "raft/state/recipe/recipe.h"
+#include "raft/state/emulation/emulation.h"
 #include "raft/state/record.h"
 #include "raft/state/state.h"
 

@@ -23,7 +23,7 @@
 #include "base/log.h"
 #include "base/str.h"
 #include "raft/store/disk_internal.h"
-#include "raft/store/replica_internal.h"
+#include "raft/store/node_internal.h"
 
 enum {
     NODES_MAX = 4,
@@ -39,7 +39,7 @@ struct node {
     int fatal_code;
     char why[KW_DISK_WHY_SIZE];
     unsigned applied_calls, role_calls;
-    bool inside; /* a call of replica.h is running: no callback may come */
+    bool inside; /* a call of store/node.h is running: no callback may come */
 };
 
 static struct {

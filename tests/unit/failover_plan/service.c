@@ -15,10 +15,10 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cluster/topology/prober.h"
-#include "raft/leader/failover.h"
-#include "raft/leader/reporter.h"
+#include "raft/failover/failover.h"
+#include "raft/failover/reporter.h"
 #include "raft/state/map_internal.h"
-#include "raft/store/replica.h"
+#include "raft/store/node.h"
 #include "sim_events.h"
 
 enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 512, WAITERS_MAX = 8, LOG_MAX = 512 };

@@ -2,7 +2,7 @@
  * The world in which failover is simulated: a fake clock, processes that freeze and die, Redis nodes (nodes.c), proxies
  * with clients (clients.c) and the metadata service (service.c). There is one world at a time, `sim`.
  *
- * The product's own code runs in it: the leader's runner (raft/leader/failover.c) with votes, plan, map and state
+ * The product's own code runs in it: the leader's runner (raft/failover/failover.c) with votes, plan, map and state
  * machine. What it calls is replaced: clock, timers, log, the prober and the replica.
  */
 #ifndef KW_TESTS_FAILOVER_SIM_H

@@ -1,0 +1,52 @@
+/* KEYWAY OVERVIEW: all that a status page shows of the service, in one reply, from this node's own state. */
+#include "raft/admin/status.h"
+
+enum {
+    LOCKS_SHOWN = 10,
+    LOCKS_SEARCHED = 4096, /* there may be millions, and this thread also grants them */
+};
+
+struct named_lock {
+    struct kw_arg name; /* borrowed from the state */
+    struct kw_lock lock;
+};
+
+/* Finds the locks with most waiters, in that order. Returns how many. */
+static size_t most_wanted(const struct kw_meta_state *state, struct named_lock first[LOCKS_SHOWN]) {
+    struct named_lock one;
+    uint64_t cursor = 0;
+    size_t count = 0;
+    for (unsigned seen = 0; seen < LOCKS_SEARCHED && kw_lock_next(state, &cursor, &one.name, &one.lock); seen++) {
+        if (count == LOCKS_SHOWN && one.lock.waiters <= first[count - 1].lock.waiters) continue;
+        size_t at = count < LOCKS_SHOWN ? count++ : count - 1;
+        for (; at > 0 && first[at - 1].lock.waiters < one.lock.waiters; at--) first[at] = first[at - 1];
+        first[at] = one;
+    }
+    return count;
+}
+
+static void put_locks(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    struct named_lock first[LOCKS_SHOWN];
+    size_t count = most_wanted(state, first);
+    kw_str_resp_map(call->out, call->resp, 3);
+    kw_api_pair_int(call->out, "count", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_LOCKS)));
+    kw_api_pair_int(call->out, "library_keys",
+                    (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_RECIPE_KEYS)));
+    kw_str_resp_text(call->out, "first");
+    kw_str_resp_array(call->out, count);
+    for (size_t i = 0; i < count; i++) kw_api_lock_row(call, call->out, &first[i].name, &first[i].lock);
+}
+
+void kw_api_overview(struct kw_api_call *call) {
+    static const struct {
+        const char *name;
+        kw_api_handler *put;
+    } parts[] = {
+        {"status", kw_api_status}, {"operations", kw_api_ops}, {"proxies", kw_api_proxies}, {"locks", put_locks}};
+    kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
+    for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
+        kw_str_resp_text(call->out, parts[i].name);
+        parts[i].put(call);
+    }
+}

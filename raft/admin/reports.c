@@ -1,0 +1,141 @@
+/*
+ * KEYWAY PROXY REPORT and REPORTS: traffic, slow commands and hot keys, which only proxies know. While somebody looks
+ * at a page, the leader asks them for reports, and keeps the last one of each for a few seconds, in memory only. A
+ * follower fetches them from the leader. While nobody looks, nothing is sent.
+ */
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "base/resp/json.h"
+#include "raft/admin/status.h"
+#include "raft/failover/reporter.h"
+
+enum {
+    ASK_MS = 400,
+    KEPT_MS = 10 * 1000,
+    BYTES_MAX = 2 * 1024 * 1024, /* of all reports: writing them out must not delay a heartbeat */
+};
+
+struct report {
+    struct kw_table_node node;
+    struct kw_str id, bytes; /* own */
+    uint64_t at_ms;
+};
+
+struct kw_api_reports {
+    struct kw_table by_proxy;
+    size_t bytes;
+    uint64_t asked_ms;
+    struct kw_reporter *leader; /* own; not the link that carries votes, which must not wait behind reports */
+    bool fetching;
+};
+
+static struct report *report_of(struct kw_table_node *node) {
+    return node ? KW_CONTAINER_OF(node, struct report, node) : NULL;
+}
+
+/* The first one for NULL. */
+static struct report *next_report(const struct kw_api_reports *all, const struct report *report) {
+    return all ? report_of(kw_table_next(&all->by_proxy, report ? &report->node : NULL)) : NULL;
+}
+
+static void drop(struct kw_api_reports *all, struct report *report) {
+    kw_table_remove(&all->by_proxy, &report->node);
+    all->bytes -= sizeof(*report) + report->id.len + report->bytes.len;
+    kw_str_deinit(&report->id);
+    kw_str_deinit(&report->bytes);
+    kw_free(report);
+}
+
+static void drop_older(struct kw_api *api, uint64_t age_ms) {
+    struct report *next;
+    for (struct report *report = next_report(api->reports, NULL); report; report = next) {
+        next = next_report(api->reports, report);
+        if (uv_now(api->loop) - report->at_ms >= age_ms) drop(api->reports, report);
+    }
+}
+
+static void keep(struct kw_api *api, struct kw_arg id, struct kw_arg bytes) {
+    struct kw_api_reports *all = api->reports;
+    if (!all || id.len == 0 || bytes.len == 0) return;
+    struct report *report = report_of(kw_table_find(&all->by_proxy, id.data, id.len));
+    size_t size = sizeof(*report) + id.len + bytes.len;
+    if (report) drop(all, report);
+    if (all->bytes + size > BYTES_MAX) return;
+    all->bytes += size;
+    report = kw_calloc(1, sizeof(*report));
+    report->at_ms = uv_now(api->loop);
+    kw_str_append(&report->id, id.data, id.len);
+    kw_str_append(&report->bytes, bytes.data, bytes.len);
+    kw_table_add(&all->by_proxy, &report->node, report->id.data, id.len);
+}
+
+static void on_fetched(void *ctx, const struct redisReply *reply) {
+    struct kw_api *api = ctx;
+    api->reports->fetching = false;
+    if (!reply || reply->type != REDIS_REPLY_ARRAY) return;
+    drop_older(api, 0);
+    for (size_t i = 0; i + 1 < reply->elements; i += 2) {
+        const struct redisReply *id = reply->element[i], *bytes = reply->element[i + 1];
+        keep(api, (struct kw_arg){id->str, id->len}, (struct kw_arg){bytes->str, bytes->len});
+    }
+}
+
+static void fetch(struct kw_api *api) {
+    struct kw_api_reports *all = api->reports;
+    const char *argv[] = {"KEYWAY", "PROXY", "REPORTS"};
+    if (!all->leader) all->leader = kw_reporter_new(api->loop, api->replica, api->options.settings->secret);
+    kw_reporter_follow(all->leader);
+    if (!all->fetching) all->fetching = kw_reporter_ask(all->leader, on_fetched, api, KW_ARRAY_LEN(argv), argv) == 0;
+}
+
+void kw_api_reports_refresh(struct kw_api *api) {
+    if (!api->reports) api->reports = kw_calloc(1, sizeof(*api->reports));
+    if (uv_now(api->loop) - api->reports->asked_ms < ASK_MS) return;
+    api->reports->asked_ms = uv_now(api->loop);
+    if (api->leading) {
+        kw_api_watch_ask_reports(api);
+    } else {
+        fetch(api);
+    }
+}
+
+/* REPORT id bytes */
+void kw_api_proxy_report(struct kw_api_call *call) {
+    keep(call->api, call->args[0], call->args[1]);
+    kw_str_resp_simple(call->out, "OK");
+}
+
+void kw_api_proxy_reports(struct kw_api_call *call) {
+    if (call->api->leading) kw_api_reports_refresh(call->api);
+    const struct kw_api_reports *all = call->api->reports;
+    kw_str_resp_map(call->out, call->resp, all ? all->by_proxy.count : 0);
+    for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report)) {
+        kw_str_resp_bulk(call->out, report->id.data, report->id.len);
+        kw_str_resp_bulk(call->out, report->bytes.data, report->bytes.len);
+    }
+}
+
+void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
+    const struct report *first = next_report(api->reports, NULL);
+    kw_str_append_text(json, "[");
+    for (const struct report *report = first; report; report = next_report(api->reports, report)) {
+        if (report != first) kw_str_append_text(json, ",");
+        kw_json_of_resp(json, report->bytes.data, report->bytes.len);
+    }
+    kw_str_append_text(json, "]");
+}
+
+void kw_api_reports_tick(struct kw_api *api) {
+    drop_older(api, KEPT_MS);
+    if (api->reports && uv_now(api->loop) - api->reports->asked_ms > KEPT_MS) kw_api_reports_close(api);
+}
+
+void kw_api_reports_close(struct kw_api *api) {
+    if (!api->reports) return;
+    if (api->reports->leader) kw_reporter_close(api->reports->leader, NULL, NULL);
+    drop_older(api, 0);
+    kw_table_deinit(&api->reports->by_proxy);
+    kw_free(api->reports);
+    api->reports = NULL;
+}

@@ -1,0 +1,72 @@
+/* The content of `metrics-port`. It is this node's own state, so that it can be seen without a quorum, too. */
+#include "base/status/site.h"
+
+#include "base/resp/json.h"
+#include "raft/admin/status.h"
+
+enum { BEHIND_MAX = 1024 }; /* committed entries that a ready node may not have applied yet */
+
+static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const struct kw_arg *user,
+                                  const struct kw_arg *password) {
+    const struct kw_api *api = ctx;
+    const char *for_metrics = api->options.settings->metrics_password;
+    if (kw_api_knows(api, user, password)) return KW_SITE_ADMITTED;
+    if (!for_metrics[0] || !kw_api_same_secret(for_metrics, password)) return KW_SITE_UNKNOWN;
+    return content == KW_SITE_METRICS ? KW_SITE_ADMITTED : KW_SITE_NOT_PERMITTED;
+}
+
+static const char *unready(void *ctx) {
+    struct kw_api *api = ctx;
+    struct kw_replica_facts facts;
+    if (api->shut || !api->replica) return "stopping";
+    kw_replica_facts(api->replica, &facts);
+    if (facts.leader_id == 0) return "no leader";
+    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up" : NULL;
+}
+
+static void gather(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg) {
+    struct kw_api *api = ctx;
+    if (api->replica && content == KW_SITE_PAGE) kw_api_reports_refresh(api);
+    done(arg, api->replica != NULL);
+}
+
+static void write_metrics(void *ctx, struct kw_exposition *e) {
+    kw_api_metrics(ctx, e);
+}
+
+/* Appends `before`, and the reply of a command without arguments. */
+static void put_reply(struct kw_str *json, const char *before, struct kw_api *api, kw_api_handler *handler) {
+    struct kw_str reply = {0};
+    handler(&(struct kw_api_call){.api = api, .resp = 3, .out = &reply});
+    kw_str_append_text(json, before);
+    kw_json_of_resp(json, reply.data, reply.len);
+    kw_str_deinit(&reply);
+}
+
+static void write_status(void *ctx, struct kw_str *json) {
+    put_reply(json, "\"cluster\":{\"shards\":", ctx, kw_api_shards);
+    put_reply(json, ",\"nodes\":", ctx, kw_api_nodes);
+    put_reply(json, "},\"service\":", ctx, kw_api_overview);
+    kw_str_append_text(json, ",\"reports\":");
+    kw_api_reports_json(ctx, json);
+}
+
+int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
+    static const struct kw_site_source source = {"keyway-meta", admit, unready, gather, write_metrics, write_status};
+    const struct kw_meta_settings *settings = api->options.settings;
+    struct kw_site_options options = {
+        .settings = &settings->metrics,
+        .cfg = api->options.cfg,
+        .bind = settings->bind,
+        .tls_only = settings->port == 0,
+        .source = &source,
+        .ctx = api,
+    };
+    return kw_site_open(&api->site, api->loop, &options, why, why_size);
+}
+
+void kw_api_site_close(struct kw_api *api) {
+    kw_site_close(api->site);
+    api->site = NULL;
+    kw_api_reports_close(api);
+}

@@ -1,0 +1,346 @@
+/*
+ * LOCK and SESSION commands that change something (raft/state/lock.h says what the state machine makes of them).
+ *
+ * The happy path: the words become a request, it is submitted as a record, and its result is the reply. A request that
+ * would change nothing, such as the poll for a lock that is taken, does not enter the log: once a majority has
+ * confirmed that the state is current, it is answered from there. Not so behind earlier requests of the same
+ * connection, which may be about the same lock.
+ *
+ * A client that waits has a pending reply until the claim leaves the queue (raft/leader/leases.h). If the client goes,
+ * its claims end at once, or, where it can repeat the request by its REQ, after some time to do so. A grant is
+ * withdrawn only while it is provisional, which the state machine decides. LOCK CHECK is here because it confirms
+ * grants.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "raft/api/api_internal.h"
+#include "raft/commands/quota.h"
+#include "raft/state/bytes.h"
+#include "raft/state/hash.h"
+
+/* A request under way. */
+struct lock_call {
+    size_t reserved;     /* bytes of 'lock-quota', while its record is in flight */
+    struct kw_str value; /* of its record; owner and names are read from here */
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    bool has_id;
+    bool has_req; /* the client can send it again */
+    enum kw_lock_op op;
+    bool tagged;      /* it came from a proxy */
+    uint64_t attempt; /* ACQUIRE: as in the request */
+    uint64_t claim;   /* ACQUIRE: of the first lock */
+    bool waits;       /* leases know of it */
+};
+
+static void lock_call_free(void *own) {
+    struct lock_call *lock = own;
+    kw_str_deinit(&lock->value);
+    kw_free(lock);
+}
+
+static void read_back(const struct lock_call *lock, struct kw_lock_request *request) {
+    bool ok = kw_lock_request_read(request, lock->value.data, lock->value.len);
+    KW_ASSERT(ok);
+}
+
+/* ---- words ---- */
+
+void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
+    uint64_t leader = api->replica ? kw_replica_leader(api->replica, NULL) : 0;
+    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
+    if (code == KW_ENOTLEADER && leaderless) {
+        kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
+                               "here or on another metadata node");
+    } else if (code == KW_EOLDMEMBER) {
+        kw_str_resp_error(
+            out, "NOQUORUM locks are unavailable until every metadata node has connected with a version that supports "
+                 "them. No changes were made. Check the format levels with KEYWAY STATUS, then retry");
+    } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
+        kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
+                               "safe to retry with the same REQ");
+    } else {
+        kw_api_outcome(api, out, code);
+    }
+}
+
+static void say_refused(struct kw_str *out, const struct kw_meta_result *result) {
+    switch (result->code) {
+    case KW_ECONFLICT:
+        kw_str_resp_error(out, "ERR this owner already holds or is waiting for some of these locks through a different "
+                               "kind of request. Release or cancel them first");
+        break;
+    case KW_ELIMIT:
+        if (result->version)
+            kw_str_resp_error(out, "QUEUEFULL the wait queue for this lock is full (length %llu)",
+                              (unsigned long long)result->version);
+        else
+            kw_str_resp_error(out, "ERR too many locks in the metadata service or in this session, or too many "
+                                   "sessions for this lock and owner");
+        break;
+    case KW_EUNKNOWN: kw_str_resp_error(out, "NOSESSION the session does not exist or has expired"); break;
+    default:
+        if (result->version == KW_LOCK_DENIED)
+            kw_str_resp_error(
+                out,
+                "NOPERM the session belongs to another user. No changes were made. Open your own with SESSION OPEN");
+        else
+            kw_str_resp_error(out, "ERR the request was rejected. Use a different owner name");
+        break;
+    }
+}
+
+/* ---- clients that have gone ---- */
+
+/* How long claims stay for a client that may come back and ask again. */
+static uint64_t return_ms(const struct kw_api_pending *pending) {
+    const struct lock_call *lock = pending->own;
+    return lock->has_req || (lock->has_id && !pending->client_left) ? KW_LEASES_RETURN_MS : 0;
+}
+
+/* Gives up the wait or grant of a request whose client is gone. */
+static void abandon(struct kw_api_pending *pending) {
+    const struct lock_call *lock = pending->own;
+    struct kw_api *api = pending->api;
+    struct kw_claim claim;
+    if (!api->replica || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
+    /* A proxy that only lost its connection resends the attempt, and may already have passed the grant on. */
+    bool attempt_over = !lock->tagged || pending->client_left;
+    if (claim.token && (!attempt_over || claim.attempt != lock->attempt)) return;
+    kw_leases_abandon(api->leases, lock->claim, return_ms(pending));
+}
+
+static void on_left(struct kw_api_pending *pending) {
+    struct lock_call *lock = pending->own;
+    if (!lock->waits) return; /* the replica's answer is still to come */
+    lock->waits = false;
+    if (pending->api->leases && kw_leases_leave(pending->api->leases, lock->claim, pending)) abandon(pending);
+    kw_api_pending_done(pending);
+}
+
+/* ---- answers ---- */
+
+static void reply_token(struct kw_api_pending *pending, uint64_t token) {
+    if (token)
+        kw_str_resp_int(&pending->reply, (long long)token);
+    else
+        kw_str_resp_null(&pending->reply, pending->resp);
+}
+
+/* Returns true if withdrawing another attempt would end the claim, so that its token must not be revealed. */
+static bool depends_on_other_attempt(const struct lock_call *lock, const struct kw_claim *claim) {
+    return claim->count == 1 && claim->attempt != 0 && claim->attempt != lock->attempt;
+}
+
+static void on_wait_over(void *ctx, int code) {
+    struct kw_api_pending *pending = ctx;
+    struct lock_call *lock = pending->own;
+    struct kw_claim claim;
+    lock->waits = false;
+    if (code == KW_ECONFLICT) {
+        kw_str_resp_error(&pending->reply, "ERR this request was superseded by a later request from the same owner");
+    } else if (code) {
+        kw_api_lock_outcome(pending->api, &pending->reply, code);
+    } else {
+        bool found = kw_claim_read(kw_api_state(pending->api), lock->claim, &claim);
+        reply_token(pending, found && !depends_on_other_attempt(lock, &claim) ? claim.token : 0);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* Whether the owner has what this request was given when it was sent for the first time. */
+static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
+    const struct lock_call *lock = pending->own;
+    struct kw_claim claim;
+    return pending->api->replica && kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) &&
+           claim.token == token;
+}
+
+/* False: the reply comes later. */
+static bool answer_acquire(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+    struct lock_call *lock = pending->own;
+    struct kw_api *api = pending->api;
+    if (kw_api_pending_is_abandoned(pending)) {
+        if (result->version) abandon(pending);
+    } else if (result->version & KW_LOCK_WAITS) {
+        if (api->leases) {
+            lock->waits = true;
+            kw_leases_await(api->leases, lock->claim, on_wait_over, pending);
+            return false;
+        }
+        kw_api_lock_outcome(api, &pending->reply, KW_ECLOSED);
+    } else {
+        reply_token(pending, result->known && !still_holds(pending, result->version) ? 0 : result->version);
+    }
+    return true;
+}
+
+static void answer_count(struct kw_api_pending *pending, uint64_t version) {
+    enum kw_lock_op op = ((struct lock_call *)pending->own)->op;
+    bool yes_or_no = op == KW_LOCK_RENEW || op == KW_LOCK_CANCEL;
+    if (op == KW_LOCK_CHECK || op == KW_LOCK_ACQUIRE)
+        reply_token(pending, version);
+    else
+        kw_str_resp_int(&pending->reply, yes_or_no ? version > 0 : (long long)version);
+}
+
+static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    pending->api->lock_bytes_reserved -= ((struct lock_call *)pending->own)->reserved;
+    if (code) {
+        kw_api_lock_outcome(pending->api, &pending->reply, code);
+    } else if (result->code) {
+        say_refused(&pending->reply, result);
+    } else if (((struct lock_call *)pending->own)->op != KW_LOCK_ACQUIRE) {
+        answer_count(pending, result->version);
+    } else if (!answer_acquire(pending, result)) {
+        return;
+    }
+    kw_api_pending_done(pending);
+}
+
+/* ---- on the way ---- */
+
+static kw_replica_done on_confirmed;
+
+static bool tracks_attempts(const struct kw_api *api) {
+    return kw_meta_state_level(kw_api_state(api)) >= KW_LOCK_ATTEMPT_LEVEL;
+}
+
+/* Returns false after writing an error. A repeated request stores nothing, and must get its first reply. */
+static bool reserve_quota(struct kw_api_pending *pending) {
+    struct lock_call *lock = pending->own;
+    struct kw_lock_request request;
+    lock->reserved = 0;
+    if (lock->has_id && kw_meta_state_knows(kw_api_state(pending->api), lock->id)) return true;
+    read_back(lock, &request);
+    return kw_quota_reserve_locks(pending->api, &request, &lock->reserved, &pending->reply);
+}
+
+static void submit(struct kw_api_pending *pending) {
+    struct lock_call *lock = pending->own;
+    if (!reserve_quota(pending)) {
+        kw_api_pending_done(pending);
+        return;
+    }
+    struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
+    memcpy(record.request_id, lock->id, sizeof(record.request_id));
+    /* Older format levels have no CHECK record. A NOP orders the read after the connection's earlier writes. */
+    bool barrier = lock->op == KW_LOCK_CHECK && !tracks_attempts(pending->api);
+    if (barrier) record.type = KW_RECORD_NOP;
+    int err = kw_replica_submit(pending->api->replica, &record, barrier ? on_confirmed : on_submitted, pending);
+    if (err) on_submitted(pending, err, NULL);
+}
+
+/* Whether the answer is there without the log. Who repeats a request wants its first answer. */
+static bool is_idle(const struct kw_api *api, const struct lock_call *lock, const struct kw_lock_request *request) {
+    const struct kw_meta_state *state = kw_api_state(api);
+    /* The log must record this REQ, or a delayed copy could release a later acquisition by the same owner. */
+    if (lock->op == KW_LOCK_RELEASE && lock->has_req) return false;
+    return kw_lock_is_idle(state, request) && !(lock->has_id && kw_meta_state_knows(state, lock->id));
+}
+
+/* The state is current: is there still nothing to do? */
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct lock_call *lock = pending->own;
+    struct kw_lock_request request;
+    (void)result;
+    read_back(lock, &request);
+    if (code || !pending->api->replica) {
+        kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+    } else if (!kw_api_pending_is_abandoned(pending) && !is_idle(pending->api, lock, &request)) {
+        submit(pending);
+        return;
+    } else {
+        answer_count(pending, lock->op == KW_LOCK_CHECK ? kw_lock_token(kw_api_state(pending->api), &request) : 0);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* A renewal or the like may run twice, and needs none. */
+static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_api_lock_words *words,
+                   const struct kw_api_session *session) {
+    bool counts = op == KW_LOCK_ACQUIRE || op == KW_LOCK_RELEASE || op == KW_SESSION_OPEN;
+    kw_api_lock_id(lock->id, words);
+    lock->has_req = words->req.len > 0;
+    lock->has_id = lock->has_req || (session->tagged && counts);
+    if (lock->has_id && !lock->has_req) kw_api_tag_id(lock->id, session);
+}
+
+/* Returns the ID of the current attempt, never 0. It stays the same when a proxy resends the request under its tag. */
+static uint64_t attempt_id(const struct kw_api_call *call) {
+    const struct kw_api *api = call->api;
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    if (!call->session->tagged) return kw_hash64(api->run_id, sizeof(api->run_id), call->api->lock_attempts++) | 1;
+    kw_api_tag_id(id, call->session);
+    return kw_get64(id);
+}
+
+static void identify_sender(const struct kw_api_call *call, struct kw_lock_request *request) {
+    if (!tracks_attempts(call->api)) return;
+    if (request->op == KW_LOCK_ACQUIRE) request->attempt = attempt_id(call);
+    if (request->session || request->op == KW_SESSION_OPEN) request->user = call->user ? call->user : KW_LOCK_ADMIN;
+}
+
+static void run(struct kw_api_call *call, enum kw_lock_op op) {
+    struct kw_api_lock_words words;
+    if (!kw_api_lock_read(call->out, op, call->args, call->arg_count, &words)) return;
+    struct lock_call *lock = kw_calloc(1, sizeof(*lock));
+    identify_sender(call, &words.request);
+    kw_lock_request_write(&lock->value, &words.request);
+    set_id(lock, op, &words, call->session);
+    lock->op = op;
+    lock->tagged = call->session->tagged;
+    lock->attempt = words.request.attempt;
+    if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&words.request.names[0], &words.request.owner);
+    bool idle = !call->session->head && is_idle(call->api, lock, &words.request);
+    struct kw_api_pending *pending = kw_api_later(call);
+    pending->own = lock;
+    pending->free_own = lock_call_free;
+    pending->left = on_left;
+    if (!idle) {
+        submit(pending);
+        return;
+    }
+    int err = kw_replica_read(call->api->replica, on_confirmed, pending);
+    if (err) on_confirmed(pending, err, NULL);
+}
+
+void kw_api_lock_acquire(struct kw_api_call *call) {
+    run(call, KW_LOCK_ACQUIRE);
+}
+
+void kw_api_lock_check(struct kw_api_call *call) {
+    run(call, KW_LOCK_CHECK);
+}
+
+void kw_api_lock_renew(struct kw_api_call *call) {
+    run(call, KW_LOCK_RENEW);
+}
+
+void kw_api_lock_release(struct kw_api_call *call) {
+    run(call, KW_LOCK_RELEASE);
+}
+
+void kw_api_lock_cancel(struct kw_api_call *call) {
+    run(call, KW_LOCK_CANCEL);
+}
+
+void kw_api_lock_force(struct kw_api_call *call) {
+    run(call, KW_LOCK_FORCE);
+}
+
+void kw_api_session_open(struct kw_api_call *call) {
+    run(call, KW_SESSION_OPEN);
+}
+
+void kw_api_session_keep(struct kw_api_call *call) {
+    run(call, KW_SESSION_KEEP);
+}
+
+void kw_api_session_close(struct kw_api_call *call) {
+    run(call, KW_SESSION_CLOSE);
+}

@@ -1,0 +1,258 @@
+/*
+ * KEYWAY RECIPE: one command of a lock library, for a proxy (raft/state/emulation/emulation.h says what becomes of it).
+ *
+ * The happy path is that of LOCK (lock.c): what changes something is submitted as a record; what does not, such as the
+ * poll for a lock that is taken, is answered from the state once a majority has confirmed that it is current.
+ *
+ * A proxy repeats a request under its id until it has an answer. When its client has left, what was taken for it is
+ * given back. Messages that a script has published go to the Redis nodes from here.
+ *
+ * Every trial run and submission waits for its turn in the scheduler (scheduler.h).
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/resp/cursor.h"
+#include "raft/api/api_internal.h"
+#include "raft/state/emulation/emulation.h"
+
+/* A request under way. */
+struct recipe_call {
+    struct kw_str value; /* of its record */
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    bool has_id;
+    bool pipelined; /* it follows unanswered requests of its connection, so a trial run could miss their writes */
+    struct kw_job job;
+};
+
+/* Of one call at a time: it is large. */
+static struct kw_recipe_request request;
+
+static void recipe_call_free(void *own) {
+    struct recipe_call *call = own;
+    kw_str_deinit(&call->value);
+    kw_free(call);
+}
+
+static void finish(struct kw_api_pending *pending) {
+    struct recipe_call *call = pending->own;
+    kw_job_finish(&call->job);
+    kw_api_pending_done(pending);
+}
+
+/* ---- time ---- */
+
+/* The clock of the state, as it goes on while this node leads. */
+static uint64_t now_ms(struct kw_api *api) {
+    uint64_t stood = kw_recipe_clock(kw_api_state(api)), now = kw_clock_ms();
+    if (stood == 0) return kw_clock_wall_us() / 1000;
+    if (api->recipe_since_ms == 0 || api->recipe_stood_ms + (now - api->recipe_since_ms) < stood) {
+        api->recipe_since_ms = now;
+        api->recipe_stood_ms = stood;
+    }
+    return api->recipe_stood_ms + (now - api->recipe_since_ms);
+}
+
+void kw_api_recipe_role(struct kw_api *api) {
+    api->recipe_since_ms = 0;
+}
+
+static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigned char *id) {
+    struct kw_str value = {0};
+    request = (struct kw_recipe_request){.op = op, .now_ms = now_ms(api)};
+    if (id) memcpy(request.id, id, sizeof(request.id));
+    kw_recipe_request_write(&value, &request);
+    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
+    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_str_deinit(&value);
+}
+
+void kw_api_recipe_tick(struct kw_api *api) {
+    if (kw_replica_role(api->replica) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
+    submit_alone(api, KW_RECIPE_TICK, NULL);
+}
+
+/* ---- answers ---- */
+
+static void publish(struct kw_api *api, const struct kw_recipe_answer *answer) {
+    if (answer->message_count == 0) return;
+    struct kw_resp_cursor messages = {answer->messages.data, answer->messages.data + answer->messages.len};
+    struct kw_resp_item channel, text;
+    while (kw_resp_next(&messages, &channel) && kw_resp_next(&messages, &text)) {
+        kw_failover_publish(api->failover, &channel.at, &text.at);
+    }
+}
+
+/* The reply is RESP2, in which only nil has another form. */
+static void append_reply(struct kw_str *out, const struct kw_arg *reply, int resp) {
+    for (const char *at = reply->data, *end = at + reply->len; at < end;) {
+        const char *next = (const char *)memchr(at, '\n', (size_t)(end - at)) + 1;
+        bool nil = at[0] == '$' && at[1] == '-';
+        if (at[0] == '$' && !nil) next += kw_digits(at + 1, end) + 2;
+        if (nil && resp >= 3)
+            kw_str_append_text(out, "_\r\n");
+        else
+            kw_str_append(out, at, (size_t)(next - at));
+        at = next;
+    }
+}
+
+static void submit(struct kw_api_pending *pending);
+
+static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    struct kw_recipe_answer answer;
+    struct kw_api *api = pending->api;
+    if (!code && result->code == KW_ELIMIT) { /* its log entry reached the work limit first */
+        submit(pending);
+        return;
+    }
+    if (!code) kw_job_charge(&call->job, result->work);
+    if (code) {
+        kw_api_lock_outcome(api, &pending->reply, code);
+    } else if (result->code) {
+        kw_api_refusal(&pending->reply, result);
+    } else if (!api->replica || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
+        kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
+    } else {
+        publish(api, &answer);
+        append_reply(&pending->reply, &answer.reply, pending->resp);
+        bool left = pending->client_left && call->has_id;
+        bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_RECIPE_CONFIRM_LEVEL;
+        if (left && safe && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
+    }
+    finish(pending);
+}
+
+/* ---- on the way ---- */
+
+static void submit(struct kw_api_pending *pending) {
+    struct recipe_call *call = pending->own;
+    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
+    if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
+    struct kw_replica *replica = pending->api->replica;
+    int err = replica ? kw_replica_submit(replica, &record, on_submitted, pending) : KW_ENOTLEADER;
+    if (err) on_submitted(pending, err, NULL);
+}
+
+/* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
+static bool is_idle(struct kw_api *api, struct recipe_call *call, struct kw_str *out) {
+    uint64_t work;
+    if (!api->replica || kw_replica_role(api->replica) != KW_ROLE_LEADER) return false;
+    const struct kw_meta_state *state = kw_api_state(api);
+    if (call->has_id && kw_meta_state_knows(state, call->id)) return false;
+    bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
+    KW_ASSERT(ok);
+    request.now_ms = now_ms(api);
+    bool idle = kw_recipe_look(state, &request, out, &work);
+    kw_job_charge(&call->job, work);
+    return idle;
+}
+
+/* Repeats the trial run on a state that is known to be current. */
+static void run_confirmed(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct kw_str reply = {0};
+    if (kw_api_pending_is_abandoned(pending)) {
+        finish(pending);
+    } else if (is_idle(pending->api, pending->own, &reply)) {
+        append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
+        finish(pending);
+    } else {
+        submit(pending);
+    }
+    kw_str_deinit(&reply);
+}
+
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    (void)result;
+    if (code) {
+        kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        finish(pending);
+        return;
+    }
+    call->job.run = run_confirmed;
+    kw_job_resume(&call->job);
+}
+
+static void run_first(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct recipe_call *call = pending->own;
+    struct kw_str reply = {0};
+    bool idle = !call->pipelined && is_idle(pending->api, call, &reply);
+    kw_str_deinit(&reply);
+    if (!idle) {
+        submit(pending);
+        return;
+    }
+    int err = kw_replica_read(pending->api->replica, on_confirmed, pending);
+    if (err) on_confirmed(pending, err, NULL);
+}
+
+/* Removes USER and its value from the arguments. Returns the name, which is never empty. */
+static struct kw_arg take_user(struct kw_api_call *call) {
+    struct kw_arg user = {"default", 7};
+    if (call->arg_count < 4 || !kw_arg_is(&call->args[0], "user")) return user;
+    if (call->args[1].len > 0) user = call->args[1];
+    if (user.len > KW_RECIPE_USER_MAX) user.len = KW_RECIPE_USER_MAX;
+    call->args += 2;
+    call->arg_count -= 2;
+    return user;
+}
+
+static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
+    const struct kw_meta_settings *settings = api->options.settings;
+    if (kw_replica_level(api->replica) < KW_RECIPE_LIMITS_LEVEL) return;
+    request.user = *user;
+    request.quota = (struct kw_recipe_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
+}
+
+/* Reads the words to the present request. False after an error was written. */
+static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
+    uint64_t db;
+    if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES) {
+        kw_str_resp_error(call->out, "ERR DB index is out of range");
+        return false;
+    }
+    request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
+    set_quota(call->api, user);
+    size_t count = call->arg_count - 1;
+    if (count <= KW_RECIPE_WORDS_MAX) {
+        memcpy(request.words, call->args + 1, count * sizeof(*request.words));
+        request.count = (unsigned)count;
+        kw_recipe_request_write(value, &request);
+        if (value->len <= KW_RECIPE_BYTES_MAX) return true;
+    }
+    kw_str_resp_error(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
+                      KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
+    return false;
+}
+
+/* KEYWAY RECIPE [USER name] database word [word ...] */
+void kw_api_recipe(struct kw_api_call *call) {
+    struct kw_str value = {0};
+    const struct kw_arg user = take_user(call);
+    if (!read_request(call, &user, &value)) {
+        kw_str_deinit(&value);
+        return;
+    }
+    struct recipe_call *own = kw_calloc(1, sizeof(*own));
+    own->value = value;
+    own->has_id = call->has_id;
+    memcpy(own->id, call->request_id, sizeof(own->id));
+    own->pipelined = call->session->head != NULL;
+    struct kw_api_pending *pending = kw_api_later(call);
+    pending->own = own;
+    pending->free_own = recipe_call_free;
+    own->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
+    if (kw_job_add(&call->api->scheduler, &own->job, &user)) return;
+    kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
+                                       "were made. Try again later");
+    finish(pending);
+}

@@ -1,0 +1,28 @@
+/*
+ * Limits what clients can store in the metadata service, so that a backup always fits. The state machine enforces the
+ * quotas of the lock prefix (raft/state/emulation/quota.c). The leader enforces the limits for LOCK, SESSION and shared
+ * scripts before it submits a record. All functions run on the loop's thread and require a running replica.
+ */
+#ifndef KW_RAFT_COMMANDS_QUOTA_H
+#define KW_RAFT_COMMANDS_QUOTA_H
+
+#include "base/metrics/exposition.h"
+#include "raft/api/api_internal.h"
+
+/*
+ * Reserves room for the locks or the session that a request would create, and sets `reserved` to the bytes, possibly
+ * 0. Subtract them from api->lock_bytes_reserved when the record completes. Returns false after writing an error to
+ * `out` if 'lock-quota' is used up.
+ */
+bool kw_quota_reserve_locks(struct kw_api *api, const struct kw_lock_request *request, size_t *reserved,
+                            struct kw_str *out);
+
+/* Returns false after writing an error to `out` if a PUT record would add a script to a full script cache. */
+bool kw_quota_admit_script(const struct kw_api *api, const struct kw_record *record, struct kw_str *out);
+
+/* Appends a bulk string for each quota that is nearly used up, and returns how many. */
+size_t kw_quota_warnings(const struct kw_api *api, struct kw_str *out);
+
+void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition);
+
+#endif

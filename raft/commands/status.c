@@ -1,0 +1,114 @@
+/* KEYWAY STATUS and OPS: this node's role and counts, and the operations that are running. */
+#include <stdio.h>
+
+#include "base/base.h"
+#include "raft/api/api_internal.h"
+#include "raft/commands/health.h"
+#include "raft/failover/cross_slot.h"
+
+static const char *role_name(enum kw_replica_role role) {
+    switch (role) {
+    case KW_ROLE_LEADER: return "leader";
+    case KW_ROLE_CANDIDATE: return "candidate";
+    case KW_ROLE_FOLLOWER:
+    case KW_ROLE_STOPPED: break;
+    }
+    return "follower";
+}
+
+static void status_cluster(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    const struct kw_map *map = kw_meta_state_map(state);
+    long long shards = 0, slots = 0;
+    unsigned char owns[KW_TOPO_NODES_MAX] = {0};
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot];
+        if (owner < 0) continue;
+        slots++;
+        if (owner >= KW_TOPO_NODES_MAX || owns[owner]) continue;
+        owns[owner] = 1;
+        shards++;
+    }
+    kw_api_pair_int(call->out, "map_version", (long long)map->version);
+    kw_api_pair_int(call->out, "attached", map->node_count > 0);
+    kw_api_pair_int(call->out, "shards", shards);
+    kw_api_pair_int(call->out, "nodes", map->node_count);
+    kw_api_pair_int(call->out, "slots", slots);
+    kw_api_pair_int(call->out, "proxies", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_PROXIES)));
+    kw_api_pair_int(call->out, "operations", (long long)kw_api_op_count(state));
+}
+
+static void status_cross_slot(struct kw_api_call *call) {
+    struct kw_str reason = {0};
+    kw_cross_slot_explain(call->api->failover, &reason);
+    kw_api_pair_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
+    kw_api_pair_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
+    kw_str_deinit(&reason);
+}
+
+void kw_api_status(struct kw_api_call *call) {
+    struct kw_replica_facts facts;
+    char leader[KW_API_ADDRESS_SIZE] = "";
+    kw_replica_facts(call->api->replica, &facts);
+    if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
+    kw_str_resp_map(call->out, call->resp, 23);
+    kw_api_pair_int(call->out, "id", (long long)facts.id);
+    kw_api_pair_text(call->out, "role", role_name(facts.role));
+    kw_api_pair_int(call->out, "term", (long long)facts.term);
+    kw_api_pair_int(call->out, "leader", (long long)facts.leader_id);
+    kw_api_pair_text(call->out, "leader_address", leader);
+    kw_api_pair_text(call->out, "consistency", call->linear ? "linearizable" : "local");
+    kw_api_pair_text(call->out, "cluster", call->api->options.settings->cluster_name);
+    kw_api_pair_int(call->out, "recovery_epoch", (long long)kw_meta_state_recovery_epoch(kw_api_state(call->api)));
+    kw_api_pair_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));
+    kw_api_pair_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
+    status_cluster(call);
+    kw_api_pair_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
+    status_cross_slot(call);
+    kw_str_resp_text(call->out, "problems");
+    kw_api_health_problems(call->api, call->out);
+    kw_str_resp_text(call->out, "warnings");
+    kw_api_warnings(call->api, call->out);
+    kw_str_resp_text(call->out, "members");
+    kw_api_members(call->api, &facts, call->out, call->resp);
+}
+
+/* Adds what only the leader knows to the recorded text. */
+static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool moves) {
+    struct kw_str detail = {0};
+    const char *alarm = moves ? kw_moves_alarm(call->api->moves) : kw_failover_step_error(call->api->failover);
+    unsigned long long keys = moves ? kw_moves_keys(call->api->moves) : 0;
+    if (keys) kw_str_printf(&detail, "now=%llu ", keys);
+    unsigned pace = moves ? kw_moves_pace(call->api->moves) : 100;
+    if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
+    if (moves && kw_moves_is_failing(call->api->moves)) kw_str_append_text(&detail, "failing=1 ");
+    kw_str_append(&detail, text, len);
+    if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
+    kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);
+    kw_str_deinit(&detail);
+}
+
+/* OPS [ENDED]. An operation is recorded as "kind step detail ...". */
+void kw_api_ops(struct kw_api_call *call) {
+    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(call->api), KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    size_t running = kw_api_op_count(kw_api_state(call->api));
+    bool ended = call->arg_count == 1 && kw_arg_is(&call->args[0], "ended");
+    if (call->arg_count > ended) {
+        kw_api_syntax(call);
+        return;
+    }
+    kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
+    while (kw_ptable_next(table, &cursor, &item)) {
+        if (kw_api_op_runs(&item) == ended) continue;
+        const char *at = item.value, *end = at + item.value_len;
+        struct kw_arg kind = kw_api_word(&at, end), step = kw_api_word(&at, end);
+        if (at < end) at++;
+        kw_str_resp_map(call->out, call->resp, 4);
+        kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
+        kw_api_pair_bulk(call->out, "kind", kind.data, kind.len);
+        kw_api_pair_bulk(call->out, "step", step.data, step.len);
+        add_detail(call, at, (size_t)(end - at), kw_arg_is(&kind, "move"));
+    }
+}

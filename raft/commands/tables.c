@@ -1,0 +1,223 @@
+/*
+ * KEYWAY GET, VERSION, COUNT, SCAN, PUT and DELETE: the tables of the
+ * replicated state, record by record. KEYWAY GROUP: several writes, all or none.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "raft/api/api_internal.h"
+#include "raft/commands/quota.h"
+
+enum {
+    SCAN_COUNT = 10,
+    SCAN_COUNT_MAX = 1000,
+    SCAN_BYTES_MAX = 1024 * 1024, /* a page of SCAN ends after so many bytes, whatever COUNT says */
+};
+
+static const struct kw_ptable *table_of(const struct kw_api_call *call, enum kw_meta_table table) {
+    return kw_meta_state_table(kw_api_state(call->api), table);
+}
+
+/* ---- reading */
+
+static bool find_record(struct kw_api_call *call, struct kw_ptable_item *item, bool *found) {
+    struct kw_api_table table;
+    if (!kw_api_table_find(call->out, &call->args[0], &table)) return false;
+    const struct kw_arg *key = &call->args[1];
+    *found = kw_ptable_get(table_of(call, table.table), key->data, key->len, item);
+    return true;
+}
+
+void kw_api_get(struct kw_api_call *call) {
+    struct kw_ptable_item item;
+    bool found;
+    if (!find_record(call, &item, &found)) return;
+    if (found) {
+        kw_str_resp_bulk(call->out, item.value, item.value_len);
+    } else {
+        kw_str_resp_null(call->out, call->resp);
+    }
+}
+
+void kw_api_version(struct kw_api_call *call) {
+    struct kw_ptable_item item;
+    bool found;
+    if (!find_record(call, &item, &found)) return;
+    kw_str_resp_int(call->out, found ? (long long)item.version : 0);
+}
+
+void kw_api_count(struct kw_api_call *call) {
+    struct kw_api_table table;
+    if (!kw_api_table_find(call->out, &call->args[0], &table)) return;
+    kw_str_resp_int(call->out, (long long)kw_ptable_count(table_of(call, table.table)));
+}
+
+static bool scan_args(struct kw_api_call *call, struct kw_api_table *table, uint64_t *cursor, long long *count) {
+    *count = SCAN_COUNT;
+    if (!kw_api_table_find(call->out, &call->args[0], table)) return false;
+    if (!kw_api_u64(&call->args[1], cursor)) {
+        kw_str_resp_error(call->out, "ERR invalid cursor");
+    } else if (call->arg_count != 2 && !(call->arg_count == 4 && kw_arg_is(&call->args[2], "count"))) {
+        kw_api_syntax(call);
+    } else if (call->arg_count == 4 && !kw_api_int(&call->args[3], count)) {
+        kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
+    } else if (*count < 1) {
+        kw_api_syntax(call);
+    } else {
+        return true;
+    }
+    return false;
+}
+
+void kw_api_scan(struct kw_api_call *call) {
+    struct kw_api_table table;
+    struct kw_ptable_item item;
+    struct kw_str page = {0};
+    uint64_t cursor;
+    long long count, taken = 0;
+    bool more = true;
+    char text[24];
+    if (!scan_args(call, &table, &cursor, &count)) return;
+    if (count > SCAN_COUNT_MAX) count = SCAN_COUNT_MAX;
+    while (taken < count && page.len < SCAN_BYTES_MAX &&
+           (more = kw_ptable_next(table_of(call, table.table), &cursor, &item))) {
+        kw_str_resp_bulk(&page, item.key, item.key_len);
+        kw_str_resp_bulk(&page, item.value, item.value_len);
+        kw_str_resp_int(&page, (long long)item.version);
+        taken++;
+    }
+    snprintf(text, sizeof(text), "%llu", more ? (unsigned long long)cursor : 0ULL);
+    kw_str_resp_array(call->out, 2);
+    kw_str_resp_text(call->out, text);
+    kw_str_resp_array(call->out, (size_t)taken * 3);
+    if (page.len) kw_str_append(call->out, page.data, page.len);
+    kw_str_deinit(&page);
+}
+
+/* ---- writing */
+
+struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_table *table, const struct kw_arg *key,
+                               const struct kw_arg *value, uint64_t expect) {
+    return (struct kw_record){
+        .type = type,
+        .table = (unsigned)table->table,
+        .expect = expect,
+        .key = key->data,
+        .key_len = key->len,
+        .value = value ? value->data : NULL,
+        .value_len = value ? value->len : 0,
+    };
+}
+
+/* False after an error was written: the tables of locks follow rules of their own. */
+static bool may_be_written(struct kw_api_call *call, const struct kw_api_table *table) {
+    if (table->table == KW_META_NODE_CONFIG) {
+        kw_str_resp_error(call->out, "ERR table '%s' can only be modified by KEYWAY NODECONFIG", table->name);
+        return false;
+    }
+    if (!kw_lock_has_table(table->table)) return true;
+    kw_str_resp_error(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
+                      table->name);
+    return false;
+}
+
+/* table key value [EXPECT (version|ABSENT)]. False after an error was written. */
+static bool read_put(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
+    struct kw_api_table table;
+    uint64_t expect;
+    const struct kw_arg *key = &args[1], *value = &args[2];
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
+        kw_api_is_secret_setting(call, &table, key) || !kw_api_expect(call->out, args + 3, count - 3, true, &expect) ||
+        !kw_api_table_fits(call->out, &table, key, value))
+        return false;
+    *record = kw_api_record(KW_RECORD_PUT, &table, key, value, expect);
+    return kw_quota_admit_script(call->api, record, call->out);
+}
+
+/* table key [EXPECT version]. False after an error was written. */
+static bool read_delete(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
+    struct kw_api_table table;
+    uint64_t expect;
+    const struct kw_arg *key = &args[1];
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
+        !kw_api_expect(call->out, args + 2, count - 2, false, &expect) ||
+        !kw_api_table_fits(call->out, &table, key, NULL))
+        return false;
+    *record = kw_api_record(KW_RECORD_DELETE, &table, key, NULL, expect);
+    return true;
+}
+
+void kw_api_put(struct kw_api_call *call) {
+    struct kw_record record;
+    if (read_put(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_answer_version);
+}
+
+void kw_api_delete(struct kw_api_call *call) {
+    struct kw_record record;
+    if (read_delete(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_answer_deleted);
+}
+
+/* ---- writing all or nothing */
+
+static void answer_group(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+    unsigned long long nth = (unsigned long long)result->version + 1;
+    switch (result->code) {
+    case 0: kw_str_resp_int(&pending->reply, (long long)result->version); break;
+    case KW_ECONFLICT:
+        kw_str_resp_error(&pending->reply, "CONFLICT write %llu expects a different version. No changes were made",
+                          nth);
+        break;
+    case KW_EUNKNOWN:
+        kw_str_resp_error(&pending->reply,
+                          "NOTFOUND write %llu deletes a record that does not exist. No changes were made", nth);
+        break;
+    default:
+        kw_str_resp_error(&pending->reply, "ERR write %llu failed: %s. No changes were made", nth,
+                          kw_error_text(result->code));
+        break;
+    }
+}
+
+/* One write with `count` words. False after an error was written. */
+static bool read_part(struct kw_api_call *call, const struct kw_arg *words, size_t count, struct kw_record *record) {
+    if (count >= 4 && kw_arg_is(&words[0], "put")) return read_put(call, words + 1, count - 1, record);
+    if (count >= 3 && kw_arg_is(&words[0], "delete")) return read_delete(call, words + 1, count - 1, record);
+    kw_str_resp_error(call->out,
+                      "ERR each write in a group must be a word count followed by PUT or DELETE and its arguments");
+    return false;
+}
+
+/* Appends the records of all writes. False after an error was written. */
+static bool read_group(struct kw_api_call *call, struct kw_str *group) {
+    unsigned level = kw_meta_state_level(kw_api_state(call->api));
+    for (size_t at = 0; at < call->arg_count;) {
+        struct kw_record record;
+        uint64_t words;
+        if (!kw_api_u64(&call->args[at++], &words) || words == 0 || words > call->arg_count - at) {
+            kw_api_syntax(call);
+            return false;
+        }
+        if (!read_part(call, &call->args[at], (size_t)words, &record)) return false;
+        kw_record_encode(group, &record, level);
+        at += (size_t)words;
+    }
+    return true;
+}
+
+void kw_api_group(struct kw_api_call *call) {
+    struct kw_str group = {0};
+    if (read_group(call, &group)) {
+        struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
+        if (kw_record_allowed(&record, kw_meta_state_level(kw_api_state(call->api))) && kw_record_check(&record)) {
+            kw_str_resp_error(call->out, "ERR a group is limited to %d writes, each to a different record",
+                              KW_GROUP_MAX);
+        } else {
+            kw_api_submit(call, &record, answer_group);
+        }
+    }
+    kw_str_deinit(&group);
+}

@@ -1,0 +1,513 @@
+/*
+ * Happy path, from the death of a primary: the prober's news and the followers' votes arrive; look() makes a picture of
+ * the world for the plan, and act() does the step that it names. Its answer causes the next look. One step is under way
+ * at a time, except that questions (ASK) do not keep others waiting.
+ *
+ * What can fail: a step's answer may not come (the link is lost, leadership is lost). Then the next look decides anew
+ * from what is committed and what the nodes say.
+ */
+#include "raft/failover/internal.h"
+
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/warning.h"
+#include "cluster/topology/lease.h"
+#include "raft/failover/cross_slot.h"
+#include "raft/leader/durability.h"
+#include "raft/leader/handover.h"
+
+enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
+
+static void on_soon(uv_timer_t *timer);
+
+static void look_soon(struct kw_failover *failover, unsigned ms) {
+    if (failover->closing) return;
+    uv_update_time(failover->loop);
+    if (uv_is_active((uv_handle_t *)&failover->soon) && uv_timer_get_due_in(&failover->soon) <= ms) return;
+    uv_timer_start(&failover->soon, on_soon, ms, 0);
+}
+
+void kw_failover_free_when_done(struct kw_failover *failover) {
+    if (!failover->closing || failover->open > 0) return;
+    void (*closed)(void *) = failover->closed;
+    void *ctx = failover->ctx;
+    kw_votes_clear(&failover->votes);
+    kw_str_deinit(&failover->vote);
+    kw_str_deinit(&failover->alarm);
+    kw_str_deinit(&failover->step_error);
+    kw_map_unref(failover->map);
+    kw_free(failover->memories);
+    kw_free(failover);
+    if (closed) closed(ctx);
+}
+
+void kw_failover_done_step(struct kw_failover *failover, bool good) {
+    failover->busy = false;
+    look_soon(failover, good ? 0 : AGAIN_MS);
+}
+
+/* ---- the picture */
+
+static const char *name_of(const struct kw_map_node *node) {
+    static char text[2][KW_TOPO_HOST_MAX + 16];
+    static unsigned turn;
+    char *to = text[turn++ % 2];
+    snprintf(to, sizeof(text[0]), "%s:%u", node->host, node->port);
+    return to;
+}
+
+/* Adds up what the metadata nodes say of each Redis node; returns how many of them vote. Own. */
+static struct kw_vote_count *count_votes(const struct kw_failover *failover, uint64_t now, unsigned *voters) {
+    const struct kw_map *map = failover->map;
+    struct kw_vote_count *counts = kw_calloc(map->node_count + 1, sizeof(*counts));
+    struct kw_replica_facts facts;
+    kw_replica_facts(failover->options.replica, &facts);
+    *voters = 0;
+    for (unsigned i = 0; i < facts.member_count; i++) {
+        if (!facts.members[i].voter) continue;
+        (*voters)++;
+        if (facts.members[i].peer.id != facts.id) {
+            kw_votes_count(&failover->votes, facts.members[i].peer.id, map, counts, now);
+            continue;
+        }
+        for (unsigned n = 0; n < map->node_count; n++) {
+            const struct kw_probe *probe = kw_prober_find(failover->prober, map->nodes[n].id);
+            if (probe) kw_vote_count(&counts[n], probe->health);
+        }
+    }
+    return counts;
+}
+
+/* Brings the majority's opinion of each node up to date. */
+static void judge_nodes(struct kw_failover *failover, uint64_t now) {
+    static const char *const names[] = {
+        [KW_HEALTH_UNKNOWN] = "in an unknown state",
+        [KW_HEALTH_UP] = "up",
+        [KW_HEALTH_SILENT] = "unresponsive",
+        [KW_HEALTH_GONE] = "down",
+    };
+    unsigned voters;
+    struct kw_vote_count *counts = count_votes(failover, now, &voters);
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        struct kw_failover_memory *memory = &failover->memories[i];
+        enum kw_health health = kw_votes_judge(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
+        if (memory->process.restarted) health = KW_HEALTH_GONE;
+        if (health == memory->health) continue;
+        memory->health = health;
+        memory->health_ms = now;
+        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", name_of(&failover->map->nodes[i]), names[health]);
+    }
+    kw_free(counts);
+}
+
+static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
+    const struct kw_map *map = failover->map;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, map->nodes[i].id);
+        const struct kw_failover_memory *memory = &failover->memories[i];
+        nodes[i] = (struct kw_failover_node){
+            .id = map->nodes[i].id,
+            .primary_index = map->nodes[i].primary_index,
+            .slots = memory->slots,
+            .health = memory->health,
+            .health_ms = memory->health_ms,
+            .relieved_ms = memory->relieved_ms,
+            .asked_ms = probe ? probe->asked_ms : 0,
+            .info = probe && probe->info_ms && !memory->misled ? &probe->info : NULL,
+            .info_ms = probe ? probe->info_ms : 0,
+            .history = memory->process.run_id[0] ? memory->process.history : NULL,
+            .restarted = memory->process.restarted,
+        };
+        kw_failover_restrict(failover, i, &nodes[i]);
+    }
+}
+
+static unsigned weakest_durable(const struct kw_failover *failover) {
+    return kw_durability_weakest(kw_replica_state(failover->options.replica));
+}
+
+/*
+ * A restarted primary stays once too few replicas have its earlier data to form a quorum. Until then it has too few
+ * replicas of its own to acknowledge a durable write, so the two outcomes exclude each other.
+ */
+static void accept_restarts(struct kw_failover *failover, const struct kw_failover_world *world) {
+    for (unsigned i = 0; i < world->count; i++) {
+        const struct kw_failover_node *node = &world->nodes[i];
+        if (!node->restarted || !node->info || kw_witness_quorum_is_possible(world, i)) continue;
+        if (kw_failover_is_replacing(failover, node->id)) continue;
+        kw_failover_accept_restart(failover, i);
+        kw_log(KW_LOG_WARNING,
+               "failover: Primary %s restarted, and too few replicas still have its earlier data to replace it. Any "
+               "writes that it had not saved to disk are lost.",
+               name_of(&failover->map->nodes[i]));
+    }
+}
+
+static void review_restarts(struct kw_failover *failover) {
+    bool any = false;
+    kw_failover_track_processes(failover);
+    for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->memories[i].process.restarted;
+    if (!any || !failover->leads || !failover->prober) return;
+    struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
+    struct kw_failover_world world = {
+        .nodes = nodes, .count = failover->map->node_count, .durable = weakest_durable(failover)};
+    fill_nodes(failover, nodes);
+    accept_restarts(failover, &world);
+    kw_free(nodes);
+}
+
+static void act(struct kw_failover *failover, const struct kw_failover_next *next) {
+    const struct kw_map_node *node = &failover->map->nodes[next->node];
+    failover->doing = *next;
+    switch (next->action) {
+    case KW_DO_NOTHING: break;
+    case KW_DO_ALARM:
+        kw_str_clear(&failover->alarm);
+        kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", name_of(node), next->why);
+        kw_trouble_lasts(
+            "failover", ALARM_GRACE_MS,
+            "Cannot fail over from %s: %s. The shard may be unavailable. Run `keyway-cli status` for details.",
+            name_of(node), next->why);
+        break;
+    case KW_DO_ASK: kw_prober_ask(failover->prober, node->id); break;
+    case KW_DO_ASK_ALL:
+        for (unsigned i = 0; i < failover->map->node_count; i++) {
+            const struct kw_map_node *replica = &failover->map->nodes[i];
+            if (replica->primary_index == (int)next->node && !replica->primary) {
+                kw_prober_ask(failover->prober, replica->id);
+            }
+        }
+        look_soon(failover, ANSWER_MS);
+        break;
+    case KW_DO_RECORD: failover->busy = kw_failover_record_op(failover, &next->op); break;
+    case KW_DO_FINISH: failover->busy = kw_failover_finish(failover, next->node); break;
+    case KW_DO_CANCEL: {
+        struct kw_record forget = kw_failover_record(failover, KW_RECORD_DELETE);
+        failover->cancelled = next->why;
+        failover->busy = kw_failover_submit(failover, &forget);
+        break;
+    }
+    case KW_DO_TAKEOVER: failover->busy = kw_failover_take_over(failover); break;
+    case KW_DO_PAUSE:
+    case KW_DO_RESUME:
+    case KW_DO_VIEW:
+    case KW_DO_BUMP: failover->busy = kw_failover_send_step(failover, node->id, next->action); break;
+    }
+    if (next->wait_ms) look_soon(failover, next->wait_ms);
+}
+
+/* A proxy that cannot be told anything has seen for itself that it is cut off when its lease is over. */
+static void check_fence(struct kw_failover *failover, uint64_t now) {
+    struct kw_failover_progress *progress = &failover->progress;
+    if (!failover->op_version || progress->fenced_ms) return;
+    bool told = failover->options.fenced(failover->options.ctx, failover->op_version);
+    if (!told && now - progress->since_ms < kw_lease_ms(failover->options.election_ms)) return;
+    progress->fenced_ms = now;
+}
+
+static void look(struct kw_failover *failover) {
+    if (!failover->leads || !failover->prober || failover->busy || failover->foreign || !kw_failover_enabled(failover))
+        return;
+    struct kw_failover_next next;
+    uint64_t now = kw_clock_ms();
+    judge_nodes(failover, now);
+    struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
+    fill_nodes(failover, nodes);
+    check_fence(failover, now);
+    struct kw_failover_world world = {
+        .now_ms = now,
+        .ended_ms = failover->ended_ms,
+        .highest_epoch = failover->map->highest_epoch,
+        .nodes = nodes,
+        .count = failover->map->node_count,
+        .durable = weakest_durable(failover),
+        .op = failover->op_version ? &failover->op : NULL,
+        .move_first =
+            failover->op_version && kw_handover_comes_first(kw_replica_state(failover->options.replica), &failover->op),
+        .progress = failover->progress,
+    };
+    kw_failover_plan(&next, &world);
+    act(failover, &next);
+    if (next.action != KW_DO_ALARM) {
+        kw_trouble_end("failover");
+        kw_str_clear(&failover->alarm);
+    }
+    kw_free(nodes);
+}
+
+/* ---- what was committed */
+
+static void log_begin(const struct kw_failover *failover) {
+    const struct kw_failover_op *op = &failover->op;
+    int from = kw_map_find(failover->map, op->from), to = kw_map_find(failover->map, op->to);
+    if (from < 0) return;
+    const char *name = name_of(&failover->map->nodes[from]), *why = kw_failover_reason_text(op->reason);
+    if (op->step == KW_FAILOVER_PROMOTE && to >= 0) {
+        kw_log(KW_LOG_WARNING, "failover: Primary %s is %s. Promoting %s.", name, why,
+               name_of(&failover->map->nodes[to]));
+    } else {
+        kw_log(KW_LOG_WARNING, "failover: Primary %s is %s.", name, why);
+    }
+}
+
+static bool owns_slots(const struct kw_map *map, int node) {
+    unsigned slot = 0;
+    while (slot < KW_SLOT_COUNT && map->owner[slot] != node) slot++;
+    return slot < KW_SLOT_COUNT;
+}
+
+static void count_lost(struct kw_failover *failover, int from, int to) {
+    const struct kw_map_node *old = &failover->map->nodes[from];
+    const struct kw_probe *probe = failover->prober ? kw_prober_find(failover->prober, old->id) : NULL;
+    if (!probe || failover->op.reason == KW_FAILOVER_PLANNED) return;
+    kw_lost_begin(failover->lost, old, &failover->map->nodes[to], &probe->info);
+}
+
+/* The operation is over: by FINISH, when the map has another primary, or by CANCEL. */
+static void conclude(struct kw_failover *failover) {
+    int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
+    bool done = from >= 0 && to >= 0 && owns_slots(failover->map, to) && !owns_slots(failover->map, from);
+    struct kw_str why = {0};
+    if (done) {
+        failover->ended_ms = kw_clock_ms();
+        if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
+        kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", name_of(&failover->map->nodes[to]),
+               name_of(&failover->map->nodes[from]));
+        memcpy(failover->memories[from].successor, failover->op.to, sizeof(failover->op.to));
+        count_lost(failover, from, to);
+    } else {
+        /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED)
+            kw_failover_accept_restart(failover, (unsigned)from);
+        kw_str_append_text(&why, failover->cancelled ? failover->cancelled : "another leader canceled it");
+        if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
+        kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
+    }
+    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_str_deinit(&why);
+    failover->cancelled = NULL;
+}
+
+/* Proxies that have left the old primary stay away from it while the steps change. */
+static uint64_t still_fenced(const struct kw_failover *failover, const struct kw_failover_op *before) {
+    bool same = strcmp(before->from, failover->op.from) == 0;
+    return same && before->reason != KW_FAILOVER_PLANNED ? failover->progress.fenced_ms : 0;
+}
+
+void kw_failover_take_op(struct kw_failover *failover) {
+    const struct kw_ptable *table =
+        kw_meta_state_table(kw_replica_state(failover->options.replica), KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    struct kw_failover_op before = failover->op;
+    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    uint64_t version = there ? item.version : 0;
+    if (version == failover->op_version) return;
+    bool was = failover->op_version != 0;
+    failover->op_version = version;
+    failover->foreign = there && !kw_failover_op_parse(&failover->op, item.value, item.value_len);
+    if (!there) {
+        if (was && failover->leads) conclude(failover);
+        failover->op = (struct kw_failover_op){0};
+    } else if (failover->foreign) {
+        kw_log(KW_LOG_WARNING,
+               "failover: Ignoring an operation that this version does not support. Upgrade this metadata node.");
+    } else if (failover->leads) {
+        log_begin(failover);
+    }
+    kw_str_clear(&failover->step_error);
+    failover->progress = (struct kw_failover_progress){.since_ms = kw_clock_ms(),
+                                                       .fenced_ms = was ? still_fenced(failover, &before) : 0};
+}
+
+/* ---- news */
+
+static void vote(struct kw_failover *failover) {
+    struct kw_str problem = {0};
+    unsigned inaccessible = kw_failover_describe_access(failover, &problem);
+    if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
+    kw_str_deinit(&problem);
+    kw_str_clear(&failover->vote);
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        if (probe) kw_vote_add(&failover->vote, probe->id, probe->health);
+    }
+    kw_reporter_send(failover->reporter, &failover->vote);
+}
+
+static void compare_sight(struct kw_failover *failover) {
+    struct kw_str problem = {0};
+    unsigned down = kw_failover_describe_access(failover, &problem);
+    kw_str_deinit(&problem);
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
+    }
+    if (kw_failover_enabled(failover)) {
+        kw_sight_compare(&failover->sight, failover->options.replica, &failover->votes, down, kw_clock_ms());
+    }
+}
+
+/* The failover continues, but clients that wait for it get the node's error. */
+static void report_stuck_step(struct kw_failover *failover) {
+    struct kw_str why = {0};
+    if (!kw_failover_step_error(failover) || kw_clock_ms() - failover->step_error_ms < STEP_PATIENCE_MS) return;
+    kw_str_printf(&why, "%s. The leader keeps retrying", failover->step_error.data);
+    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_str_deinit(&why);
+}
+
+static void on_soon(uv_timer_t *timer) {
+    struct kw_failover *failover = timer->data;
+    review_restarts(failover);
+    if (failover->leads) {
+        compare_sight(failover);
+        kw_failover_mark_delegated(failover);
+        kw_cross_slot_review(failover);
+        kw_tender_tick(failover->tender);
+        report_stuck_step(failover);
+        kw_failover_bring_back(failover, kw_clock_ms());
+        look(failover);
+    } else {
+        vote(failover);
+    }
+}
+
+void kw_failover_news(void *ctx, const struct kw_probe *probe KW_UNUSED) {
+    look_soon(ctx, 0);
+}
+
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
+    if (!failover) return;
+    kw_votes_take(&failover->votes, voter, text, len, kw_clock_ms());
+    look_soon(failover, 0);
+}
+
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text) {
+    if (failover) kw_votes_take_problem(&failover->votes, voter, inaccessible, text->data, text->len);
+}
+
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
+    return failover->options.auth;
+}
+
+static void on_tick(uv_timer_t *timer) {
+    kw_failover_log_access(timer->data);
+    look_soon(timer->data, 0);
+}
+
+void kw_failover_update(struct kw_failover *failover) {
+    if (!failover) return;
+    bool leads = kw_replica_role(failover->options.replica) == KW_ROLE_LEADER;
+    kw_failover_take_map(failover);
+    if (leads != failover->leads) {
+        failover->leads = leads;
+        failover->leads_since_ms = kw_clock_ms();
+        failover->sight = (struct kw_sight){0};
+        failover->ended_ms = kw_clock_ms();
+        failover->op_version = 0; /* to be taken up anew */
+        failover->foreign = false;
+        for (unsigned i = 0; i < failover->map->node_count; i++) {
+            struct kw_failover_memory *memory = &failover->memories[i];
+            *memory = (struct kw_failover_memory){.slots = memory->slots, .process = memory->process};
+        }
+        kw_tender_follow(failover->tender, leads ? failover->map : NULL);
+        if (!leads) kw_lost_keep(failover->lost, NULL);
+        if (!leads)
+            kw_failover_answer_all(failover, NULL,
+                                   "this node is no longer the leader. Check KEYWAY OPS on the new leader");
+    }
+    kw_reporter_follow(failover->reporter);
+    kw_failover_take_op(failover);
+    look_soon(failover, 0);
+}
+
+const char *kw_failover_alarm(const struct kw_failover *failover) {
+    return failover && failover->leads && failover->alarm.len ? failover->alarm.data : NULL;
+}
+
+const char *kw_failover_step_error(const struct kw_failover *failover) {
+    bool failing = failover && failover->leads && failover->op_version && failover->step_error.len;
+    return failing ? failover->step_error.data : NULL;
+}
+
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
+    return failover && failover->leads ? kw_lost_text(failover->lost, nth) : NULL;
+}
+
+const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id) {
+    return failover && failover->prober ? kw_prober_find(failover->prober, id) : NULL;
+}
+
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv) {
+    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)
+                                        : KW_EUNREACHABLE;
+}
+
+/* ---- life */
+
+struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options) {
+    struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
+    failover->loop = loop;
+    failover->options = *options;
+    failover->reporter = kw_reporter_new(loop, options->replica, options->secret);
+    failover->lost = kw_lost_new(loop, options->auth, options->keep_lost);
+    failover->tender = kw_tender_new(loop, failover, &failover->options);
+    failover->map = kw_map_empty();
+    failover->memories = kw_calloc(1, sizeof(*failover->memories));
+    uv_timer_init(loop, &failover->tick);
+    uv_timer_init(loop, &failover->soon);
+    failover->tick.data = failover->soon.data = failover;
+    uv_timer_start(&failover->tick, on_tick, TICK_MS, TICK_MS);
+    return failover;
+}
+
+void kw_failover_part_closed(void *ctx) {
+    struct kw_failover *failover = ctx;
+    failover->open--;
+    kw_failover_free_when_done(failover);
+}
+
+static void on_timer_closed(uv_handle_t *handle) {
+    kw_failover_part_closed(handle->data);
+}
+
+static void on_published(void *ctx, const redisReply *reply) {
+    (void)ctx, (void)reply;
+}
+
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
+    const char *argv[] = {"PUBLISH", channel->data, text->data};
+    const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
+    if (!failover || !failover->prober) return;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const char *id = failover->map->nodes[i].id;
+        if (kw_prober_command(failover->prober, id, on_published, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0)
+            return;
+    }
+}
+
+void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
+    failover->closing = true;
+    failover->closed = closed;
+    failover->ctx = ctx;
+    failover->open += failover->prober ? 5 : 4;
+    kw_failover_answer_all(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
+    if (failover->prober) kw_prober_close(failover->prober, kw_failover_part_closed, failover);
+    failover->prober = NULL;
+    kw_tender_free(failover->tender);
+    failover->tender = NULL;
+    uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
+    uv_close((uv_handle_t *)&failover->soon, on_timer_closed);
+    kw_reporter_close(failover->reporter, kw_failover_part_closed, failover);
+    kw_lost_close(failover->lost, kw_failover_part_closed, failover);
+}

@@ -1,0 +1,119 @@
+/*
+ * Failover. Every metadata node watches the Redis nodes and votes; the leader does what cluster/failover/plan.h says is
+ * next, one step at a time, and records the steps, so that the next leader goes on where it stopped. The Redis nodes
+ * elect nobody themselves meanwhile (maintenance.h).
+ *
+ * Thread of the loop.
+ */
+#ifndef KW_RAFT_FAILOVER_FAILOVER_H
+#define KW_RAFT_FAILOVER_FAILOVER_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/topology/prober.h"
+
+struct kw_failover;
+struct kw_replica;
+
+struct kw_failover_options {
+    struct kw_replica *replica;              /* borrowed */
+    const char *secret;                      /* of the metadata service; borrowed */
+    const struct kw_control_link_auth *auth; /* towards the Redis nodes; borrowed */
+    const bool *enabled;                     /* borrowed, as the next: settings that may change */
+    const bool *keep_lost;
+    const long long *down_after_ms;
+    unsigned election_ms; /* see store/node.h */
+    /* Whether no proxy sends requests to the primary that the operation of that version replaces. */
+    bool (*fenced)(void *ctx, uint64_t version);
+    void *ctx;
+};
+
+struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options);
+/*
+ * From here on `failover` may be NULL: nothing happens then. To be called after entries were applied, the role changed,
+ * or a proxy has stopped sending.
+ */
+void kw_failover_update(struct kw_failover *failover);
+
+/* What another metadata node says (votes.h). */
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len);
+
+/*
+ * Has `to` (NULL: the best replica) take the place of the primary `from`. `force`: also when that does not answer, and
+ * without waiting until the replica has everything. `done` runs once, perhaps at once, with NULL or with why it did not
+ * happen.
+ */
+typedef void kw_failover_done(void *ctx, const char *why);
+void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                         kw_failover_done *done, void *ctx);
+
+/*
+ * Why a dead primary stays without a successor, for people; NULL: there is none such, or this node does not lead.
+ * Borrowed until the next turn.
+ */
+const char *kw_failover_alarm(const struct kw_failover *failover);
+
+/* Records a follower's access problem, as described by kw_votes_take_problem. `text` is copied. */
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text);
+
+/*
+ * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.
+ * Unless `out` is NULL, appends a RESP string for each, with the cause and the fix.
+ */
+unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out);
+
+/*
+ * Returns true if Redis node `id` (NULL: any node) rejects this metadata node, or denies a command that `capabilities`
+ * (enum kw_capability) need. If so, appends a clause that names the node and the cause to `out`.
+ */
+bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                               struct kw_str *out);
+
+enum kw_failover_mode {
+    KW_FAILOVER_UNDECIDED, /* leave the node's settings as they are */
+    KW_FAILOVER_BY_KEYWAY,
+    KW_FAILOVER_BY_REDIS,
+};
+
+/* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
+enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
+
+/* Returns true if Redis node `id` needs a resync hold (node_config.h), because its shard's primary may have lost data.
+ */
+bool kw_failover_wants_hold(const struct kw_failover *failover, const char *id);
+
+/*
+ * Returns true if the Redis node is down, is loading, or is a restarted primary that waits to be replaced. A node that
+ * only rejects this metadata node is available.
+ */
+bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
+
+/* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
+
+/* Returns the error with which a node rejects the running failover, or NULL. Borrowed until the next turn. */
+const char *kw_failover_step_error(const struct kw_failover *failover);
+
+/* What was lost in failovers: see lost_writes.h. */
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
+
+/* What this node knows of a Redis node; NULL: nothing. Borrowed until the next turn. */
+const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
+
+/* Publishes at a Redis node that is connected, for all of them. Where there is none the message is lost. */
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
+
+/* Sends a command on the connection by which the node is watched; as kw_prober_command. */
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv);
+
+/* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. Those who wait are told at once. */
+void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx);
+
+#endif

@@ -1,0 +1,95 @@
+/* See failover.h: those who asked for a failover are answered when it has ended. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/error.h"
+#include "raft/failover/internal.h"
+
+struct kw_failover_waiter {
+    struct kw_failover_waiter *next;
+    struct kw_failover *failover;
+    char from[KW_TOPO_ID_LEN + 1];
+    kw_failover_done *done;
+    void *ctx;
+    bool begun; /* its operation is committed: the end of that is the answer */
+};
+
+static void answer(struct kw_failover_waiter *waiter, const char *why) {
+    struct kw_failover_waiter **at = &waiter->failover->waiters;
+    while (*at != waiter) at = &(*at)->next;
+    *at = waiter->next;
+    waiter->done(waiter->ctx, why);
+    kw_free(waiter);
+}
+
+void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why) {
+    struct kw_failover_waiter *next;
+    for (struct kw_failover_waiter *waiter = failover->waiters; waiter; waiter = next) {
+        next = waiter->next;
+        if (waiter->begun && (!from || strcmp(waiter->from, from) == 0)) answer(waiter, why);
+    }
+}
+
+static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_failover_waiter *waiter = ctx;
+    struct kw_failover *failover = waiter->failover;
+    if (!code) code = result->code;
+    failover->open--;
+    if (code) {
+        answer(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
+    } else {
+        waiter->begun = true;
+    }
+    kw_failover_free_when_done(failover);
+}
+
+/* Rejects the request, and returns true, if it is already known that one of its steps would fail. */
+static bool reject_if_denied(const struct kw_failover *failover, const char *from, const char *to, bool force,
+                             kw_failover_done *done, void *ctx) {
+    struct kw_str why = {0};
+    bool denied = (!force && kw_failover_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, &why)) ||
+                  (to && kw_failover_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why));
+    if (denied) {
+        kw_str_append_text(&why, ". Run `keyway-cli status` for the fix");
+        done(ctx, why.data);
+    }
+    kw_str_deinit(&why);
+    return denied;
+}
+
+void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                         kw_failover_done *done, void *ctx) {
+    if (!failover) {
+        done(ctx, "this metadata node is not monitoring the Redis nodes");
+        return;
+    }
+    if (!kw_failover_enabled(failover)) {
+        done(ctx, "Redis Cluster handles failover ('failover no'). Send CLUSTER FAILOVER to the replica");
+        return;
+    }
+    if (reject_if_denied(failover, from, to, force, done, ctx)) return;
+    struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
+    struct kw_str text = {0};
+    struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));
+    snprintf(op.from, sizeof(op.from), "%s", from);
+    snprintf(op.to, sizeof(op.to), "%s", to ? to : "");
+    *waiter = (struct kw_failover_waiter){.next = failover->waiters, .failover = failover, .done = done, .ctx = ctx};
+    memcpy(waiter->from, op.from, sizeof(waiter->from));
+    failover->waiters = waiter;
+    kw_failover_op_print(&text, &op);
+    struct kw_record record = kw_failover_record(failover, KW_RECORD_PUT);
+    /* A forced failover replaces a blocked one of the same primary, as long as that has not chosen a replica. */
+    bool blocked =
+        failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
+    if (!force || !blocked) record.expect = KW_EXPECT_ABSENT;
+    record.value = text.data;
+    record.value_len = text.len;
+    int err = kw_replica_submit(failover->options.replica, &record, on_asked, waiter);
+    kw_str_deinit(&text);
+    if (err) {
+        answer(waiter, kw_error_text(err));
+    } else {
+        failover->open++;
+    }
+}

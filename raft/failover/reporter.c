@@ -1,0 +1,118 @@
+/* See reporter.h. A control link works towards metadata nodes too: they speak RESP and have AUTH and PING. */
+#include "raft/failover/reporter.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "cluster/topology/control_link.h"
+#include "raft/store/node.h"
+
+struct kw_reporter {
+    uv_loop_t *loop;
+    struct kw_replica *replica;
+    struct kw_control_link_auth auth;
+    struct kw_control_link *link; /* own; NULL: this node leads, or there is no leader */
+    struct kw_meta_address to;
+    uint64_t own_id;
+    unsigned open;
+    bool closing;
+    void (*closed)(void *ctx);
+    void *ctx;
+};
+
+static void free_when_done(struct kw_reporter *reporter) {
+    if (reporter->open > 0 || !reporter->closing) return;
+    void (*closed)(void *) = reporter->closed;
+    void *ctx = reporter->ctx;
+    kw_free(reporter);
+    if (closed) closed(ctx);
+}
+
+static void on_link_closed(void *ctx) {
+    struct kw_reporter *reporter = ctx;
+    reporter->open--;
+    free_when_done(reporter);
+}
+
+static void on_up(void *ctx KW_UNUSED) {
+}
+static void on_down(void *ctx KW_UNUSED, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
+}
+
+static void drop(struct kw_reporter *reporter) {
+    if (!reporter->link) return;
+    kw_control_link_close(reporter->link, on_link_closed, reporter);
+    reporter->link = NULL;
+}
+
+void kw_reporter_follow(struct kw_reporter *reporter) {
+    struct kw_meta_address leader;
+    uint64_t id = kw_replica_leader(reporter->replica, &leader);
+    bool wanted = id && kw_replica_role(reporter->replica) != KW_ROLE_LEADER;
+    bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;
+    if (wanted && same) return;
+    drop(reporter);
+    if (!wanted) return;
+    reporter->to = leader;
+    struct kw_control_link_options options = {
+        .host = leader.host,
+        .port = leader.port,
+        .peer = KW_TLS_META,
+        .auth = &reporter->auth,
+        .on_up = on_up,
+        .on_down = on_down,
+        .ctx = reporter,
+    };
+    reporter->link = kw_control_link_new(reporter->loop, &options);
+    reporter->open++;
+}
+
+int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
+                    const char **argv) {
+    return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
+}
+
+static void on_reply(void *ctx KW_UNUSED, const struct redisReply *reply KW_UNUSED) {
+}
+
+void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
+    char own[24];
+    if (!reporter->link) return;
+    snprintf(own, sizeof(own), "%llu", (unsigned long long)reporter->own_id);
+    const char *argv[] = {"KEYWAY", "VOTE", own, vote->len ? vote->data : " "};
+    kw_control_link_command(reporter->link, on_reply, reporter, KW_ARRAY_LEN(argv), argv, NULL);
+}
+
+/* This is not part of the vote, because an older leader would count any node that a vote lists as down. */
+void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
+    char own[24], count[16];
+    snprintf(own, sizeof(own), "%llu", (unsigned long long)reporter->own_id);
+    snprintf(count, sizeof(count), "%u", inaccessible);
+    const char *argv[] = {"KEYWAY", "ACCESS", own, count, text};
+    (void)kw_reporter_ask(reporter, on_reply, reporter, KW_ARRAY_LEN(argv), argv);
+}
+
+struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret) {
+    struct kw_reporter *reporter = kw_calloc(1, sizeof(*reporter));
+    struct kw_replica_facts facts;
+    kw_replica_facts(replica, &facts);
+    reporter->loop = loop;
+    reporter->replica = replica;
+    reporter->own_id = facts.id;
+    reporter->auth = (struct kw_control_link_auth){.password = secret};
+    kw_reporter_follow(reporter);
+    return reporter;
+}
+
+void kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx) {
+    reporter->closing = true;
+    reporter->closed = closed;
+    reporter->ctx = ctx;
+    reporter->open++; /* so that `closed` never runs from here when there is a link */
+    drop(reporter);
+    reporter->open--;
+    free_when_done(reporter);
+}

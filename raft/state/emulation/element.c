@@ -1,0 +1,74 @@
+/* See emulation/internal.h. */
+#include <math.h>
+#include <string.h>
+
+#include "raft/state/bytes.h"
+#include "raft/state/emulation/internal.h"
+
+enum { HEADER = 10 };
+
+bool kw_recipe_element_next(const struct kw_arg *content, size_t *at, struct kw_recipe_element *element) {
+    if (content->len - *at < HEADER) return false;
+    const char *bytes = content->data + *at;
+    size_t len = kw_get16(bytes + 8);
+    if (content->len - *at - HEADER < len) return false;
+    *element = (struct kw_recipe_element){kw_get64(bytes), {bytes + HEADER, len}, *at, HEADER + len};
+    *at += element->size;
+    return true;
+}
+
+static bool same_name(const struct kw_arg *one, const struct kw_arg *other) {
+    return one->len == other->len && (one->len == 0 || memcmp(one->data, other->data, one->len) == 0);
+}
+
+bool kw_recipe_element_find(const struct kw_arg *content, const struct kw_arg *name,
+                            struct kw_recipe_element *element) {
+    for (size_t at = 0; kw_recipe_element_next(content, &at, element);) {
+        if (same_name(&element->name, name)) return true;
+    }
+    return false;
+}
+
+void kw_recipe_element_append(struct kw_str *out, uint64_t number, const struct kw_arg *name) {
+    kw_str_append_number(out, 8, number);
+    kw_str_append_number(out, 2, name->len);
+    kw_str_append(out, name->data, name->len);
+}
+
+size_t kw_recipe_element_count(const struct kw_arg *content) {
+    struct kw_recipe_element element;
+    size_t count = 0;
+    for (size_t at = 0; kw_recipe_element_next(content, &at, &element);) count++;
+    return count;
+}
+
+double kw_recipe_score(uint64_t number) {
+    double score;
+    memcpy(&score, &number, sizeof(score));
+    return score;
+}
+
+uint64_t kw_recipe_score_bits(double score) {
+    uint64_t number;
+    memcpy(&number, &score, sizeof(number));
+    return number;
+}
+
+bool kw_recipe_comes_first(const struct kw_recipe_element *one, const struct kw_recipe_element *other) {
+    double a = kw_recipe_score(one->number), b = kw_recipe_score(other->number);
+    if (a < b || a > b) return a < b;
+    size_t least = one->name.len < other->name.len ? one->name.len : other->name.len;
+    int order = least ? memcmp(one->name.data, other->name.data, least) : 0;
+    return order ? order < 0 : one->name.len < other->name.len;
+}
+
+bool kw_recipe_elements_valid(unsigned type, const struct kw_arg *content) {
+    struct kw_recipe_element element, before;
+    size_t at = 0, count = 0;
+    for (; kw_recipe_element_next(content, &at, &element); before = element, count++) {
+        if (type != KW_RECIPE_ZSET) continue;
+        if (isnan(kw_recipe_score(element.number))) return false;
+        if (count > 0 && !kw_recipe_comes_first(&before, &element)) return false;
+    }
+    return count > 0 && at == content->len;
+}
