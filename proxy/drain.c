@@ -10,10 +10,10 @@
 #include "base/log.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/group.h"
-#include "proxy/request/put_back.h"
+#include "proxy/request/requeue.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/upstream.h"
 

@@ -41,13 +41,13 @@
 #include "proxy/loop.h"
 #include "proxy/meta/follow.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/status/status.h"
-#include "proxy/thread/alert.h"
-#include "proxy/thread/client_limit.h"
-#include "proxy/thread/history.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
-#include "proxy/users/keeper.h"
+#include "proxy/admin/status.h"
+#include "proxy/core/alert.h"
+#include "proxy/core/client_limit.h"
+#include "proxy/core/history.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/acl/user_store.h"
 
 enum { OPEN_LATE_MS = 500, FAMILIES_LATE_MS = 3000, TICK_MS = 1000 };
 

@@ -1,6 +1,6 @@
 /*
  * The process: settings, workers, listeners, discovery, signals. It runs on the
- * main thread's loop. Workers see only its struct kw_server (thread/server.h).
+ * main thread's loop. Workers see only its struct kw_server (core/server.h).
  */
 #ifndef KW_PROXY_PROCESS_H
 #define KW_PROXY_PROCESS_H

@@ -1,7 +1,7 @@
 /*
  * Which slots go where: even shares with as few moves as possible, or a number of slots from one shard to another. The
  * same cluster always gets the same plan. No shard both gives slots and gets some: a SCAN relies on it
- * (proxy/commands/scan_cursor.h). Pure.
+ * (proxy/keyspace/scan_cursor.h). Pure.
  */
 #ifndef KW_CLUSTER_MIGRATION_REBALANCE_H
 #define KW_CLUSTER_MIGRATION_REBALANCE_H

@@ -25,7 +25,7 @@ struct kw_script_use {
     uint64_t known;           /* kw_scripts_changes() when the text was known; 0: never */
     uint64_t absent_until_us; /* the metadata service has just said that it does not have the text */
     uint64_t last_us;         /* when it was called last */
-    uint64_t reported;        /* `calls` at the last report: see proxy/commands/script_texts.c */
+    uint64_t reported;        /* `calls` at the last report: see proxy/scripting/registry.c */
     uint16_t age;             /* grows when the row is given to another script */
     bool function;
     uint8_t reach;             /* see analysis.h; 0: not needed so far */

@@ -10,12 +10,12 @@
 #include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/topology/server_profile.h"
-#include "proxy/commands/transaction.h"
+#include "proxy/txn/multi.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 #include "proxy/tracking/tracking.h"
 
 /* Values that several fields need, determined once for each line. */

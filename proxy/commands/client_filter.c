@@ -15,7 +15,7 @@
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 enum { QUOTED_MAX = 128, TEXT_MAX = 4096 };
 enum client_type { NORMAL, PUBSUB, NOBODY };

@@ -13,7 +13,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 /* One line of the list. */
 struct listed {

@@ -19,8 +19,8 @@
 #include "cluster/topology/topology.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { ID_SHOWN_BYTES = 256 };
 

@@ -22,10 +22,10 @@
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
-#include "proxy/users/keeper.h"
+#include "proxy/acl/user_store.h"
 
 enum { RESET_WAIT_US = 1000 * 1000 };
 

@@ -13,7 +13,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 struct gather {

@@ -3,10 +3,10 @@
 
 #include "base/base.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/slowlog.h"
-#include "proxy/thread/stats.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/stats.h"
+#include "proxy/core/worker.h"
 
 static kw_command_handler *const handlers[] = {
 #define ANSWERED(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,

@@ -1,11 +1,11 @@
-/* KEYWAY HOTKEYS and HOTSLOTS: the samples of all workers, ranked. See thread/hot_keys.h. */
-#include "proxy/thread/hot_keys.h"
+/* KEYWAY HOTKEYS and HOTSLOTS: the samples of all workers, ranked. See core/hot_keys.h. */
+#include "proxy/core/hot_keys.h"
 
 #include "base/alloc.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 enum { DEFAULT_COUNT = 10 };
 

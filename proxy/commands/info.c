@@ -31,8 +31,8 @@
 #include "proxy/session/census.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };
 

@@ -18,9 +18,9 @@
 #include "proxy/meta/follow.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { NAME_SHOWN_BYTES = 64, EXTRA_ARGS = 3 };
 

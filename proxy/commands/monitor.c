@@ -19,10 +19,10 @@
 #include "proxy/session/flow.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/alert.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/alert.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 

@@ -10,9 +10,9 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/slowlog.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/worker.h"
 
 enum { DEFAULT_COUNT = 10 };
 

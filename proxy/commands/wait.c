@@ -15,8 +15,8 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/confirm.h"
 
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */

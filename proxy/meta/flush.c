@@ -1,6 +1,6 @@
 /*
  * See flush.h. A worker may be giving a text to the service at this moment, and that write may come behind the flush.
- * The worker then deletes it (commands/script_texts.c). So the answer waits until no worker writes.
+ * The worker then deletes it (scripting/registry.c). So the answer waits until no worker writes.
  */
 #include "proxy/meta/flush.h"
 
@@ -9,8 +9,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "lua/registry/scripts.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "raft/client/meta_client.h"
 
 enum { WRITTEN_MS = 1 };

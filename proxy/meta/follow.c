@@ -26,7 +26,7 @@
 #include "proxy/meta/flush.h"
 #include "proxy/meta/live.h"
 #include "proxy/request/durable.h"
-#include "proxy/thread/server.h"
+#include "proxy/core/server.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_guard.h"
 #include "raft/state/emulation/emulation.h"

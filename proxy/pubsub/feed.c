@@ -17,11 +17,11 @@
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/settings.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { HEAD_MAX = 64 * 1024 };

@@ -11,9 +11,9 @@
 #include "base/resp/reply.h"
 #include "base/resp/request.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_publish_mark(struct kw_worker *worker, struct kw_request *req) {

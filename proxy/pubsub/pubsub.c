@@ -15,9 +15,9 @@
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 static const char *const subscribe_words[] = {"subscribe", "psubscribe", "ssubscribe"};
 static const char *const unsubscribe_words[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};

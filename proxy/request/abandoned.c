@@ -18,9 +18,9 @@
 #include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/request/group.h"
-#include "proxy/request/put_back.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/request/requeue.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SILENT_US = 500 * 1000 };

@@ -9,8 +9,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 /* A timeout of a thousand years is for ever. */

@@ -6,7 +6,7 @@
 #ifndef KW_PROXY_REQUEST_COMPLETE_H
 #define KW_PROXY_REQUEST_COMPLETE_H
 
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 
 /* Appends the request to pipeline->queue: replies leave in this order. */
 void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);

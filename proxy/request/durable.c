@@ -14,8 +14,8 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
 #include "proxy/upstream/upstream.h"
 
 /* After a failover the topology shows a node's replicas a moment later than they follow it. */

@@ -6,9 +6,9 @@
 
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 /* Together 53: some clients (JavaScript) keep cursors as floating-point numbers. */

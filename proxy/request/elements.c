@@ -7,7 +7,7 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/resp/reply.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type) {
     if (!q->head) return -2;

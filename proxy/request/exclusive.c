@@ -13,14 +13,14 @@
 #include "base/str.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/redirect.h"
 #include "proxy/request/route.h"
 #include "proxy/request/watch.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 enum { LINK_QUEUE_MAX = 512 * 1024 };

@@ -8,9 +8,9 @@
 
 #include "base/alloc.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/dispatch.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/worker.h"
+#include "proxy/request/send.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
 
 enum { WHY_MAX = 400 };
 

@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "cluster/catalog/planner.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 
 /* A part is done: the last one merges and completes the parent. */
 void kw_group_part_done(struct kw_worker *worker, struct kw_request *part);

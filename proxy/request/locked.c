@@ -7,13 +7,13 @@
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/watch.h"
-#include "proxy/thread/blocked_order.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/blocked_order.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 enum {

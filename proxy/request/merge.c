@@ -13,8 +13,8 @@
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/settings.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 static void set_text(struct kw_worker *worker, struct kw_request *parent, const struct kw_str *text) {
     kw_request_reply_text(worker, parent, text->data, text->len);

@@ -19,10 +19,10 @@
 #include "lua/registry/mapper.h"
 #include "lua/rewrite/database_scripts.h"
 #include "proxy/request/elements.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { OUT_CHUNK = 4096, HEADER_MAX = 32 };
 
@@ -343,7 +343,7 @@ static void count_bytes(struct kw_request *req, size_t before) {
 }
 
 bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
-    if (!req->space) return true; /* it was kept whole for commands/aside.h */
+    if (!req->space) return true; /* it was kept whole for txn/non_atomic.h */
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
     map_all(&pass, req);

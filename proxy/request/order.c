@@ -8,11 +8,11 @@
 
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass_stamp[slot] == worker->pass_generation;
@@ -67,7 +67,7 @@ void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *r
     } else if (worker->pass_link[slot] != req->link) {
         worker->pass_blocked[slot] = KW_PASS_BLOCKED;
     }
-    /* See held_by_multikey in dispatch.c. */
+    /* See held_by_multikey in request/send.c. */
     if (req->flags & KW_REQF_MULTIKEY && worker->pass_blocked[slot] == KW_PASS_FREE) {
         worker->pass_blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
     }

@@ -2,12 +2,12 @@
 #include "proxy/request/release.h"
 
 #include "proxy/request/abandoned.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/watch.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 /* The node may still work for the request, or its link wait for replicas. */

@@ -5,10 +5,10 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/functions.h"
 #include "proxy/settings.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_node *any_primary(struct kw_worker *worker) {

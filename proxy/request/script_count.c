@@ -13,9 +13,9 @@
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/stats.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static void tell_slow(const struct kw_script_use *use, const struct kw_node *node, uint64_t us) {

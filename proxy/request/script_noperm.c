@@ -15,9 +15,9 @@
 #include "cluster/catalog/client_user.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/registry/scripts.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum { WORDS = 2, LINE_BYTES = 512 };
 

@@ -9,11 +9,11 @@
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/group.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_request *parent_new(struct kw_pipeline *pipeline, const struct kw_command *cmd, uint32_t part_count,

@@ -2,7 +2,7 @@
 #include "proxy/request/steps.h"
 
 #include "base/base.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 
 static void go_on(struct kw_worker *worker, struct kw_message *message) {
     struct kw_steps *steps = KW_CONTAINER_OF(message, struct kw_steps, message);

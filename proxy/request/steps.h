@@ -8,7 +8,7 @@
 
 #include <stdbool.h>
 
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 struct kw_request;
 

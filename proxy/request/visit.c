@@ -8,10 +8,10 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
 #include "proxy/request/script_count.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/slowlog.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/worker.h"
 
 struct walk {
     struct kw_message message;

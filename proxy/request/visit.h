@@ -11,7 +11,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 
 struct kw_server;
 

@@ -6,9 +6,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 struct member {

@@ -3,7 +3,7 @@
 
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {

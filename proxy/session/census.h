@@ -2,7 +2,7 @@
 #ifndef KW_PROXY_SESSION_CENSUS_H
 #define KW_PROXY_SESSION_CENSUS_H
 
-#include "proxy/thread/stats.h"
+#include "proxy/core/stats.h"
 
 struct kw_worker;
 

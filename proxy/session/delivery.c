@@ -8,8 +8,8 @@
 
 #include "proxy/request/abandoned.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 
 static int socket_of(const struct kw_session *session) {
     return kw_stream_fd(&session->stream);

@@ -9,8 +9,8 @@
 #include "base/log.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 void kw_evict_begin(struct kw_worker *worker) {
     worker->evict.sum = worker->evict.largest_bytes = 0;

@@ -6,9 +6,9 @@
 #include "proxy/request/exclusive.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 enum {
     WINDOW_BYTES = 4 * 1024 * 1024,    /* replies that one client may be waiting for, by their average size */

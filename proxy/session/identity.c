@@ -2,8 +2,8 @@
 #include "proxy/session/identity.h"
 
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
 void kw_session_set_user(struct kw_session *session, const struct kw_user *user) {
     session->user = user;

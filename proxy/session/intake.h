@@ -1,4 +1,4 @@
-/* Internals of the intake, for intake.c and commands/run.c, which runs what has been received. */
+/* Internals of the intake, for intake.c and dispatch/run.c, which runs what has been received. */
 #ifndef KW_PROXY_SESSION_INTAKE_H
 #define KW_PROXY_SESSION_INTAKE_H
 
@@ -7,7 +7,7 @@
 
 #include "base/buffer.h"
 #include "base/resp/request.h"
-#include "proxy/thread/pipeline.h"
+#include "proxy/core/pipeline.h"
 
 struct kw_command;
 struct kw_session;

@@ -7,7 +7,7 @@
 
 #include "proxy/session/delivery.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 
 enum { LINGER_S = 2, LINGER_LONGEST_S = 30, LINGERERS_MAX = 1000 };
 

@@ -26,10 +26,10 @@
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/linger.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

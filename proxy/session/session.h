@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/net/stream.h"
-#include "proxy/thread/pipeline.h"
+#include "proxy/core/pipeline.h"
 
 struct kw_worker;
 struct kw_request;
@@ -35,7 +35,7 @@ struct kw_session_rare {
     struct kw_request *unconfirmed;   /* own; see delivery.h */
     struct kw_lock_call *lock;        /* own; see commands/lock.c */
     struct kw_lock_lease *leases;     /* own; the same */
-    struct kw_script_ask *script_ask; /* borrowed; what the next command waits for; see commands/script_texts.h */
+    struct kw_script_ask *script_ask; /* borrowed; what the next command waits for; see scripting/registry.h */
     struct kw_session *script_next;   /* the next one that waits for it, too */
     bool script_asked;                /* it was answered */
     const char *script_refusal;       /* static; then the command is refused; NULL: it runs */

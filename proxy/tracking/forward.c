@@ -11,8 +11,8 @@
 #include "base/str.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/tracking/tracking.h"
 
 struct note {

@@ -17,7 +17,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "proxy/thread/pipeline.h"
+#include "proxy/core/pipeline.h"
 
 struct kw_command;
 struct kw_link;

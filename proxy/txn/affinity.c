@@ -12,9 +12,9 @@
 
 #include "base/base.h"
 #include "cluster/txn/advice.h"
-#include "proxy/thread/leader.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/txn/engine_internal.h"
 
 enum {

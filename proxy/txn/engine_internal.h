@@ -8,7 +8,7 @@
 
 #include "cluster/slot.h"
 #include "lua/registry/profile.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 #include "proxy/txn/engine.h"
 
 enum { KW_TXN_QUEUE_BUCKETS = 16384 };

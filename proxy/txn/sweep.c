@@ -8,8 +8,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/reader.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/upstream.h"
 

@@ -6,8 +6,8 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 /* WAIT gets what is left of request-timeout, and at least this part of it. */

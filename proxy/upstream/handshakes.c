@@ -2,8 +2,8 @@
 #include "proxy/upstream/handshakes.h"
 
 #include "base/tls/tls.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { RUNNING_MAX = 4 };

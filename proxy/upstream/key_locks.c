@@ -9,7 +9,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cluster/slot.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 static const char locked[] = "-LOCKED ";

@@ -28,8 +28,8 @@
 #include "base/str.h"
 #include "base/warning.h"
 #include "cluster/catalog/client_user.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { OWN = 1, MAKE = 2, BECOME = 4 };

@@ -3,8 +3,8 @@
 
 #include <string.h>
 
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 

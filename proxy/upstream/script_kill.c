@@ -9,9 +9,9 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
 /* For how long the node has done nothing else, as far as this worker knows. */

@@ -3,9 +3,9 @@
 
 #include "base/base.h"
 #include "cluster/keyspace/rules.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out) {

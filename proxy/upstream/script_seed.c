@@ -6,8 +6,8 @@
 
 #include "base/base.h"
 #include "lua/rewrite/seed.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 /* Never returns 0. */

@@ -9,9 +9,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_kill.h"
 

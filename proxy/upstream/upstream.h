@@ -19,7 +19,7 @@
 #include "base/resp/reply.h"
 #include "base/str.h"
 #include "lua/registry/sent_scripts.h"
-#include "proxy/thread/request.h"
+#include "proxy/core/request.h"
 #include "proxy/upstream/confirm.h"
 #include "proxy/upstream/handshakes.h"
 #include "proxy/upstream/key_locks.h"

@@ -220,7 +220,7 @@ struct kw_api {
     /* commands/proxies.c */
     struct kw_table heard;
     bool leading;
-    /* recipe.c: the state's clock stood at the one when this node's was at the other; 0: not known */
+    /* emulation.c: the state's clock stood at the one when this node's was at the other; 0: not known */
     uint64_t recipe_stood_ms, recipe_since_ms;
     struct kw_scheduler scheduler; /* of commands on the lock prefix */
     size_t lock_bytes_reserved;    /* by lock requests that are not applied yet (quota.h) */
@@ -445,7 +445,7 @@ kw_api_handler kw_api_lock_holders;
 kw_lock_event_fn kw_api_lock_event;
 void kw_api_lock_events_send(struct kw_api *api);
 kw_api_handler kw_api_events;
-/* ---- recipe.c */
+/* ---- emulation.c */
 kw_api_handler kw_api_recipe;
 void kw_api_recipe_role(struct kw_api *api); /* role or term changed */
 void kw_api_recipe_tick(struct kw_api *api); /* once a second: time goes on for what will be over some day */

@@ -17,8 +17,8 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "proxy/request/blocking.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 
 enum { PARSED_US = 10 * 1000 * 1000 };
 

@@ -19,9 +19,9 @@
 #include "base/str.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
 

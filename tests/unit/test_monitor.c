@@ -20,8 +20,8 @@
 #include "proxy/commands/monitor.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/thread/alert.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/alert.h"
+#include "proxy/core/worker.h"
 
 enum { ARGS = 16 };
 

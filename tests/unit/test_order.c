@@ -20,12 +20,12 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/request/dispatch.h"
+#include "proxy/request/send.h"
 #include "proxy/request/order.h"
 #include "proxy/request/slots.h"
-#include "proxy/thread/pipeline.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

@@ -126,7 +126,7 @@ static void test_split_groups_by_slot_in_order_of_appearance(void **state KW_UNU
     assert_part(&plan, 1, "b", 1, (const uint32_t[]){1});
     assert_int_equal(plan.keys[2], 5); /* its place in argv */
 
-    /* Nodes have one database. Where there are more, proxy/commands/copy.c serves it. */
+    /* Nodes have one database. Where there are more, proxy/keyspace/copy.c serves it. */
     assert_goes("COPY {t}a {t}b DB 0 REPLACE", KW_PLAN_FORWARD, slot_of("t"));
     assert_refused("COPY {t}a {t}b replace db 1",
                    "-ERR Copying to another database is not allowed in cluster mode\r\n");

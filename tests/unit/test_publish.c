@@ -17,9 +17,9 @@
 #include "base/str.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static char node_addr[] = "127.0.0.1:7001";

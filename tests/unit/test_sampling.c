@@ -10,8 +10,8 @@
 
 #include "base/resp/json.h"
 #include "base/metrics/sketch.h"
-#include "proxy/thread/history.h"
-#include "proxy/thread/hot_keys.h"
+#include "proxy/core/history.h"
+#include "proxy/core/hot_keys.h"
 
 static const uint64_t second = 1000000;
 

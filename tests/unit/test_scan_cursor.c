@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "proxy/commands/scan_cursor.h"
+#include "proxy/keyspace/scan_cursor.h"
 
 static const uint32_t run = 0x9e3779b9, sharing = 0x7f4a7c15;
 

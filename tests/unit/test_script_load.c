@@ -21,9 +21,9 @@
 #include "base/str.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 

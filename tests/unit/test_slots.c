@@ -17,8 +17,8 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

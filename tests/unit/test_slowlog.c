@@ -21,10 +21,10 @@
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/thread/request.h"
-#include "proxy/thread/server.h"
-#include "proxy/thread/slowlog.h"
-#include "proxy/thread/worker.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/worker.h"
 
 enum { NOW_US = 5000000, WALL_S = 1700000000, SLOW_US = 700 };
 

@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "proxy/thread/stats.h"
+#include "proxy/core/stats.h"
 
 static const struct kw_command *command(const char *name) {
     const struct kw_command *cmd = kw_command_by_full_name(name, strlen(name));

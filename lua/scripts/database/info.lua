@@ -1,5 +1,5 @@
 -- INFO, followed by three numbers for each numbered database: its keys on this node, how many of them expire, and their
--- average TTL. served.c defines `last`, owner() and size() before this text.
+-- average TTL. keyspace/database_scripts.c defines `last`, owner() and size() before this text.
 local text = redis.call('INFO', unpack(ARGV, last + 2))
 local node_keys, node_expires, average_ttl = string.match(text, '\ndb0:keys=(%d+),expires=(%d+),avg_ttl=(%d+)')
 node_keys, node_expires = tonumber(node_keys) or 0, tonumber(node_expires) or 0

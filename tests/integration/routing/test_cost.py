@@ -70,7 +70,7 @@ class Instructions(Cost):
 
     def test_sampling_of_hot_keys_takes_under_one_percent(self):
         for name in ("get", "get-pipeline", "mget"):
-            cost, share = self.proxy.inlined(cost_workloads.ROWS[name], "proxy/thread/hot_keys.h")
+            cost, share = self.proxy.inlined(cost_workloads.ROWS[name], "proxy/core/hot_keys.h")
             self.notes.append("%s: sampling takes %.1f instructions, %.2f %%" % (name, cost, 100 * share))
             self.assertTrue(0 < share < 0.01, self.notes[-1])
 

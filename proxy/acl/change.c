@@ -1,0 +1,175 @@
+/*
+ * ACL SETUSER, DELUSER, LOAD and SAVE. They go to the main thread, where the keeper of the users carries them out
+ * (proxy/acl/user_store.h). The client has its reply when every worker of this proxy goes by the new rules.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/acl/file.h"
+#include "proxy/acl/user_store.h"
+
+typedef void edit_fn(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
+
+struct order {
+    struct kw_users_change change;
+    struct kw_message message;
+    struct kw_worker *home;
+    struct kw_request *req;  /* borrowed; asynchronous until the reply is back */
+    bool has_database_rules; /* whether the shards' server has db= rules */
+    size_t count;
+    struct kw_arg words[]; /* own bytes; those behind the subcommand */
+};
+
+static struct order *order_of(struct kw_users_change *change) {
+    return KW_CONTAINER_OF(change, struct order, change);
+}
+
+/* ---- there and back */
+
+static void at_home(struct kw_worker *worker, struct kw_message *message) {
+    struct order *order = KW_CONTAINER_OF(message, struct order, message);
+    kw_request_finish_async(worker, order->req, &order->change.reply);
+    for (size_t i = 0; i < order->count; i++) {
+        explicit_bzero((char *)order->words[i].data, order->words[i].len);
+        kw_free((char *)order->words[i].data);
+    }
+    kw_str_deinit(&order->change.reply);
+    kw_free(order);
+}
+
+static void on_in_force(void *ctx, bool good KW_UNUSED) {
+    struct order *order = ctx;
+    order->message.run = at_home;
+    bool posted = kw_worker_post(order->home, &order->message);
+    KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
+}
+
+static void on_done(struct kw_users_change *change) {
+    kw_server_barrier(order_of(change)->home->server, NULL, on_in_force, order_of(change));
+}
+
+static void at_main(struct kw_worker *worker KW_UNUSED, struct kw_message *message) {
+    struct order *order = KW_CONTAINER_OF(message, struct order, message);
+    kw_keeper_change(order->home->server->keeper, &order->change);
+}
+
+static bool has_database_rules(const struct kw_topology *topology) {
+    return topology && strcmp(topology->server_name, "valkey") == 0 && strtod(topology->server_version, NULL) > 9.05;
+}
+
+static void start(struct kw_command_call *call, edit_fn *edit) {
+    if (call->session->worker->users->state != KW_USERS_FINAL) { /* the service may not allow it to this client */
+        kw_str_resp_error(call->out, "NOQUORUM" KW_USERS_UNKNOWN);
+        return;
+    }
+    struct order *order = kw_calloc(1, sizeof(*order) + (call->argc - 2) * sizeof(order->words[0]));
+    order->change = (struct kw_users_change){.edit = edit, .done = on_done};
+    order->message.run = at_main;
+    order->home = call->session->worker;
+    order->has_database_rules = has_database_rules(order->home->topology);
+    order->req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    for (const struct kw_arg *word = call->argv + 2; word < call->argv + call->argc; word++) {
+        order->words[order->count++] = (struct kw_arg){kw_strndup(word->data, word->len), word->len};
+    }
+    order->home->async_requests++;
+    kw_server_post(order->home->server, &order->message);
+}
+
+/* ---- the commands */
+
+static void set_user(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context) {
+    const struct order *order = order_of(change);
+    struct kw_user *user = kw_users_add(*users, &order->words[0], context);
+    struct kw_acl_fault fault;
+    struct kw_acl_context as_server = *context;
+    as_server.no_database_rules = !order->has_database_rules;
+    if (kw_user_apply(user, order->words + 1, order->count - 1, &as_server, &fault)) {
+        kw_str_resp_simple(&change->reply, "OK");
+    } else if (fault.why) {
+        kw_str_resp_error(&change->reply, "ERR Error in ACL SETUSER modifier '%s': %s", fault.rule.data, fault.why);
+    } else {
+        kw_str_resp_error(&change->reply, "ERR Unmatched parenthesis in acl selector starting at '%s'.",
+                          fault.rule.data);
+    }
+    kw_str_deinit(&fault.rule);
+}
+
+void kw_cmd_acl_setuser(struct kw_command_call *call) {
+    if (kw_acl_has_blank(call->argv[2].data, call->argv[2].len)) {
+        kw_str_resp_error(call->out, "ERR Usernames can't contain spaces or null characters");
+    } else {
+        start(call, set_user);
+    }
+}
+
+static void delete_users(struct kw_users_change *change, struct kw_users **users,
+                         const struct kw_acl_context *context KW_UNUSED) {
+    const struct order *order = order_of(change);
+    long long deleted = 0;
+    for (size_t i = 0; i < order->count; i++) {
+        if (kw_users_find(*users, &order->words[i]) == (*users)->default_user) {
+            kw_str_resp_error(&change->reply, "ERR The 'default' user cannot be removed");
+            return;
+        }
+        deleted += kw_users_remove(*users, &order->words[i]);
+    }
+    kw_str_resp_int(&change->reply, deleted);
+}
+
+void kw_cmd_acl_deluser(struct kw_command_call *call) {
+    start(call, delete_users);
+}
+
+/* False after an error was written. */
+static bool has_file(struct kw_command_call *call) {
+    if (call->session->worker->server->aclfile[0]) return true;
+    const struct kw_topology *topology = call->session->worker->topology;
+    const char *redis = topology && strcmp(topology->server_name, "valkey") == 0 ? "" : "Redis ";
+    kw_str_resp_error(call->out,
+                      "ERR This %sinstance is not configured to use an ACL file. You may want to specify users via the "
+                      "ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a %sconfiguration file "
+                      "set) in order to store users in the %sconfiguration.",
+                      redis, redis, redis);
+    return false;
+}
+
+/* All users are new ones then, so that their clients are closed, as in Redis 7.0. */
+static void load(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context) {
+    struct kw_str errors = {0};
+    kw_users_unref(*users);
+    *users = kw_users_load(order_of(change)->home->server->aclfile, context, &errors);
+    if (*users) {
+        kw_str_resp_simple(&change->reply, "OK");
+    } else {
+        kw_str_resp_error(&change->reply, "ERR %s", errors.data);
+    }
+    kw_str_deinit(&errors);
+}
+
+void kw_cmd_acl_load(struct kw_command_call *call) {
+    if (has_file(call)) start(call, load);
+}
+
+static void save(struct kw_server *server, const struct kw_arg *argv KW_UNUSED, size_t argc KW_UNUSED,
+                 int resp KW_UNUSED, struct kw_str *out) {
+    if (server->users->state != KW_USERS_FINAL) {
+        kw_str_resp_error(out, "NOQUORUM" KW_USERS_UNKNOWN);
+    } else if (kw_users_save(server->aclfile, server->users)) {
+        kw_str_resp_simple(out, "OK");
+    } else {
+        kw_str_resp_error(
+            out, "ERR There was an error trying to save the ACLs. Please check the server logs for more information");
+    }
+}
+
+void kw_cmd_acl_save(struct kw_command_call *call) {
+    if (!has_file(call)) return;
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    kw_job_start(call->session->worker, req, call->argv, call->argc, save);
+}

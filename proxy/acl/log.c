@@ -1,0 +1,190 @@
+/*
+ * ACL LOG: what was refused, and failed logins. The list belongs to the process, behind a lock. As in Redis, an entry
+ * that differs from a recent one only in its time and client is counted with it.
+ *
+ * A failed login is also reported in the log, by address. The client's next command is delayed, longer each time.
+ */
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/queue.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/warning.h"
+#include "proxy/acl/access.h"
+#include "proxy/commands/client_fields.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/session/session.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+enum {
+    GROUPED_AMONG = 10,
+    GROUPED_MS = 60 * 1000,
+    SHOWN = 10,
+    NAME_KEPT = 1024, /* bytes of a name that a client has chosen */
+    SLOWED_FIRST_MS = 100,
+    SLOWED_DOUBLINGS = 4,
+};
+
+struct denied {
+    TAILQ_ENTRY(denied) link;
+    enum kw_denial denial;
+    const char *context;                /* static */
+    struct kw_str user, object, client; /* own; the last as in CLIENT LIST */
+    uint64_t count, last_ms;
+    uint64_t id, since_wall_ms, last_wall_ms;
+};
+
+static TAILQ_HEAD(denials, denied) entries = TAILQ_HEAD_INITIALIZER(entries); /* newest first */
+static size_t entry_count;
+static uint64_t next_id;
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+static void drop(struct denied *entry) {
+    TAILQ_REMOVE(&entries, entry, link);
+    entry_count--;
+    kw_str_deinit(&entry->user);
+    kw_str_deinit(&entry->object);
+    kw_str_deinit(&entry->client);
+    kw_free(entry);
+}
+
+static void trim(size_t most) {
+    while (entry_count > most) drop(TAILQ_LAST(&entries, denials));
+}
+
+static bool is_same(const struct kw_str *a, const struct kw_str *b) {
+    return a->len == b->len && memcmp(a->data, b->data, a->len) == 0;
+}
+
+static struct denied *find_like(const struct denied *entry) {
+    struct denied *old = TAILQ_FIRST(&entries);
+    for (unsigned i = 0; old && i < GROUPED_AMONG; i++, old = TAILQ_NEXT(old, link)) {
+        if (old->denial == entry->denial && strcmp(old->context, entry->context) == 0 &&
+            entry->last_ms <= old->last_ms + GROUPED_MS && is_same(&old->user, &entry->user) &&
+            is_same(&old->object, &entry->object)) {
+            return old;
+        }
+    }
+    return NULL;
+}
+
+static void keep(struct kw_session *session, const struct kw_verdict *verdict, const struct kw_arg *user,
+                 bool in_script) {
+    struct kw_worker *worker = session->worker;
+    struct kw_client_fields line;
+    struct denied *entry = kw_calloc(1, sizeof(*entry));
+    entry->denial = verdict->denial;
+    entry->context = in_script ? "lua" : session->transaction ? "multi" : "toplevel";
+    entry->last_ms = kw_clock_ms();
+    entry->last_wall_ms = kw_clock_wall_us() / 1000;
+    kw_str_append(&entry->user, user->data, user->len < NAME_KEPT ? user->len : NAME_KEPT);
+    kw_str_append(&entry->object, verdict->object.data,
+                  verdict->object.len < NAME_KEPT ? verdict->object.len : NAME_KEPT);
+    kw_client_fields_init(&line, worker->topology ? &worker->topology->profile : NULL);
+    kw_client_fields_print(&line, session, &entry->client);
+
+    pthread_mutex_lock(&lock);
+    struct denied *old = find_like(entry);
+    entry->count = old ? old->count + 1 : 1;
+    entry->id = old ? old->id : next_id++;
+    entry->since_wall_ms = old ? old->since_wall_ms : entry->last_wall_ms;
+    TAILQ_INSERT_HEAD(&entries, entry, link);
+    entry_count++;
+    if (old) drop(old);
+    trim(kw_server_limits(worker->server)->acllog_max_len);
+    pthread_mutex_unlock(&lock);
+}
+
+void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bool in_script) {
+    struct kw_stats *stats = &session->worker->stats;
+    stats->commands_denied += verdict->denial == KW_DENIED_COMMAND;
+    stats->keys_denied += verdict->denial == KW_DENIED_KEY;
+    stats->channels_denied += verdict->denial == KW_DENIED_CHANNEL;
+    keep(session, verdict, &(struct kw_arg){session->user->name, strlen(session->user->name)}, in_script);
+}
+
+void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name) {
+    char peer[96], subject[112];
+    struct kw_worker *worker = session->worker;
+    keep(session, &(struct kw_verdict){KW_DENIED_AUTH, *command, 0}, name, false);
+    worker->stats.logins_denied++;
+
+    kw_session_peer(session, peer, sizeof(peer));
+    char *port = strrchr(peer, ':');
+    if (port) *port = '\0';
+    snprintf(subject, sizeof(subject), "client %s", peer);
+    kw_trouble(subject, 1,
+               "Login failed with a wrong username or password. Further attempts are delayed. Run ACL LOG to see the "
+               "username. Correct the client's credentials, or block it if you do not recognize it.");
+
+    struct kw_session_rare *rare = kw_session_rare(session);
+    unsigned doublings = rare->denied < SLOWED_DOUBLINGS ? rare->denied : SLOWED_DOUBLINGS;
+    rare->denied++;
+    rare->slowed_until_us = kw_worker_now_us(worker) + ((uint64_t)SLOWED_FIRST_MS * 1000 << doublings);
+    session->slowed = true;
+}
+
+/* Whether the entries have three more fields, as since Redis 7.2 and in Valkey. */
+static bool is_newer(const struct kw_worker *worker) {
+    return worker->topology && strtod(worker->topology->server_version, NULL) > 7.1;
+}
+
+static void print_entry(const struct denied *entry, bool newer, int resp, struct kw_str *out) {
+    char age[32];
+    snprintf(age, sizeof(age), "%.3f", (double)(kw_clock_ms() - entry->last_ms) / 1000);
+    kw_str_resp_map(out, resp, newer ? 10 : 7);
+    kw_str_resp_text(out, "count");
+    kw_str_resp_int(out, (long long)entry->count);
+    kw_str_resp_text(out, "reason");
+    kw_str_resp_text(out, kw_denial_names[entry->denial]);
+    kw_str_resp_text(out, "context");
+    kw_str_resp_text(out, entry->context);
+    kw_str_resp_text(out, "object");
+    kw_str_resp_bulk(out, entry->object.data, entry->object.len);
+    kw_str_resp_text(out, "username");
+    kw_str_resp_bulk(out, entry->user.data, entry->user.len);
+    kw_str_resp_text(out, "age-seconds");
+    if (resp == 3) {
+        kw_str_printf(out, ",%s\r\n", age);
+    } else {
+        kw_str_resp_text(out, age);
+    }
+    kw_str_resp_text(out, "client-info");
+    kw_str_resp_bulk(out, entry->client.data, entry->client.len - 1); /* without the end of the line */
+    if (!newer) return;
+    kw_str_resp_text(out, "entry-id");
+    kw_str_resp_int(out, (long long)entry->id);
+    kw_str_resp_text(out, "timestamp-created");
+    kw_str_resp_int(out, (long long)entry->since_wall_ms);
+    kw_str_resp_text(out, "timestamp-last-updated");
+    kw_str_resp_int(out, (long long)entry->last_wall_ms);
+}
+
+/* ACL LOG [count | RESET] */
+void kw_cmd_acl_log(struct kw_command_call *call) {
+    long long count = SHOWN;
+    bool reset = call->argc == 3 && kw_arg_is(&call->argv[2], "reset");
+    if (call->argc > 3) {
+        kw_acl_too_many(call);
+        return;
+    }
+    if (call->argc == 3 && !reset && !kw_arg_int(&call->argv[2], &count)) {
+        kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
+        return;
+    }
+    pthread_mutex_lock(&lock);
+    if (reset) {
+        trim(0);
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        size_t shown = count < 0 ? 0 : count < (long long)entry_count ? (size_t)count : entry_count;
+        kw_str_resp_array(call->out, shown);
+        for (const struct denied *entry = TAILQ_FIRST(&entries); shown > 0; shown--, entry = TAILQ_NEXT(entry, link))
+            print_entry(entry, is_newer(call->session->worker), call->resp, call->out);
+    }
+    pthread_mutex_unlock(&lock);
+}

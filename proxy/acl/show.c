@@ -1,0 +1,183 @@
+/* The subcommands of ACL that change nothing. They are answered from the worker's own set of users. */
+#include <errno.h>
+#include <string.h>
+#include <sys/random.h>
+
+#include "base/base.h"
+#include "base/dialect.h"
+#include "cluster/acl/category.h"
+#include "cluster/acl/check.h"
+#include "cluster/acl/users.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/session/session.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };
+
+static int shown(size_t len) {
+    return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
+}
+
+/* Writes Redis's error for too many arguments, for subcommands whose arity allows them. */
+void kw_acl_too_many(struct kw_command_call *call) {
+    const struct kw_arg *word = &call->argv[1];
+    kw_str_resp_error(call->out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try ACL HELP.",
+                      shown(word->len), word->data);
+}
+
+/* ---- Users */
+
+void kw_cmd_acl_whoami(struct kw_command_call *call) {
+    kw_str_resp_text(call->out, call->session->user->name);
+}
+
+void kw_cmd_acl_users(struct kw_command_call *call) {
+    const struct kw_users *users = call->session->worker->users;
+    kw_str_resp_array(call->out, users->count);
+    for (size_t i = 0; i < users->count; i++) kw_str_resp_text(call->out, users->list[i]->name);
+}
+
+static enum kw_acl_form form_of(const struct kw_command_call *call) {
+    if (kw_topology_generation(call->session->worker->topology) >= KW_VALKEY_9_0) return KW_FORM_VALKEY_9;
+    return kw_command_accepts_newer() ? KW_FORM_REDIS_7_2 : KW_FORM_REDIS_7_0;
+}
+
+void kw_cmd_acl_list(struct kw_command_call *call) {
+    const struct kw_users *users = call->session->worker->users;
+    struct kw_str line = {0};
+    kw_str_resp_array(call->out, users->count);
+    for (size_t i = 0; i < users->count; i++) {
+        kw_str_clear(&line);
+        kw_str_append_text(&line, "user ");
+        kw_user_describe(users->list[i], form_of(call), &line);
+        kw_str_resp_bulk(call->out, line.data, line.len);
+    }
+    kw_str_deinit(&line);
+}
+
+void kw_cmd_acl_getuser(struct kw_command_call *call) {
+    const struct kw_user *user = kw_users_find(call->session->worker->users, &call->argv[2]);
+    if (user) {
+        kw_user_reply(user, form_of(call), call->resp, call->out);
+    } else {
+        kw_str_resp_null(call->out, call->resp);
+    }
+}
+
+static void say_verdict(const struct kw_user *user, struct kw_verdict verdict, struct kw_str *out) {
+    struct kw_str text = {0};
+    if (!verdict.denial || verdict.denial == KW_DENIED_PATTERN) {
+        kw_str_resp_simple(out, "OK");
+        return;
+    }
+    if (verdict.denial == KW_DENIED_DATABASE) {
+        kw_str_printf(&text, "User %s has no permissions to access database %.*s", user->name, (int)verdict.object.len,
+                      verdict.object.data);
+    } else {
+        bool names_user = kw_dialect_has(KW_DIALECT_NOPERM_NAMES_USER);
+        kw_str_printf(&text, "%s%s", names_user ? "User " : "This user", names_user ? user->name : "");
+        kw_str_printf(&text, " has no permissions to %s the '%.*s' %s",
+                      verdict.denial == KW_DENIED_COMMAND ? "run" : "access", (int)verdict.object.len,
+                      verdict.object.data, kw_denial_names[verdict.denial]);
+    }
+    kw_str_resp_bulk(out, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+void kw_cmd_acl_dryrun(struct kw_command_call *call) {
+    const struct kw_arg *who = &call->argv[2], *name = &call->argv[3];
+    const struct kw_user *user = kw_users_find(call->session->worker->users, who);
+    if (!user) {
+        kw_str_resp_error(call->out, "ERR User '%.*s' not found", shown(who->len), who->data);
+        return;
+    }
+    const struct kw_command *cmd = kw_command_lookup(name->data, name->len);
+    if (cmd && cmd->container && call->argc > 4) {
+        cmd = kw_command_lookup_sub(cmd, call->argv[4].data, call->argv[4].len);
+    }
+    if (!cmd || !kw_command_is_accepted(cmd)) {
+        kw_str_resp_error(call->out, "ERR Command '%.*s' not found", shown(name->len), name->data);
+    } else if (!kw_command_arity_ok(cmd, call->argc - 3)) {
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", cmd->name);
+    } else {
+        say_verdict(user, kw_user_check(user, call->session->pipeline.database, cmd, name, call->argc - 3), call->out);
+    }
+}
+
+/* ---- Categories */
+
+static void list_categories(struct kw_command_call *call) {
+    unsigned count = 0;
+    while (kw_command_acl_category(count)) count++;
+    kw_str_resp_array(call->out, count);
+    for (unsigned bit = 0; bit < count; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
+}
+
+static void list_own_category(struct kw_command_call *call, int category) {
+    size_t count = 0;
+    for (unsigned id = 0; id < kw_command_table_count(); id++) count += kw_category_has(category, kw_command_by_id(id));
+    kw_str_resp_array(call->out, count);
+    for (unsigned id = 0; id < kw_command_table_count(); id++) {
+        if (kw_category_has(category, kw_command_by_id(id))) kw_str_resp_text(call->out, kw_command_by_id(id)->name);
+    }
+}
+
+/* Lists the same commands as COMMAND LIST FILTERBY ACLCAT, with subcommands. */
+void kw_cmd_acl_cat(struct kw_command_call *call) {
+    const struct kw_arg *category = &call->argv[2];
+    int number = call->argc == 3 ? kw_category_find(category->data, category->len) : -1;
+    if (call->argc > 3) {
+        kw_acl_too_many(call);
+    } else if (call->argc == 2) {
+        list_categories(call);
+    } else if (number >= KW_CATEGORY_KEYWAY) {
+        list_own_category(call, number);
+    } else if (number < 0) {
+        kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", shown(category->len), category->data);
+    } else {
+        const struct kw_arg filter[] = {{"filterby", 8}, {"aclcat", 6}, *category};
+        kw_command_reply_list(call->out, call->resp, filter, KW_ARRAY_LEN(filter));
+    }
+}
+
+/* ---- GENPASS */
+
+/* False when the kernel provides no random bytes. */
+static bool random_bytes(unsigned char *out, size_t len) {
+    while (len) {
+        ssize_t got = getrandom(out, len, 0);
+        if (got < 0 && errno == EINTR) continue;
+        if (got <= 0) return false;
+        out += got;
+        len -= (size_t)got;
+    }
+    return true;
+}
+
+void kw_cmd_acl_genpass(struct kw_command_call *call) {
+    static const char digits[] = "0123456789abcdef";
+    unsigned char bytes[GENPASS_MAX_BITS / 8] = {0};
+    char text[GENPASS_MAX_BITS / 4];
+    long long bits = GENPASS_DEFAULT_BITS;
+    if (call->argc > 3) {
+        kw_acl_too_many(call);
+        return;
+    }
+    if (call->argc == 3 && !kw_arg_int(&call->argv[2], &bits)) {
+        kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
+        return;
+    }
+    if (bits <= 0 || bits > GENPASS_MAX_BITS) {
+        kw_str_resp_error(call->out, "ERR ACL GENPASS argument must be the number of bits for the output password, a "
+                                     "positive number up to 4096");
+        return;
+    }
+    size_t chars = ((size_t)bits + 3) / 4;
+    if (!random_bytes(bytes, (chars + 1) / 2)) {
+        kw_str_resp_error(call->out, "ERR Cannot generate a password: the random number generator failed");
+        return;
+    }
+    for (size_t i = 0; i < chars; i++) text[i] = digits[i % 2 ? bytes[i / 2] & 15 : bytes[i / 2] >> 4];
+    kw_str_resp_bulk(call->out, text, chars);
+}

@@ -1,0 +1,192 @@
+/*
+ * See metrics.h. No label has a key, a client or a user. Commands, nodes and workers are bounded by the installation,
+ * and error codes, which scripts can make up, by KW_STATS_ERRORS_MAX.
+ */
+#include "proxy/admin/metrics.h"
+
+#include <string.h>
+
+#include "proxy/meta/follow.h"
+
+static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    struct kw_server *server = snapshot->server;
+    const struct kw_stats *stats = &snapshot->stats;
+    const struct kw_topology *topology = snapshot->topology;
+    /* clang-format off */
+    const struct kw_metric rows[] = {
+        {"keyway_requests_total", KW_COUNTER, stats->requests, "Commands completed."},
+        {"keyway_error_replies_total", KW_COUNTER, stats->error_replies, "Error replies sent to clients."},
+        {"keyway_requests_in_flight", KW_GAUGE, stats->inflight, "Commands received but not yet completed."},
+        {"keyway_requests_waiting", KW_GAUGE, stats->parked, "Commands queued in the proxy, for example during a failover."},
+        {"keyway_redirects_total", KW_COUNTER, stats->redirects, "MOVED and ASK redirects followed."},
+        {"keyway_connected_clients", KW_GAUGE, stats->clients, "Open client connections."},
+        {"keyway_max_clients", KW_GAUGE, (uint64_t)atomic_load(&server->client_limit.clients), "Maximum number of client connections."},
+        {"keyway_blocked_clients", KW_GAUGE, stats->blocked, "Clients waiting in a blocking command."},
+        {"keyway_subscribed_clients", KW_GAUGE, stats->subscribed, "Clients with at least one pub/sub subscription."},
+        {"keyway_connections_total", KW_COUNTER, stats->connections, "Client connections accepted."},
+        {"keyway_rejected_connections_total", KW_COUNTER, atomic_load(&server->rejected_connections), "Client connections rejected because of maxclients."},
+        {"keyway_output_limit_disconnections_total", KW_COUNTER, stats->output_limit_closed, "Clients disconnected for exceeding an output buffer limit."},
+        {"keyway_auth_failures_total", KW_COUNTER, stats->logins_denied, "Failed authentication attempts."},
+        {"keyway_acl_denials_total", KW_COUNTER, stats->commands_denied + stats->keys_denied + stats->channels_denied, "Commands denied by ACL rules."},
+        {"keyway_user_limit_denials_total", KW_COUNTER, stats->limits_denied, "Commands and logins denied by per-user limits."},
+        {"keyway_received_bytes_total", KW_COUNTER, stats->bytes_in, "Bytes received from clients."},
+        {"keyway_sent_bytes_total", KW_COUNTER, stats->bytes_out, "Bytes sent to clients."},
+        {"keyway_buffer_bytes", KW_GAUGE, stats->pool_bytes, "Memory held by the buffer pools."},
+        {"keyway_upstream_links", KW_GAUGE, stats->links, "Backend connections from the workers to Redis nodes."},
+        {"keyway_shards", KW_GAUGE, topology ? topology->primary_count : 0, "Primaries that own at least one slot."},
+        {"keyway_slots_served", KW_GAUGE, kw_topology_served_slots(topology), "Slots whose primary is up, out of 16384."},
+        {"keyway_topology_changes_total", KW_COUNTER, topology ? topology->version : 0, "Changes to the cluster's nodes, roles or slot map."},
+    };
+    /* clang-format on */
+    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    if (!server->follow) return;
+    kw_expose_family(e, "keyway_metadata_up", KW_GAUGE,
+                     "1 if the metadata service is reachable and has a leader, otherwise 0.");
+    kw_expose_value(e, kw_follow_has_leader(server->follow));
+}
+
+static void write_commands(struct kw_exposition *e, const struct kw_stats *stats) {
+    static const struct {
+        const char *name;
+        size_t offset;
+        void (*write)(struct kw_exposition *e, uint64_t value);
+        const char *help;
+    } columns[] = {
+#define AT(member) offsetof(struct kw_command_stats, member)
+        {"keyway_commands_total", AT(calls), kw_expose_value, "Calls per command."},
+        {"keyway_commands_failed_total", AT(failed), kw_expose_value, "Calls that ran and returned an error."},
+        {"keyway_commands_rejected_total", AT(rejected), kw_expose_value, "Calls rejected before they ran."},
+        {"keyway_commands_seconds_total", AT(total_us), kw_expose_seconds, "Total duration of all calls."},
+#undef AT
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(columns); i++) {
+        kw_expose_family(e, columns[i].name, KW_COUNTER, columns[i].help);
+        for (unsigned id = 0; id < stats->command_count; id++) {
+            const struct kw_command_stats *row = &stats->commands[id];
+            uint64_t value;
+            if (!row->calls && !row->rejected) continue;
+            memcpy(&value, (const char *)row + columns[i].offset, sizeof(value));
+            kw_expose_label(e, "command", kw_command_by_id(id)->name);
+            columns[i].write(e, value);
+        }
+    }
+    kw_expose_family(e, "keyway_request_duration_seconds", KW_HISTOGRAM,
+                     "Time from receiving a command until its reply is ready.");
+    for (unsigned family = 0; family < KW_STATS_FAMILIES; family++) {
+        if (!kw_stats_family_name(family)) continue;
+        kw_expose_label(e, "family", kw_stats_family_name(family));
+        kw_expose_histogram(e, &stats->times[family]);
+    }
+}
+
+static bool has_error(const struct kw_stats *stats, const char *code) {
+    for (unsigned i = 0; i < stats->error_count; i++) {
+        if (strcmp(stats->errors[i].name, code) == 0) return true;
+    }
+    return false;
+}
+
+static void write_errors(struct kw_exposition *e, const struct kw_stats *stats) {
+    /* Alerts watch these. Prometheus sees no increase in a series that begins with its first error. */
+    static const char *const from_zero[] = {"CLUSTERDOWN", "INDOUBT", "NOREPLICAS", "OOM", "TIMEOUT"};
+    kw_expose_family(e, "keyway_errors_total", KW_COUNTER, "Error replies by error code.");
+    for (unsigned i = 0; i < stats->error_count; i++) {
+        kw_expose_label(e, "code", stats->errors[i].name);
+        kw_expose_value(e, stats->errors[i].count);
+    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(from_zero); i++) {
+        if (has_error(stats, from_zero[i])) continue;
+        kw_expose_label(e, "code", from_zero[i]);
+        kw_expose_value(e, 0);
+    }
+}
+
+static void write_workers(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    unsigned count = snapshot->server->worker_count;
+    kw_expose_family(e, "keyway_worker_clients", KW_GAUGE, "Client connections per worker thread.");
+    for (unsigned i = 0; i < count; i++) {
+        kw_expose_label_number(e, "worker", i);
+        kw_expose_value(e, snapshot->workers[i].clients);
+    }
+    kw_expose_family(e, "keyway_worker_cpu_seconds_total", KW_COUNTER, "CPU time per worker thread.");
+    for (unsigned i = 0; i < count; i++) {
+        kw_expose_label_number(e, "worker", i);
+        kw_expose_seconds(e, snapshot->workers[i].cpu_us);
+    }
+    kw_expose_family(e, "keyway_worker_request_duration_seconds", KW_HISTOGRAM, "Command latency per worker thread.");
+    for (unsigned i = 0; i < count; i++) {
+        kw_expose_label_number(e, "worker", i);
+        kw_expose_histogram(e, &snapshot->workers[i].times);
+    }
+}
+
+/* ---- nodes; a negative figure is not known, and has no sample ---- */
+
+static long long node_up(const struct kw_snapshot *snapshot, unsigned node) {
+    return kw_topo_node_is_up(&snapshot->topology->nodes[node]);
+}
+
+static long long node_primary(const struct kw_snapshot *snapshot, unsigned node) {
+    return snapshot->topology->nodes[node].primary;
+}
+
+static long long node_slots(const struct kw_snapshot *snapshot, unsigned node) {
+    return snapshot->topology->nodes[node].slot_count;
+}
+
+static long long node_memory(const struct kw_snapshot *snapshot, unsigned node) {
+    return snapshot->nodes[node].answered ? snapshot->nodes[node].info.used_memory : -1;
+}
+
+static long long node_max_memory(const struct kw_snapshot *snapshot, unsigned node) {
+    return snapshot->nodes[node].answered ? snapshot->nodes[node].info.maxmemory : -1;
+}
+
+/* False for a node that has no series: one that was replaced at its address would repeat the labels of the other. */
+static bool label_node(struct kw_exposition *e, const struct kw_snapshot *snapshot, unsigned node) {
+    const struct kw_topo_node *at = &snapshot->topology->nodes[node];
+    int first = kw_topology_find_addr(snapshot->topology, at->host, at->port);
+    if (first >= 0 && first != (int)node && snapshot->shards[first] == snapshot->shards[node]) return false;
+    kw_expose_label(e, "node", at->addr);
+    kw_expose_label_number(e, "shard", snapshot->shards[node]);
+    return true;
+}
+
+static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    static const struct {
+        const char *name;
+        long long (*figure)(const struct kw_snapshot *snapshot, unsigned node);
+        const char *help;
+    } gauges[] = {
+        {"keyway_node_up", node_up, "1 if this proxy can reach the Redis node and it has not failed, otherwise 0."},
+        {"keyway_node_primary", node_primary, "1 for a primary, 0 for a replica."},
+        {"keyway_node_slots", node_slots, "Slots owned by the Redis node."},
+        {"keyway_node_memory_bytes", node_memory, "The Redis node's used_memory."},
+        {"keyway_node_max_memory_bytes", node_max_memory, "The Redis node's maxmemory. 0 means unlimited."},
+        {"keyway_node_replication_up", kw_snapshot_linked, "1 if the replica's replication link is up, otherwise 0."},
+        {"keyway_node_replication_lag_bytes", kw_snapshot_lag,
+         "Replication offset of the primary minus that of the replica."},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(gauges); i++) {
+        kw_expose_family(e, gauges[i].name, KW_GAUGE, gauges[i].help);
+        for (unsigned node = 0; node < snapshot->node_count; node++) {
+            long long figure = gauges[i].figure(snapshot, node);
+            if (figure >= 0 && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)figure);
+        }
+    }
+    kw_expose_family(e, "keyway_node_request_duration_seconds", KW_HISTOGRAM,
+                     "Time from sending a request to the Redis node until it replies.");
+    for (unsigned node = 0; node < snapshot->node_count; node++) {
+        const struct kw_histogram *times = &snapshot->nodes[node].times;
+        bool serves = node_slots(snapshot, node) > 0 || kw_histogram_count(times) > 0;
+        if (serves && label_node(e, snapshot, node)) kw_expose_histogram(e, times);
+    }
+}
+
+void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    write_totals(e, snapshot);
+    write_commands(e, &snapshot->stats);
+    write_errors(e, &snapshot->stats);
+    write_workers(e, snapshot);
+    write_nodes(e, snapshot);
+}

@@ -1,0 +1,187 @@
+/*
+ * See hot_keys.h. The gaps between samples are random, or a client that repeats a pattern of commands would always be
+ * sampled at the same one. A ranking adds up what each sketch guarantees, so that no key is called hot for the count
+ * that it took over from another.
+ */
+#include "proxy/core/hot_keys.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/metrics/sketch.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
+
+enum {
+    PERIOD_US = 30 * 1000 * 1000,
+    NAME_MAX_BYTES = 256, /* longer names count as one where they begin alike and share a slot */
+    SAMPLES_MIN = 2,      /* one sample says nothing about a key */
+};
+
+struct kw_hot_period {
+    struct kw_sketch sketches[KW_HOT_KINDS];
+    uint64_t samples;
+};
+
+/* What sketches count: as much of this as is filled. That of a slot has no name. */
+struct item {
+    uint16_t slot;
+    char name[NAME_MAX_BYTES];
+};
+
+/* ---- sampling ---- */
+
+/* From 1 to twice the interval, by Knuth's linear congruential generator for MMIX. */
+static int64_t next_gap(struct kw_hot_keys *hot) {
+    hot->random = hot->random * 6364136223846793005ULL + 1442695040888963407ULL;
+    return 1 + (int64_t)((hot->random >> 32) * (2 * KW_HOT_INTERVAL - 1) >> 32);
+}
+
+void kw_hot_keys_init(struct kw_hot_keys *hot, uint64_t now_us) {
+    *hot = (struct kw_hot_keys){.random = now_us, .since_us = now_us, .now_us = now_us};
+    hot->countdown = next_gap(hot);
+}
+
+static void next_period(struct kw_hot_keys *hot) {
+    struct kw_hot_period *old = hot->periods[1];
+    for (unsigned kind = 0; old && kind < KW_HOT_KINDS; kind++) kw_sketch_deinit(&old->sketches[kind]);
+    kw_free(old);
+    hot->periods[1] = hot->periods[0];
+    hot->periods[0] = NULL;
+}
+
+void kw_hot_keys_deinit(struct kw_hot_keys *hot) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(hot->periods); i++) next_period(hot);
+}
+
+void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us) {
+    for (uint64_t period = hot->now_us / PERIOD_US; period < now_us / PERIOD_US; period++) {
+        next_period(hot);
+        if (hot->since_us < period * PERIOD_US) hot->since_us = period * PERIOD_US;
+    }
+    hot->now_us = now_us;
+}
+
+/* Keys with one hash tag share their slot. As a rule they differ at their end. */
+static uint8_t hash_of(const struct item *item, size_t len) {
+    uint64_t end = 0;
+    if (len >= sizeof(end)) memcpy(&end, item->name + len - sizeof(end), sizeof(end));
+    return (uint8_t)((end + item->slot) * 0x9e3779b97f4a7c15ULL >> 56);
+}
+
+/* `slot` is -1 where the command has several. */
+static void count(struct kw_hot_keys *hot, const struct kw_arg *key, int slot) {
+    struct item item;
+    size_t len = key->len < NAME_MAX_BYTES ? key->len : NAME_MAX_BYTES;
+    if (!key->data) return;
+    item.slot = (uint16_t)(slot >= 0 ? (unsigned)slot : kw_slot_of_key(key->data, key->len));
+    memcpy(item.name, key->data, len);
+    if (!hot->periods[0]) hot->periods[0] = kw_calloc(1, sizeof(struct kw_hot_period));
+    struct kw_hot_period *period = hot->periods[0];
+    period->samples++;
+    kw_sketch_add(&period->sketches[KW_HOT_KEYS], &item, sizeof(item.slot) + len, hash_of(&item, len));
+    kw_sketch_add(&period->sketches[KW_HOT_SLOTS], &item, sizeof(item.slot), hash_of(&item, 0));
+}
+
+__attribute__((noinline)) void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan,
+                                                  const struct kw_arg *argv) {
+    bool one_slot = plan->kind == KW_PLAN_FORWARD || plan->kind == KW_PLAN_EXCLUSIVE;
+    for (; hot->countdown < 0; hot->countdown += next_gap(hot)) {
+        if (plan->key_count > 0) {
+            count(hot, &argv[plan->keys[plan->key_count + hot->countdown]], one_slot ? plan->slot : -1);
+        } else if (plan->slot >= 0 && plan->serve != KW_SERVE_SLOT && plan->serve != KW_SERVE_PUBLISH) {
+            count(hot, &argv[1], plan->slot);
+        }
+    }
+}
+
+/* ---- ranking ---- */
+
+struct row {
+    struct kw_table_node node;
+    uint64_t samples;
+    struct item item;
+};
+
+static void add_sketch(struct kw_table *rows, const struct kw_sketch *sketch) {
+    for (unsigned i = 0; i < KW_SKETCH_SIZE; i++) {
+        const struct kw_sketch_counter *counter = &sketch->counters[i];
+        uint32_t samples = counter->count - counter->error;
+        /* Most counters of a full sketch have just changed hands. */
+        if (samples < (counter->error ? SAMPLES_MIN : 1)) continue;
+        struct kw_table_node *node = kw_table_find(rows, counter->item.data, counter->item.len);
+        struct row *row = node ? KW_CONTAINER_OF(node, struct row, node) : kw_calloc(1, sizeof(*row));
+        row->samples += samples;
+        if (node) continue;
+        memcpy(&row->item, counter->item.data, counter->item.len);
+        kw_table_add(rows, &row->node, &row->item, counter->item.len);
+    }
+}
+
+void kw_hot_ranking_add(struct kw_hot_ranking *ranking, const struct kw_hot_keys *hot) {
+    if (ranking->span_us < hot->now_us - hot->since_us) ranking->span_us = hot->now_us - hot->since_us;
+    for (size_t i = 0; i < KW_ARRAY_LEN(hot->periods); i++) {
+        const struct kw_hot_period *period = hot->periods[i];
+        if (!period) continue;
+        ranking->samples += period->samples;
+        for (unsigned kind = 0; kind < KW_HOT_KINDS; kind++) add_sketch(&ranking->rows[kind], &period->sketches[kind]);
+    }
+}
+
+static int hottest_first(const void *a, const void *b) {
+    const struct row *one = *(const struct row *const *)a, *other = *(const struct row *const *)b;
+    if (one->samples != other->samples) return one->samples > other->samples ? -1 : 1;
+    return memcmp(&one->item, &other->item, sizeof(one->item));
+}
+
+static void print_names(const struct row *row, struct kw_str *out) {
+    char room[NAME_MAX_BYTES];
+    struct kw_arg stored = {row->item.name, row->node.len - sizeof(row->item.slot)};
+    const struct kw_space *space = kw_space_of_stored(stored.data, stored.len);
+    struct kw_arg name = space ? kw_space_restore(space, stored.data, stored.len, room) : stored;
+    if (!name.data) name = stored;
+    kw_str_resp_text(out, "key");
+    kw_str_resp_bulk(out, name.data, name.len);
+    kw_str_resp_named_int(out, "database", space ? space->database : 0);
+    kw_str_resp_text(out, "stored");
+    kw_str_resp_bulk(out, stored.data, stored.len);
+}
+
+void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t most, int resp,
+                          struct kw_str *out) {
+    const struct kw_table *table = &ranking->rows[kind];
+    const struct row **rows = (const struct row **)kw_calloc(table->count + 1, sizeof(struct row *));
+    uint64_t span_ms = ranking->span_us > 1000000 ? ranking->span_us / 1000 : 1000;
+    size_t shown = 0;
+    for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = kw_table_next(table, node)) {
+        const struct row *row = KW_CONTAINER_OF(node, struct row, node);
+        if (row->samples >= SAMPLES_MIN) rows[shown++] = row;
+    }
+    qsort((void *)rows, shown, sizeof(struct row *), hottest_first);
+    if (shown > most) shown = most;
+    kw_str_resp_array(out, shown);
+    for (size_t i = 0; i < shown; i++) {
+        uint64_t uses = rows[i]->samples * KW_HOT_INTERVAL;
+        kw_str_resp_map(out, resp, kind == KW_HOT_KEYS ? 7 : 4);
+        if (kind == KW_HOT_KEYS) print_names(rows[i], out);
+        kw_str_resp_named_int(out, "slot", rows[i]->item.slot);
+        kw_str_resp_named_int(out, "per_second", (long long)(uses * 1000 / span_ms));
+        kw_str_resp_named_int(out, "uses", (long long)uses);
+        kw_str_resp_named_int(out, "of", (long long)ranking->samples * KW_HOT_INTERVAL);
+    }
+    kw_free((void *)rows);
+}
+
+void kw_hot_ranking_deinit(struct kw_hot_ranking *ranking) {
+    for (unsigned kind = 0; kind < KW_HOT_KINDS; kind++) {
+        struct kw_table *table = &ranking->rows[kind];
+        struct kw_table_node *next;
+        for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = next) {
+            next = kw_table_next(table, node);
+            kw_free(KW_CONTAINER_OF(node, struct row, node));
+        }
+        kw_table_deinit(table);
+    }
+    *ranking = (struct kw_hot_ranking){0};
+}

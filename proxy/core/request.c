@@ -1,0 +1,161 @@
+/*
+ * See request.h. Requests come from a free list of their worker. The small
+ * frames and replies of many requests share one chunk.
+ */
+#include "proxy/core/request.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/error.h"
+#include "base/str.h"
+#include "proxy/core/blocked_order.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+#include "raft/client/leader_client.h"
+
+enum {
+    FREE_REQUESTS_MAX = 16384,
+    FREE_REQUESTS_KEPT = 1024, /* how many a trim leaves */
+    PARK_CHUNK = 16 * 1024,
+    PARK_REPLY_MAX = 1024,
+};
+
+struct kw_request *kw_request_new(struct kw_worker *worker) {
+    struct kw_request *req = worker->free_requests;
+    if (KW_LIKELY(req != NULL)) {
+        worker->free_requests = req->queue_next;
+        if (--worker->free_request_count < worker->free_requests_low) {
+            worker->free_requests_low = worker->free_request_count;
+        }
+        kw_request_prefetch(worker->free_requests);
+        memset(req, 0, sizeof(*req));
+    } else {
+        req = kw_calloc(1, sizeof(*req));
+    }
+    req->slot = -1;
+    return req;
+}
+
+void kw_request_trim(struct kw_worker *worker) {
+    size_t unneeded =
+        worker->free_requests_low > FREE_REQUESTS_KEPT ? worker->free_requests_low - FREE_REQUESTS_KEPT : 0;
+    for (; unneeded > 0; unneeded--) {
+        struct kw_request *req = worker->free_requests;
+        worker->free_requests = req->queue_next;
+        worker->free_request_count--;
+        kw_free(req);
+    }
+    worker->free_requests_low = worker->free_request_count;
+}
+
+void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
+    if (frame->chunk) kw_chunk_unref(frame->chunk);
+    kw_outq_clear(&frame->rest, worker->pool);
+    *frame = (struct kw_frame){0};
+}
+
+void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_UNLIKELY(req->fence) && req->fence_query && worker->leader)
+        kw_leader_leave(worker->leader, req->fence_query);
+    if (KW_UNLIKELY(req->place != NULL)) kw_blocked_order_free(req);
+    kw_frame_clear(worker, &req->frame);
+    kw_outq_clear(&req->reply, worker->pool);
+    if (req->group) kw_group_free(worker, req->group);
+    if (worker->free_request_count >= FREE_REQUESTS_MAX) {
+        kw_free(req);
+        return;
+    }
+    req->queue_next = worker->free_requests;
+    worker->free_requests = req;
+    worker->free_request_count++;
+}
+
+void kw_request_move(struct kw_request *req, enum kw_request_state state) {
+#define BIT(name) (1U << KW_REQ_##name)
+    static const unsigned may_follow[] = {
+#define X(name, next) next,
+        KW_REQUEST_STATES(X)
+#undef X
+    };
+    KW_ASSERT(may_follow[req->state] & (1U << state));
+    req->state = (uint8_t)state;
+}
+
+/* Copies `bytes` into a chunk that many requests share. The copy is borrowed from *chunk; NULL: no memory. */
+static char *park(struct kw_worker *worker, const void *bytes, size_t len, struct kw_chunk **chunk) {
+    /* This queue serves as an allocator only: nothing is ever read from it. */
+    char *copy = kw_outq_copy_try(&worker->park, worker->pool, bytes, len, PARK_CHUNK);
+    if (!copy) return NULL;
+    *chunk = worker->park.tail->chunk;
+    while (KW_UNLIKELY(worker->park.head != worker->park.tail)) {
+        kw_outq_consume(&worker->park, worker->pool, worker->park.head->len);
+    }
+    return copy;
+}
+
+int kw_request_keep_copy(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len) {
+    struct kw_chunk *chunk;
+    char *copy = park(worker, bytes, len, &chunk);
+    if (!copy) return KW_ENOMEM;
+    req->frame.chunk = kw_chunk_ref(chunk);
+    req->frame.off = (size_t)(copy - chunk->data);
+    req->frame.len = len;
+    return 0;
+}
+
+int kw_request_keep_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                          size_t len) {
+    /* A small reply that waits for earlier ones would otherwise take a chunk of its own. */
+    if (len < PARK_REPLY_MAX && !req->reply.head) {
+        const char *copy = park(worker, chunk->data + off, len, &chunk);
+        if (!copy) return KW_ENOMEM;
+        return kw_outq_ref_try(&req->reply, worker->pool, chunk, (size_t)(copy - chunk->data), len);
+    }
+    return kw_outq_add_try(&req->reply, worker->pool, chunk, off, len);
+}
+
+void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
+    if (req->pipeline) req->pipeline->held_bytes -= req->reply.bytes;
+    kw_outq_clear(&req->reply, worker->pool);
+    char *copy = kw_outq_copy_try(&req->reply, worker->pool, bytes, len, len);
+    KW_ASSERT(copy || len > 65536); /* texts of the proxy are small; the heap has room for that or the process ends */
+    req->reply_type = bytes[0];
+    if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes;
+}
+
+void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, const char *fmt, ...) {
+    struct kw_str text = {0};
+    struct kw_str line = {0};
+    va_list args;
+    va_start(args, fmt);
+    char plain[512];
+    vsnprintf(plain, sizeof(plain), fmt, args);
+    va_end(args);
+    kw_str_append_text(&text, plain);
+    kw_str_resp_error(&line, "%s", text.data);
+    kw_request_reply_text(worker, req, line.data, line.len);
+    kw_str_deinit(&text);
+    kw_str_deinit(&line);
+}
+
+struct kw_group *kw_group_new(uint32_t part_count, uint32_t key_count) {
+    size_t parts_bytes = part_count * sizeof(struct kw_request *);
+    struct kw_group *group = kw_calloc(1, sizeof(*group) + parts_bytes + key_count * sizeof(uint32_t));
+    group->parts = (struct kw_request **)(group + 1);
+    group->part_count = part_count;
+    group->key_part = (uint32_t *)(group->parts + part_count);
+    group->key_count = key_count;
+    group->pending = part_count;
+    return group;
+}
+
+void kw_group_free(struct kw_worker *worker, struct kw_group *group) {
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        if (group->parts[i]) kw_request_free(worker, group->parts[i]);
+    }
+    if (group->free_context) group->free_context(group->context);
+    kw_free(group);
+}

@@ -1,0 +1,434 @@
+/*
+ * A ring that grows to slowlog-max-len. The limits on arguments are those of
+ * Redis (slowlog.h). A full ring costs no allocation and no system call: a new
+ * entry takes over the buffer of the entry that it displaces, and the kernel is
+ * asked only once for a client's address. `words` has the client's name and the
+ * arguments, each as its full length and those of its bytes that are shown.
+ */
+#include "proxy/core/slowlog.h"
+
+#include <arpa/inet.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/net/address.h"
+#include "base/alloc.h"
+#include "base/arg.h"
+#include "base/clock.h"
+#include "base/resp/request.h"
+#include "base/secret.h"
+#include "lua/rewrite/original_args.h"
+#include "lua/rewrite/acl_preamble.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+enum { ARGS_MAX = 32, ARG_BYTES_MAX = 128, NAME_BYTES_MAX = 63 };
+enum { FIRST_CAP = 16 };
+/* A power of two. Client ids are consecutive, so this many clients have a row each. */
+enum { ADDRESSES = 1024 };
+
+struct known_address {
+    uint64_t client_id; /* 0: the row is free */
+    union kw_slow_address address;
+};
+
+struct kw_slowlog {
+    struct kw_slow_entry *entries; /* own; the oldest is at `first` */
+    size_t first;
+    size_t count;
+    size_t cap;                      /* 0 or a power of two */
+    struct known_address *addresses; /* own; by client id; NULL until the first entry */
+    uint64_t turn_us;                /* time of the loop turn that made the last entry, */
+    uint64_t turn_wall_s;            /* and the wall clock then */
+};
+
+static _Atomic uint64_t next_id;
+
+struct kw_slowlog *kw_slowlog_new(void) {
+    return kw_calloc(1, sizeof(struct kw_slowlog));
+}
+
+static struct kw_slow_entry *nth(const struct kw_slowlog *log, size_t n) {
+    return &log->entries[(log->first + n) & (log->cap - 1)];
+}
+
+void kw_slow_entry_deinit(struct kw_slow_entry *entry) {
+    kw_str_deinit(&entry->words);
+}
+
+void kw_slowlog_clear(struct kw_slowlog *log) {
+    for (size_t i = 0; i < log->count; i++) kw_slow_entry_deinit(nth(log, i));
+    kw_free(log->entries);
+    kw_free(log->addresses);
+    *log = (struct kw_slowlog){0};
+}
+
+void kw_slowlog_free(struct kw_slowlog *log) {
+    if (!log) return;
+    kw_slowlog_clear(log);
+    kw_free(log);
+}
+
+size_t kw_slowlog_length(const struct kw_slowlog *log) {
+    return log->count;
+}
+
+static void grow(struct kw_slowlog *log) {
+    size_t cap = log->cap ? log->cap * 2 : FIRST_CAP;
+    struct kw_slow_entry *entries = kw_calloc(cap, sizeof(*entries));
+    for (size_t i = 0; i < log->count; i++) entries[i] = *nth(log, i);
+    kw_free(log->entries);
+    log->entries = entries;
+    log->first = 0;
+    log->cap = cap;
+}
+
+/* Returns a new entry without words. Removes the oldest ones beyond `max` and reuses the buffer of the last. */
+static struct kw_slow_entry *claim(struct kw_slowlog *log, size_t max) {
+    struct kw_str words = {0};
+    while (log->count >= max) {
+        kw_str_deinit(&words);
+        words = nth(log, 0)->words;
+        log->first = (log->first + 1) & (log->cap - 1);
+        log->count--;
+    }
+    if (log->count == log->cap) grow(log);
+    struct kw_slow_entry *entry = nth(log, log->count++);
+    kw_str_clear(&words);
+    *entry = (struct kw_slow_entry){.words = words};
+    return entry;
+}
+
+static void keep(struct kw_str *words, const char *bytes, size_t len, size_t max) {
+    kw_str_append(words, &len, sizeof(len));
+    kw_str_append(words, bytes, len < max ? len : max);
+}
+
+/* Reads at `*at` what keep() wrote and moves `*at` behind it. `len` is the full length, even if less was kept. */
+static struct kw_arg kept(const char **at, size_t max) {
+    struct kw_arg word;
+    memcpy(&word.len, *at, sizeof(word.len));
+    word.data = *at + sizeof(word.len);
+    *at = word.data + (word.len < max ? word.len : max);
+    return word;
+}
+
+/*
+ * Reads "<type><digits>" and the line's end, and moves `*at` behind them. The parser has accepted the frame, so the
+ * two bytes of the line's end are not checked. False: there is no such line.
+ */
+static bool read_count(const char **at, const char *end, char type, size_t *out) {
+    const char *digit = *at;
+    size_t count = 0;
+    if (digit == end || *digit++ != type) return false;
+    for (; digit < end && *digit >= '0' && *digit <= '9'; digit++) count = count * 10 + (size_t)(*digit - '0');
+    if (end - digit < 2) return false;
+    *at = digit + 2;
+    *out = count;
+    return true;
+}
+
+/* Returns the position of the client's command in the request's frame. */
+static size_t first_arg(const struct kw_request *req) {
+    return req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
+}
+
+/* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
+static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
+    const struct kw_command *cmd = req->cmd;
+    const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
+    size_t argc, len;
+    if (!read_count(&at, end, '*', &argc)) return 0;
+    for (size_t i = 0; i < first_arg(req); i++, argc--) {
+        if (!read_count(&at, end, '$', &len)) return 0;
+        at += len + 2;
+    }
+    size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
+    struct kw_arg before = {NULL, 0};
+    /* Every command that takes a secret has one of these marks. For all others the search is skipped. */
+    bool may_have = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
+    for (size_t i = 0; i < shown; i++) {
+        if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
+        if (may_have && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &before, i);
+        if (secret > 0) {
+            secret--;
+            keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
+        } else if (i == 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
+            struct kw_arg text = kw_rights_behind_line(&(struct kw_arg){at, len});
+            keep(words, text.data, text.len, ARG_BYTES_MAX);
+        } else {
+            keep(words, at, len, ARG_BYTES_MAX);
+        }
+        before = (struct kw_arg){at, len};
+        at += len + 2;
+    }
+    return argc;
+}
+
+/* Adds the arguments that are shown, with secrets redacted. */
+static void keep_argv(struct kw_str *words, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
+    for (size_t i = 0; i < shown; i++) {
+        if (cmd && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
+        if (secret > 0) {
+            secret--;
+            keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
+        } else {
+            keep(words, argv[i].data, argv[i].len, ARG_BYTES_MAX);
+        }
+    }
+}
+
+/* Like keep_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
+static size_t keep_own_args(struct kw_str *words, const struct kw_request *req, struct kw_arg *frames) {
+    struct kw_request_parse parse;
+    struct kw_own_words own;
+    size_t argc = 0;
+    kw_request_parse_init(&parse);
+    if (kw_request_parse(&parse, &kw_request_unlimited, frames->data, frames->len) == KW_REQUEST_COMPLETE) {
+        struct kw_arg *argv = kw_calloc(parse.argc, sizeof(*argv));
+        for (uint32_t i = 0; i < parse.argc; i++)
+            argv[i] = (struct kw_arg){frames->data + parse.args[i].off, parse.args[i].len};
+        kw_own_words_init(&own, req->space, argv + first_arg(req), parse.argc - first_arg(req));
+        argc = own.argc;
+        keep_argv(words, kw_command_resolve(own.argv, argc), own.argv, argc);
+        kw_own_words_deinit(&own);
+        kw_free(argv);
+        *frames = (struct kw_arg){frames->data + parse.frame_len, frames->len - parse.frame_len};
+    }
+    kw_request_parse_deinit(&parse);
+    return argc;
+}
+
+static struct kw_arg frames_of(const struct kw_request *req) {
+    return (struct kw_arg){req->frame.chunk->data + req->frame.off, req->frame.len};
+}
+
+static void describe_args(struct kw_slow_entry *entry, const struct kw_request *req) {
+    size_t before = entry->words.len;
+    /* A split command is shown as its first part, a streamed or very large one by its name alone. */
+    if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
+    if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
+        struct kw_arg frames = frames_of(req);
+        entry->argc =
+            req->space && !req->has_call ? keep_own_args(&entry->words, req, &frames) : keep_args(&entry->words, req);
+    }
+    if (entry->argc) return;
+    entry->words.len = before;
+    entry->argc = 1;
+    keep(&entry->words, req->cmd->name, req->cmd->name_len, ARG_BYTES_MAX);
+}
+
+/* Keeps the address for the client's next slow request: there is seldom only one. */
+static const union kw_slow_address *address_of(struct kw_slowlog *log, const struct kw_pipeline *pipeline) {
+    if (!log->addresses) log->addresses = kw_calloc(ADDRESSES, sizeof(*log->addresses));
+    struct known_address *known = &log->addresses[pipeline->id & (ADDRESSES - 1)];
+    if (known->client_id != pipeline->id) {
+        int size = sizeof(known->address);
+        known->client_id = pipeline->id;
+        int err = kw_pipeline_client.address(pipeline, &known->address.any, &size);
+        if (err) known->address.any.sa_family = AF_UNSPEC;
+    }
+    return &known->address;
+}
+
+/* The client's name comes first in `words`; it is empty when the client has left. */
+static void describe_client(struct kw_slowlog *log, struct kw_slow_entry *entry, const struct kw_pipeline *pipeline) {
+    const char *name = pipeline ? kw_pipeline_client.name(pipeline) : "";
+    keep(&entry->words, name, pipeline ? strnlen(name, NAME_BYTES_MAX) : 0, NAME_BYTES_MAX);
+    if (!pipeline) return;
+    entry->client_id = pipeline->id;
+    entry->address = *address_of(log, pipeline);
+}
+
+static uint64_t node_time(const struct kw_request *req, uint64_t now_us, uint64_t total_us) {
+    if (req->group) {
+        uint64_t first = UINT64_MAX;
+        for (uint32_t i = 0; i < req->group->part_count; i++) {
+            const struct kw_request *part = req->group->parts[i];
+            if (part && part->sent_us && part->sent_us < first) first = part->sent_us;
+        }
+        return first == UINT64_MAX ? 0 : now_us - first;
+    }
+    uint64_t node_us = req->sent_us ? now_us - req->sent_us : 0;
+    return node_us < total_us ? node_us : total_us;
+}
+
+/* The wall clock, read once a loop turn. */
+static uint64_t wall_seconds(struct kw_slowlog *log, uint64_t now_us) {
+    if (log->turn_us != now_us) {
+        log->turn_us = now_us;
+        log->turn_wall_s = kw_clock_wall_us() / 1000000;
+    }
+    return log->turn_wall_s;
+}
+
+static bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
+    const struct kw_limits *limits = kw_server_limits(worker->server);
+    return limits->slowlog_slower_us >= 0 && total_us >= (uint64_t)limits->slowlog_slower_us &&
+           limits->slowlog_max_len > 0;
+}
+
+/* A CONFIG SET that fails may have a secret after the wrong name, where it would not be redacted. */
+static bool may_leak_secret(const struct kw_command *cmd, bool failed) {
+    return failed && strcmp(cmd->name, "config|set") == 0;
+}
+
+/* Returns a new entry that has everything but the arguments and the node's time. */
+static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw_pipeline *pipeline,
+                                       uint64_t total_us) {
+    struct kw_slowlog *log = worker->slowlog;
+    size_t max = kw_server_limits(worker->server)->slowlog_max_len;
+    struct kw_slow_entry *entry = claim(log, max ? max : 1); /* the setting can change at any time */
+    entry->id = atomic_fetch_add_explicit(&next_id, 1, memory_order_relaxed);
+    entry->wall_s = wall_seconds(log, kw_worker_now_us(worker));
+    entry->total_us = total_us;
+    describe_client(log, entry, pipeline);
+    return entry;
+}
+
+/* Redis logs a transaction's commands instead of EXEC. Their own times are unknown, so each gets an equal share. */
+static bool add_queued_commands(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+    if (req->skip_total < 2 || req->fence || !req->frame.chunk) return false;
+    uint32_t count = req->skip_total - 1;
+    if (!is_slow(worker, total_us / count)) return false;
+    struct kw_arg frames = frames_of(req);
+    struct kw_str multi = {0};
+    (void)keep_own_args(&multi, req, &frames);
+    kw_str_deinit(&multi);
+    for (uint32_t i = 0; i < count; i++) {
+        struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us / count);
+        entry->node_us = node_time(req, kw_worker_now_us(worker), total_us) / count;
+        entry->argc = keep_own_args(&entry->words, req, &frames);
+    }
+    return true;
+}
+
+__attribute__((noinline)) static void add_request(struct kw_worker *worker, const struct kw_request *req,
+                                                  uint64_t total_us) {
+    if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
+    if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
+    struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
+    entry->node_us = node_time(req, kw_worker_now_us(worker), total_us);
+    describe_args(entry, req);
+}
+
+void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+    if (KW_UNLIKELY(is_slow(worker, total_us))) add_request(worker, req, total_us);
+}
+
+void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed) {
+    if (!is_slow(pipeline->worker, total_us) || cmd->traits & KW_TRAIT_EXEC || may_leak_secret(cmd, failed)) return;
+    struct kw_slow_entry *entry = add_entry(pipeline->worker, pipeline, total_us);
+    entry->argc = argc;
+    keep_argv(&entry->words, cmd, argv, argc);
+}
+
+void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
+                            size_t argc) {
+    struct kw_request *req = pipeline->queue_tail;
+    if (!req || req == previous || !req->cmd || req->state == KW_REQ_DONE || req->frame.chunk || req->skip_total)
+        return;
+    /* LOCK and SESSION wait by design. */
+    if (!req->group && (!(req->flags & KW_REQF_ASYNC) || req->cmd->origin == KW_COMMAND_OWN)) return;
+    struct kw_str frame = {0};
+    kw_str_resp_array(&frame, argc);
+    for (size_t i = 0; i < argc && i < ARGS_MAX; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+    req->has_call = kw_request_keep_copy(pipeline->worker, req, frame.data, frame.len) == 0;
+    kw_str_deinit(&frame);
+}
+
+size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, size_t max) {
+    size_t count = log->count < max ? log->count : max;
+    for (size_t i = 0; i < count; i++) {
+        const struct kw_slow_entry *entry = nth(log, log->count - 1 - i);
+        out[i] = *entry;
+        out[i].words = (struct kw_str){0};
+        kw_str_append(&out[i].words, entry->words.data, entry->words.len);
+    }
+    return count;
+}
+
+static void print_arg(struct kw_str *out, struct kw_arg arg) {
+    if (arg.len <= ARG_BYTES_MAX) {
+        kw_str_resp_bulk(out, arg.data, arg.len);
+        return;
+    }
+    char text[ARG_BYTES_MAX + 64];
+    memcpy(text, arg.data, ARG_BYTES_MAX);
+    int n = snprintf(text + ARG_BYTES_MAX, 64, "... (%zu more bytes)", arg.len - ARG_BYTES_MAX);
+    kw_str_resp_bulk(out, text, ARG_BYTES_MAX + (size_t)n);
+}
+
+void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *entry) {
+    const char *at = entry->words.data;
+    bool cut = entry->argc > ARGS_MAX;
+    size_t whole = cut ? ARGS_MAX - 1 : entry->argc;
+    kept(&at, NAME_BYTES_MAX);
+    kw_str_resp_array(out, whole + cut);
+    for (size_t i = 0; i < whole; i++) print_arg(out, kept(&at, ARG_BYTES_MAX));
+    if (!cut) return;
+    char text[64];
+    int n = snprintf(text, sizeof(text), "... (%zu more arguments)", entry->argc - whole);
+    kw_str_resp_bulk(out, text, (size_t)n);
+}
+
+void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry) {
+    const char *at = entry->words.data;
+    struct kw_arg name = kept(&at, NAME_BYTES_MAX);
+    if (entry->client_id) {
+        char address[INET6_ADDRSTRLEN + 16];
+        kw_address_print(&entry->address.any, address, sizeof(address));
+        kw_str_resp_text(out, address);
+    } else {
+        kw_str_resp_text(out, "");
+    }
+    kw_str_resp_bulk(out, name.data, name.len);
+}
+
+void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
+    const struct {
+        const char *name;
+        uint64_t value;
+    } numbers[] = {
+        {"id", entry->id},
+        {"timestamp", entry->wall_s},
+        {"microseconds", entry->total_us},
+        {"node-microseconds", entry->node_us},
+        {"proxy-microseconds", entry->total_us - entry->node_us},
+    };
+    kw_str_resp_map(out, resp, KW_ARRAY_LEN(numbers) + 2);
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        kw_str_resp_text(out, numbers[i].name);
+        kw_str_resp_int(out, (long long)numbers[i].value);
+    }
+    kw_str_resp_text(out, "arguments");
+    kw_slow_entry_print_args(out, entry);
+    kw_str_resp_text(out, "client");
+    kw_str_resp_array(out, 2);
+    kw_slow_entry_print_client(out, entry);
+}
+
+static int newest_first(const void *a, const void *b) {
+    const struct kw_slow_entry *x = a, *y = b;
+    return x->id < y->id ? 1 : x->id > y->id ? -1 : 0;
+}
+
+void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t most) {
+    size_t taken = log->count < most ? log->count : most;
+    if (!taken) return;
+    list->entries = kw_realloc(list->entries, (list->count + taken) * sizeof(*list->entries));
+    list->count += kw_slowlog_copy(log, list->entries + list->count, taken);
+    qsort(list->entries, list->count, sizeof(*list->entries), newest_first);
+    while (list->count > most) kw_slow_entry_deinit(&list->entries[--list->count]);
+}
+
+void kw_slow_list_deinit(struct kw_slow_list *list) {
+    for (size_t i = 0; i < list->count; i++) kw_slow_entry_deinit(&list->entries[i]);
+    kw_free(list->entries);
+}

@@ -1,0 +1,148 @@
+/* Counting; see stats.h. */
+#include "proxy/core/stats.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+
+void kw_stats_deinit(struct kw_stats *stats) {
+    kw_free(stats->commands);
+    *stats = (struct kw_stats){0};
+}
+
+void kw_stats_reset(struct kw_stats *stats) {
+    kw_stats_deinit(stats);
+}
+
+static struct kw_command_stats *row_for(struct kw_stats *stats, unsigned id) {
+    if (KW_UNLIKELY(id >= stats->command_count)) {
+        size_t count = kw_command_count();
+        if (count <= id) count = (size_t)id + 1;
+        stats->commands = kw_realloc(stats->commands, count * sizeof(*stats->commands));
+        memset(stats->commands + stats->command_count, 0, (count - stats->command_count) * sizeof(*stats->commands));
+        stats->command_count = count;
+    }
+    return &stats->commands[id];
+}
+
+void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed) {
+    struct kw_command_stats *row = row_for(stats, cmd->id);
+    stats->requests++;
+    row->calls++;
+    row->total_us += total_us;
+    row->failed += failed;
+}
+
+const char *kw_stats_family_name(unsigned family) {
+    if (family == KW_STATS_FAMILY_OTHER) return "other";
+    return KW_STATS_FAMILY_BITS >> family & 1 ? kw_command_acl_category(family) : NULL;
+}
+
+struct kw_histogram kw_stats_all_times(const struct kw_stats *stats) {
+    struct kw_histogram all = {0};
+    for (unsigned i = 0; i < KW_STATS_FAMILIES; i++) {
+        const struct kw_histogram *times = &stats->times[i];
+        if (times->sum_us || times->counts[0]) kw_histogram_add(&all, times); /* most are empty */
+    }
+    return all;
+}
+
+void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd) {
+    row_for(stats, cmd->id)->rejected++;
+}
+
+static void count_error(struct kw_stats *stats, const char *name, size_t len, uint64_t count) {
+    for (unsigned i = 0; i < stats->error_count; i++) {
+        if (strncmp(stats->errors[i].name, name, len) == 0 && stats->errors[i].name[len] == '\0') {
+            stats->errors[i].count += count;
+            return;
+        }
+    }
+    if (stats->error_count == KW_STATS_ERRORS_MAX) return; /* scripts can make up names without end */
+    struct kw_error_stats *row = &stats->errors[stats->error_count++];
+    memcpy(row->name, name, len);
+    row->name[len] = '\0';
+    row->count = count;
+}
+
+void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len) {
+    stats->error_replies++;
+    size_t end = 1;
+    while (end < len && reply[end] != ' ' && reply[end] != '\r' && reply[end] != '\0' && end < KW_STATS_ERROR_NAME - 1)
+        end++;
+    if (end > 1) count_error(stats, reply + 1, end - 1, 1);
+}
+
+void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
+    for (size_t id = 0; id < from->command_count; id++) {
+        const struct kw_command_stats *add = &from->commands[id];
+        if (!add->calls && !add->rejected) continue;
+        struct kw_command_stats *row = row_for(sum, (unsigned)id);
+        row->calls += add->calls;
+        row->total_us += add->total_us;
+        row->rejected += add->rejected;
+        row->failed += add->failed;
+    }
+    for (unsigned i = 0; i < KW_STATS_FAMILIES; i++) kw_histogram_add(&sum->times[i], &from->times[i]);
+    sum->error_replies += from->error_replies;
+    for (unsigned i = 0; i < from->error_count; i++) {
+        count_error(sum, from->errors[i].name, strlen(from->errors[i].name), from->errors[i].count);
+    }
+    sum->requests += from->requests;
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) sum->in_database[i] += from->in_database[i];
+    sum->connections += from->connections;
+    sum->redirects += from->redirects;
+    sum->output_limit_closed += from->output_limit_closed;
+    sum->logins_denied += from->logins_denied;
+    sum->commands_denied += from->commands_denied;
+    sum->keys_denied += from->keys_denied;
+    sum->channels_denied += from->channels_denied;
+    sum->limits_denied += from->limits_denied;
+    sum->bytes_in += from->bytes_in;
+    sum->bytes_out += from->bytes_out;
+    sum->clients += from->clients;
+    sum->blocked += from->blocked;
+    sum->inflight += from->inflight;
+    sum->parked += from->parked;
+    sum->tracking += from->tracking;
+    sum->subscribed += from->subscribed;
+    sum->watching += from->watching;
+    sum->links += from->links;
+    sum->link_bytes += from->link_bytes;
+    sum->pool_bytes += from->pool_bytes;
+}
+
+void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out) {
+    for (size_t id = 0; id < stats->command_count; id++) {
+        const struct kw_command_stats *row = &stats->commands[id];
+        if (!row->calls && !row->rejected) continue;
+        const struct kw_command *cmd = kw_command_by_id((unsigned)id);
+        double each = row->calls ? (double)row->total_us / (double)row->calls : 0;
+        kw_str_printf(out,
+                      "cmdstat_%s:calls=%llu,usec=%llu,usec_per_call=%.2f,rejected_calls=%llu,failed_calls=%llu\r\n",
+                      cmd->name, (unsigned long long)row->calls, (unsigned long long)row->total_us, each,
+                      (unsigned long long)row->rejected, (unsigned long long)row->failed);
+    }
+}
+
+void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out) {
+    enum { LAST = 31 }; /* longer times count there, too */
+    struct kw_histogram times = kw_stats_all_times(stats);
+    unsigned long long sum = 0, last = 0;
+    for (unsigned i = LAST; i < KW_HISTOGRAM_BUCKETS; i++) last += times.counts[i];
+    for (unsigned i = 0; i <= LAST; i++) {
+        unsigned long long count = i < LAST ? times.counts[i] : last;
+        if (!count) continue;
+        const char *separator = sum ? "," : "";
+        sum += count;
+        kw_str_printf(out, "%s%llu=%llu", separator, 1ULL << i, sum);
+    }
+}
+
+void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out) {
+    for (unsigned i = 0; i < stats->error_count; i++) {
+        kw_str_printf(out, "errorstat_%s:count=%llu\r\n", stats->errors[i].name,
+                      (unsigned long long)stats->errors[i].count);
+    }
+}

@@ -1,0 +1,48 @@
+/* See worker.h. */
+#include "proxy/core/worker.h"
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "proxy/core/pipeline.h"
+
+enum { READ_CHUNK = 64 * 1024 };
+
+struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {
+    if (worker->rbuf && worker->rbuf->refs == 1) return worker->rbuf;
+    if (worker->rbuf) kw_chunk_unref(worker->rbuf);
+    worker->rbuf = kw_chunk_new_try(worker->pool, READ_CHUNK);
+    return worker->rbuf;
+}
+
+bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
+    if (KW_LIKELY(argc <= worker->argv_cap)) return true;
+    struct kw_arg *grown = kw_realloc_try(worker->argv, argc * 2 * sizeof(*grown));
+    if (!grown) return false;
+    worker->argv = grown;
+    worker->argv_cap = argc * 2;
+    return true;
+}
+
+void kw_worker_arm_retry(struct kw_worker *worker) {
+    worker->retry_wanted = true;
+}
+
+bool kw_worker_post(struct kw_worker *worker, struct kw_message *message) {
+    uv_mutex_lock(&worker->mailbox_lock);
+    bool open = !worker->mailbox_closed;
+    if (open) {
+        message->next = worker->mailbox;
+        worker->mailbox = message;
+        /* Under the lock: the handle cannot be closed before this returns. */
+        uv_async_send(&worker->wakeup);
+    }
+    uv_mutex_unlock(&worker->mailbox_lock);
+    return open;
+}
+
+void kw_pipeline_wake(struct kw_pipeline *pipeline) {
+    if (pipeline->dirty) return;
+    pipeline->dirty = true;
+    pipeline->dirty_next = pipeline->worker->dirty_pipelines;
+    pipeline->worker->dirty_pipelines = pipeline;
+}

@@ -1,0 +1,795 @@
+/*
+ * Runs a complete command: finds it, plans it, and sends requests or a reply. The checks are in the order of Redis:
+ * unknown command, arity, authentication, the user's rights, then those of the command itself.
+ */
+#include "proxy/dispatch/run.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/dialect.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/analysis.h"
+#include "lua/registry/scripts.h"
+#include "proxy/acl/access.h"
+#include "proxy/acl/scripts.h"
+#include "proxy/txn/cross_slot.h"
+#include "proxy/keyspace/database.h"
+#include "proxy/locks/fenced.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/commands/monitor.h"
+#include "proxy/commands/monitor_scripts.h"
+#include "proxy/commands/pause.h"
+#include "proxy/locks/emulation.h"
+#include "proxy/scripting/registry.h"
+#include "proxy/txn/multi.h"
+#include "proxy/keyspace/family_barrier.h"
+#include "proxy/keyspace/command.h"
+#include "proxy/keyspace/reserved.h"
+#include "proxy/pubsub/publish.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/send.h"
+#include "proxy/request/group.h"
+#include "proxy/request/names.h"
+#include "proxy/request/script_wrap.h"
+#include "proxy/request/watch.h"
+#include "proxy/session/identity.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
+#include "proxy/core/alert.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/worker.h"
+#include "proxy/tracking/tracking.h"
+#include "proxy/upstream/script_load.h"
+
+/* Sends a reply that is known now, in its place in the pipeline. */
+static void answer(struct kw_session *session, const struct kw_str *reply) {
+    struct kw_worker *worker = session->worker;
+    if (KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
+    if (!session->pipeline.queue_head && !(session->rare && session->pipeline.rare->gathers)) {
+        if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
+            kw_session_mark_dirty(session);
+        } else {
+            kw_session_close(session);
+        }
+        return;
+    }
+    struct kw_request *req = kw_request_new(worker);
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_enqueue(&session->pipeline, req);
+    kw_request_reply_text(worker, req, reply->data, reply->len);
+    kw_request_complete(worker, req);
+}
+
+void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
+    if (reply->len) answer(session, reply);
+}
+
+/* An invalid EXEC ends its transaction. The reply says so. */
+static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
+    struct kw_str text = {0};
+    size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
+    kw_str_append(&text, reply->data + from, reply->len - from - 2);
+    struct kw_str line = {0};
+    kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %s", text.data);
+    kw_transaction_discard(session);
+    kw_watch_release(&session->pipeline);
+    answer(session, &line);
+    kw_str_deinit(&line);
+    kw_str_deinit(&text);
+}
+
+static void reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
+    struct kw_worker *worker = session->worker;
+    kw_stats_error(&worker->stats, reply->data, reply->len);
+    if (cmd) kw_stats_rejected(&worker->stats, cmd);
+    if (cmd && cmd->traits & KW_TRAIT_EXEC &&
+        (strncmp(reply->data, "-ERR ", 5) == 0 || strncmp(reply->data, "-NOPERM ", 8) == 0)) {
+        reject_exec(session, reply);
+        return;
+    }
+    kw_transaction_spoil(session);
+    answer(session, reply);
+}
+
+void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
+    reject(session, cmd, reply);
+}
+
+/* Fills worker->argv from the parsed request. False when memory is exhausted. */
+static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
+                      uint32_t count) {
+    if (!kw_worker_argv_reserve(worker, count)) return false;
+    if (parse->is_inline) base = parse->unquoted;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct kw_request_arg *arg = &parse->args[i];
+        worker->argv[i] = (struct kw_arg){arg->big ? NULL : base + arg->off, arg->len};
+    }
+    return true;
+}
+
+/*
+ * Whether a browser may have been tricked into sending this. Like Redis, close the connection at these two words,
+ * before the body can do harm.
+ */
+static bool is_http(const struct kw_arg *name) {
+    return name->data && ((name->len == 4 && strncasecmp(name->data, "post", 4) == 0) ||
+                          (name->len == 5 && strncasecmp(name->data, "host:", 5) == 0));
+}
+
+/*
+ * In RESP2 a reply cannot be distinguished from a message, so a subscriber may send only a few commands. True when the
+ * error has been sent, whose text is Redis's.
+ */
+static bool refuses_subscriber(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str *text = &session->worker->scratch;
+    if (session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED) return false;
+    kw_str_resp_error(text,
+                      "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+                      "allowed in this context",
+                      cmd->name);
+    reject(session, cmd, text);
+    return true;
+}
+
+/* Sends the error in worker->scratch for an unknown command or a wrong argument count, or NOAUTH if that comes first.
+ */
+__attribute__((noinline)) static void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str noauth = {0};
+    bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
+                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_is_open(session, &noauth);
+    reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
+    kw_str_deinit(&noauth);
+}
+
+/* Finds the command or subcommand. NULL when an error has been sent. */
+static const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t have) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_arg *argv = worker->argv;
+    struct kw_str *text = &worker->scratch;
+    kw_str_clear(text);
+    const struct kw_command *cmd = argv[0].data ? kw_command_lookup(argv[0].data, argv[0].len) : NULL;
+    if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) {
+        if (is_http(&argv[0])) {
+            static struct kw_log_limit limit;
+            kw_log_limited(&limit, KW_LOG_WARNING,
+                           "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
+                           "checks and browsers use. This could also be a cross-protocol attack.",
+                           kw_session_who(session));
+            kw_session_close(session);
+            return NULL;
+        }
+        kw_planner_unknown_error(text, argv, have);
+        reject_invalid(session, NULL);
+        return NULL;
+    }
+    if (KW_UNLIKELY(cmd->container && have > 1)) {
+        const struct kw_command *sub = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
+        if (!sub || !kw_command_is_accepted(sub)) {
+            kw_planner_unknown_sub_error(text, cmd, argv);
+            reject_invalid(session, cmd);
+            return NULL;
+        }
+        cmd = sub;
+    }
+    if (KW_UNLIKELY(!kw_command_arity_ok(cmd, argc))) {
+        kw_planner_arity_error(text, cmd);
+        reject_invalid(session, cmd);
+        return NULL;
+    }
+    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) && !kw_access_is_open(session, text)) {
+        reject(session, cmd, text);
+        return NULL;
+    }
+    if (KW_UNLIKELY(session->subscribed) && !session->checked && refuses_subscriber(session, cmd)) return NULL;
+    session->last_command = (uint16_t)(cmd->id + 1);
+    return cmd;
+}
+
+/* Inline: every command that is forwarded needs it, and only large values come here from elsewhere. */
+__attribute__((always_inline)) static inline struct kw_request *request_for(struct kw_session *session,
+                                                                            const struct kw_command *cmd, int slot) {
+    struct kw_request *req = kw_request_new(session->worker);
+    req->cmd = cmd;
+    req->slot = (int16_t)slot;
+    req->start_us = kw_worker_now_us(session->worker);
+    if (cmd->flags & KW_CMD_READONLY) req->flags |= KW_REQF_READONLY;
+    if (cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS) req->flags |= KW_REQF_SCRIPT;
+    kw_request_enqueue(&session->pipeline, req);
+    return req;
+}
+
+/* Writes the arguments in RESP: nodes do not get inline commands. */
+static void encode(struct kw_str *text, const struct kw_arg *argv, size_t argc) {
+    kw_str_clear(text);
+    kw_str_resp_array(text, argc);
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(text, argv[i].data, argv[i].len);
+}
+
+/* Takes the request's bytes by reference, with large arguments in their places. */
+static int take_frame(struct kw_worker *worker, struct kw_request *req, const struct kw_frame_source *frame) {
+    if (frame->big_count == 0) {
+        req->frame.chunk = kw_chunk_ref(frame->chunk);
+        req->frame.off = frame->off;
+        req->frame.len = frame->len;
+        return 0;
+    }
+    size_t done = 0;
+    for (unsigned i = 0; i <= frame->big_count; i++) {
+        size_t upto = i < frame->big_count ? frame->bigs[i].at : frame->len;
+        int err = kw_outq_ref_try(&req->frame.rest, worker->pool, frame->chunk, frame->off + done, upto - done);
+        if (err) return err;
+        if (i < frame->big_count) kw_outq_splice(&req->frame.rest, &frame->bigs[i].data);
+        done = upto;
+    }
+    return 0;
+}
+
+static void fail_memory(struct kw_session *session, struct kw_request *req) {
+    kw_request_reply_error(session->worker, req, "ERR out of memory");
+    kw_request_complete(session->worker, req);
+}
+
+/* An EVALSHA records which scripts are known now. See lua/registry/scripts.h. */
+static void note_call(struct kw_worker *worker, struct kw_request *req) {
+    req->script_use = worker->script_use;
+    bool unsteady = worker->any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
+    unsigned reach = kw_script_texts_reach(worker);
+    req->sets_seed = reach & KW_REACH_SEEDS;
+    if (unsteady && req->slot >= 0 && reach & KW_REACH_RETURNS) {
+        req->guard = KW_GUARD_WANTED;
+        req->flags |= KW_REQF_MULTIKEY;
+    }
+    if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
+    req->flags |= KW_REQF_EVALSHA;
+    req->moment = kw_scripts_moment(worker->server->scripts);
+}
+
+static void forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                    const struct kw_plan *plan, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_request *req = request_for(session, cmd, plan->slot);
+    const char *bytes = frame->base;
+    size_t len = frame->len;
+    if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
+    if (plan->slot < 0 && !kw_client_user_may(cmd)) req->flags |= KW_REQF_ADMIN;
+    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) note_call(worker, req);
+    if (KW_UNLIKELY(session->pipeline.space)) {
+        kw_names_mark(req, session->pipeline.space);
+        if (frame->as) req->cmd = frame->as;
+    }
+    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
+    if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
+        /* All channels are published at one node, so that messages have the same order as in a single Redis. */
+        if (plan->slot < 0) req->slot = (int16_t)worker->home_slot;
+        kw_publish_mark(worker, req);
+    }
+    if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
+        if (plan->serve == KW_SERVE_WATCH) kw_session_rare(session); /* the state of WATCH is kept there */
+        /* WATCH changes nothing, so it may be sent again. */
+        req->flags |= plan->serve == KW_SERVE_WATCH ? KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_READONLY
+                                                    : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
+        session->pipeline.hold = true;
+    }
+    bool guarded = kw_script_wrap_wanted(cmd);
+    if (KW_UNLIKELY(frame->parse->is_inline || guarded)) {
+        kw_str_clear(&worker->scratch);
+        if (guarded) {
+            kw_script_wrap_encode(&worker->scratch, cmd, worker->argv, argc);
+        } else {
+            encode(&worker->scratch, worker->argv, argc);
+        }
+        bytes = worker->scratch.data;
+        len = worker->scratch.len;
+        if (len >= KW_REF_MIN) {
+            if (kw_request_keep_copy(worker, req, bytes, len)) {
+                fail_memory(session, req);
+                return;
+            }
+            bytes = NULL;
+        }
+    } else if (KW_UNLIKELY(len >= KW_REF_MIN || frame->big_count > 0)) {
+        if (take_frame(worker, req, frame)) {
+            fail_memory(session, req);
+            return;
+        }
+        bytes = NULL;
+    }
+    kw_dispatch_new(&session->pipeline, req, bytes, len);
+}
+
+/* Makes a large argument contiguous, because it must be read. */
+static bool flatten(struct kw_worker *worker, const struct kw_frame_source *frame, uint32_t arg, struct kw_outq *keep) {
+    unsigned nth = 0;
+    for (uint32_t i = 0; i < arg; i++) nth += frame->parse->args[i].big;
+    struct kw_outq *data = &frame->bigs[nth].data;
+    struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, data->bytes);
+    if (!chunk) return false;
+    chunk->len = kw_outq_peek(data, chunk->data, data->bytes);
+    int err = kw_outq_ref_try(keep, worker->pool, chunk, 0, chunk->len);
+    worker->argv[arg].data = chunk->data;
+    kw_chunk_unref(chunk);
+    return err == 0;
+}
+
+/* Whether the argument must be contiguous, so that the command can be planned or run. */
+static bool must_see(const struct kw_command *cmd, uint32_t arg, size_t argc) {
+    enum kw_serve serve = cmd->serving->how;
+    if (serve == KW_SERVE_ANSWERED || serve == KW_SERVE_SHARDS) return true;
+    if (serve == KW_SERVE_SPLIT_SET) return arg % 2 == 1;
+    if (cmd->flags & KW_CMD_MOVABLEKEYS || !cmd->keys_simple) {
+        /* Scripts and the arguments behind the keys are not read. Any other argument may be a key. */
+        return !(cmd->flags & KW_CMD_NOSCRIPT) || arg != 1 || cmd->origin == KW_COMMAND_LEARNED;
+    }
+    int last = cmd->last_key < 0 ? (int)argc + cmd->last_key : cmd->last_key;
+    return cmd->first_key > 0 && (int)arg >= cmd->first_key && (int)arg <= last &&
+           ((int)arg - cmd->first_key) % cmd->key_step == 0;
+}
+
+static bool see_large(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                      struct kw_outq *keep) {
+    const struct kw_request_parse *parse = frame->parse;
+    /* A script may get a line in front. */
+    bool all = cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    all |= session->user->restricted; /* any argument may be a channel, or an option that needs more rights */
+    /* It may become a cross-slot transaction. */
+    const struct kw_limits *limits = kw_server_limits(session->worker->server);
+    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
+    all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
+    for (uint32_t i = 0; i < parse->argc_seen; i++) {
+        if (!parse->args[i].big || (!all && !must_see(cmd, i, parse->argc_seen))) continue;
+        if (!flatten(session->worker, frame, i, keep)) return false;
+    }
+    return true;
+}
+
+/* Splits the command. Large values are passed by the index of their argument. */
+static void split(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                  const struct kw_plan *plan, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (frame->big_count == 0) {
+        kw_split_request(&session->pipeline, cmd, plan, worker->argv, NULL);
+        return;
+    }
+    struct kw_outq *by_arg = kw_calloc(argc, sizeof(*by_arg));
+    unsigned nth = 0;
+    for (size_t i = 0; i < argc; i++) {
+        if (frame->parse->args[i].big) kw_outq_splice(&by_arg[i], &frame->bigs[nth++].data);
+    }
+    kw_split_request(&session->pipeline, cmd, plan, worker->argv, by_arg);
+    for (size_t i = 0; i < argc; i++) kw_outq_clear(&by_arg[i], worker->pool);
+    kw_free(by_arg);
+}
+
+static void shards(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (kw_database_serves(session, cmd, worker->argv, argc) || kw_keys_serves(session, cmd, worker->argv, argc))
+        return;
+    encode(&worker->scratch, worker->argv, argc);
+    struct kw_str frame = worker->scratch;
+    worker->scratch = (struct kw_str){0};
+    struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS)};
+    if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
+    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
+}
+
+/* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. registry.c handles EVAL. */
+static void note_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_scripts *scripts = worker->server->scripts;
+    const struct kw_arg *argv = worker->argv;
+    if (session->transaction) return;
+    if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) {
+        kw_scripts_remember(scripts, argv[2].data, argv[2].len);
+    } else if (kw_script_is_flush(cmd, argv, argc)) {
+        kw_scripts_clear(scripts);
+    }
+}
+
+/*
+ * Whether the command must wait for earlier replies. This is so for commands of the proxy that say so in
+ * serve_table.inc, and for administrative commands: these are sent on links of their own and could overtake earlier
+ * ones.
+ */
+static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
+    if (!session->pipeline.queue_head) return false;
+    bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_spread(session);
+    if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE && !spread)
+        return false;
+    session->pipeline.wait_idle = true;
+    return true;
+}
+
+/* Records whether the transaction writes, for CLIENT PAUSE. */
+static void note_queued(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+    bool first = kw_transaction_length(session) <= 1;
+    bool before = !first && session->queued_write;
+    session->queued_write = before || kw_pause_may_write(session, cmd, session->worker->argv, argc);
+}
+
+/* Checks what the planner does not. True when the command was refused and the error sent. */
+static bool refuses_forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan) {
+    struct kw_str *error = &session->worker->scratch;
+    kw_str_clear(error);
+    if (plan->serve == KW_SERVE_WATCH && kw_watch_holds(&session->pipeline) &&
+        kw_watch_slot(&session->pipeline) != plan->slot) {
+        kw_str_resp_error(error,
+                          "CROSSSLOT Keys watched don't hash to the same slot: this key is in slot %d, but earlier "
+                          "keys are in slot %d. Give the keys a common hash tag.",
+                          plan->slot, kw_watch_slot(&session->pipeline));
+    } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_refuses(session, cmd, error)) {
+        return false;
+    }
+    reject(session, cmd, error);
+    return true;
+}
+
+__attribute__((noinline)) static bool refuses_names(struct kw_session *session, const struct kw_command *cmd,
+                                                    const struct kw_plan *plan, size_t argc) {
+    struct kw_str error = {0};
+    if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
+    reject(session, cmd, &error);
+    kw_str_deinit(&error);
+    return true;
+}
+
+typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+/* Begins work over several slots when all before it is answered. False when it must wait. */
+__attribute__((noinline)) static bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd,
+                                                     size_t argc, begin_fn *begin) {
+    struct kw_worker *worker = session->worker;
+    kw_str_clear(&worker->scratch);
+    if (kw_names_reserved_anywhere(session, cmd, worker->argv, argc, &worker->scratch)) {
+        reject(session, cmd, &worker->scratch);
+        return true;
+    }
+    if (session->pipeline.queue_head) {
+        session->pipeline.wait_idle = true;
+        return false;
+    }
+    begin(session, cmd, worker->argv, argc);
+    return true;
+}
+
+/* Runs a command that may use keys outside its slot. Returns false if it must wait. */
+__attribute__((noinline)) static bool run_roaming(struct kw_session *session, const struct kw_command *cmd, int slot,
+                                                  size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_str *frame = &worker->scratch;
+    kw_str_clear(frame);
+    if (slot < 0 || !kw_cross_slot_wrap_script(session, cmd, worker->argv, argc, (unsigned)slot, frame))
+        return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
+    struct kw_request *req = request_for(session, cmd, slot);
+    req->wrapped_script = true;
+    req->sets_seed = kw_script_texts_reach(worker) & KW_REACH_SEEDS;
+    req->flags |= KW_REQF_EVALSHA;
+    req->script_use = worker->script_use;
+    req->moment = kw_scripts_moment(worker->server->scripts);
+    req->replicas = worker->names_durable;
+    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (frame->len < KW_REF_MIN) {
+        kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
+    } else if (kw_request_keep_copy(worker, req, frame->data, frame->len)) {
+        fail_memory(session, req);
+    } else {
+        kw_dispatch_new(&session->pipeline, req, NULL, 0);
+    }
+    return true;
+}
+
+/* The planner has refused the command: for keys in several slots, or another reason. Or it may not be split. False when
+ * it must wait. */
+__attribute__((noinline)) static bool run_refused(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_plan *plan, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (kw_copy_leaves_database(session, cmd, worker->argv, argc)) return kw_copy_run(session, cmd, worker->argv, argc);
+    kw_str_clear(&worker->scratch);
+    if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
+        /* for this client */
+    } else if (plan->kind == KW_PLAN_SPLIT || (plan->crosses && kw_cross_slot_is_on(session))) {
+        if (kw_cross_slot_accepts(session, cmd, &worker->scratch))
+            return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
+    } else {
+        kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
+    }
+    if (plan->crosses) kw_cross_slot_note_rejected(session, worker->argv, plan);
+    reject(session, cmd, &worker->scratch);
+    return true;
+}
+
+/*
+ * Runs the command or queues it in a transaction. False when it must wait. `queued` is set when it was queued or
+ * refused there.
+ */
+static bool run_named(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                      size_t argc, bool *queued) {
+    struct kw_worker *worker = session->worker;
+    struct kw_plan plan;
+    if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
+        if (cmd->serving->handler == KW_HANDLER_fenced) {
+            *queued = session->transaction != NULL;
+            return kw_fenced_run(session, cmd, frame, argc);
+        }
+        note_script(session, cmd, argc);
+    }
+    if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(session, cmd, worker->argv, argc, frame)) {
+        note_queued(session, cmd, argc);
+        *queued = true;
+        return true;
+    }
+    kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
+    kw_hot_keys_see(&worker->hot_keys, &plan, worker->argv);
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_cross_slot_note_watch(session, worker->argv, argc, &plan)) {
+        return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
+    }
+    switch (plan.kind) {
+    case KW_PLAN_FORWARD:
+    case KW_PLAN_EXCLUSIVE:
+        if (KW_UNLIKELY(kw_names_may_be_reserved(cmd, worker->argv, &plan)) &&
+            refuses_names(session, cmd, &plan, argc)) {
+            break;
+        }
+        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) &&
+            kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc, &plan))
+            return run_roaming(session, cmd, plan.slot, argc);
+        /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
+        if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && refuses_forward(session, cmd, &plan)) break;
+        forward(session, cmd, frame, &plan, argc);
+        break;
+    case KW_PLAN_SPLIT:
+        if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
+            return run_refused(session, cmd, &plan, argc);
+        }
+        if (!refuses_names(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);
+        break;
+    case KW_PLAN_ANSWERED:
+        if (must_wait(session, cmd, plan.kind)) return false;
+        if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_asides(session))
+            return kw_transaction_exec_in_steps(session, cmd);
+        kw_command_run(session, cmd, worker->argv, argc);
+        break;
+    case KW_PLAN_SHARDS:
+        if (must_wait(session, cmd, plan.kind)) return false;
+        const struct kw_request *previous = session->pipeline.queue_tail;
+        shards(session, cmd, argc);
+        kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
+        (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
+        break;
+    case KW_PLAN_ERROR: return run_refused(session, cmd, &plan, argc);
+    }
+    return true;
+}
+
+/*
+ * Does the same where keys may have other names at the nodes: in a numbered database, or with families. Apart, so that
+ * the others do not pay for its variables.
+ */
+__attribute__((noinline)) static bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    struct kw_named_command named;
+    unsigned database = session->pipeline.database;
+    struct kw_str error = {0};
+    /* These two keys belong to different databases. FENCED does not support that, which kw_map_copy() reports. */
+    if (kw_name_rule(cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
+        kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
+        return session->transaction ? run_named(session, cmd, frame, argc, queued)
+                                    : kw_copy_run(session, cmd, session->worker->argv, argc);
+    }
+    if (!kw_named_command_begin(session, cmd, frame, argc, &named, &error)) {
+        reject(session, cmd, &error);
+        kw_str_deinit(&error);
+        return true;
+    }
+    bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
+    kw_named_command_end(&named);
+    session->worker->names_durable = 0;
+    session->worker->stats.in_database[database] += taken;
+    return taken;
+}
+
+/* Does the same for any client. */
+static inline bool run_plan(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    const struct kw_arg *argv = session->worker->argv;
+    if (KW_LIKELY(!(session->pipeline.space | session->worker->serves_locks)))
+        return run_named(session, cmd, frame, argc, queued);
+    if (session->worker->serves_locks && kw_recipe_claims(session, cmd, argv, argc))
+        return kw_recipe_serve(session, cmd, argv, argc);
+    if (!session->pipeline.space) return run_named(session, cmd, frame, argc, queued);
+    return run_renamed(session, cmd, frame, argc, queued);
+}
+
+/* Does the same, but a script gets the rights of its caller. */
+__attribute__((noinline)) static bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
+                                                     const struct kw_frame_source *frame, size_t argc, bool *queued) {
+    struct kw_named_command call;
+    struct kw_str error = {0};
+    if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
+    if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
+        reject(session, cmd, &error);
+        kw_str_deinit(&error);
+        return true;
+    }
+    bool taken = run_plan(session, call.cmd, &call.frame, call.argc, queued);
+    kw_named_command_end(&call);
+    return taken;
+}
+
+/* Does the same while there are monitors or a pause. */
+static bool run_alert(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                      size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (kw_monitor_refuses(session, cmd)) {
+        kw_str_clear(&worker->scratch);
+        kw_str_resp_error(&worker->scratch, "ERR Replica can't interact with the keyspace");
+        reject(session, cmd, &worker->scratch);
+        return true;
+    }
+    if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
+    if (kw_names_change_holds(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session))) return false;
+    if (kw_monitor_scripts_hold(session, cmd)) return false;
+    struct kw_str line = {0};
+    bool queued = false;
+    kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
+    bool taken = run_restricted(session, cmd, frame, argc, &queued);
+    if (taken && !queued) kw_monitor_show(session, &line);
+    kw_str_deinit(&line);
+    return taken;
+}
+
+/* Monitors see only the size of an uploaded value. */
+static void show_stream(struct kw_session *session, const struct kw_command *cmd,
+                        const struct kw_request_parse *parse) {
+    struct kw_str line = {0};
+    const struct kw_space *space = kw_space_of(session->pipeline.space);
+    for (uint32_t i = 0; space && i < parse->argc_seen; i++) {
+        struct kw_arg *arg = &session->worker->argv[i];
+        struct kw_arg name = arg->data ? kw_space_restore(space, arg->data, arg->len, NULL) : *arg;
+        if (name.data) *arg = name;
+    }
+    kw_monitor_line(session, cmd, session->worker->argv, parse, NULL, &line);
+    kw_monitor_show(session, &line);
+    kw_str_deinit(&line);
+}
+
+static inline bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                       size_t argc) {
+    bool queued = false;
+    return KW_UNLIKELY(kw_alert_word(session->worker->alert)) ? run_alert(session, cmd, frame, argc)
+                                                              : run_plan(session, cmd, frame, argc, &queued);
+}
+
+/* Runs a command of scripts, unless it has to wait for the text of one. False: it is to be given again. */
+__attribute__((noinline)) static bool run_script(struct kw_session *session, const struct kw_command *cmd,
+                                                 const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    worker->script_use = 0;
+    enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
+    if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
+    /* Name mapping reads the cached result. */
+    if (KW_UNLIKELY(session->pipeline.space == KW_SPACE_FAMILIES)) (void)kw_script_texts_reach(worker);
+    bool queued = false;
+    bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
+                                                           : run_restricted(session, cmd, frame, argc, &queued);
+    worker->script_use = 0; /* what Keyway serves by a script of its own has none */
+    if (taken) kw_script_texts_taken(session);
+    return taken;
+}
+
+bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc) {
+    return (cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc);
+}
+
+/* Runs a command of a user who has not all rights, or has limits. False: it is to be given again. */
+__attribute__((noinline)) static bool run_checked(struct kw_session *session, const struct kw_command *cmd,
+                                                  const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    size_t bytes = frame->len;
+    for (unsigned i = 0; i < frame->big_count; i++) bytes += frame->bigs[i].data.bytes;
+    kw_str_clear(&worker->scratch);
+    if (!kw_access_allows(session, cmd, worker->argv, argc, &worker->scratch)) {
+        kw_script_texts_taken(session);
+        reject(session, cmd, &worker->scratch);
+        return true;
+    }
+    if (session->subscribed && refuses_subscriber(session, cmd)) return true;
+    if (!(cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc)) return false;
+    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
+    kw_session_spend(session, KW_QUOTA_BYTES, bytes);
+    return true;
+}
+
+bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame) {
+    struct kw_worker *worker = session->worker;
+    size_t argc = frame->parse->argc_seen;
+    session->pipeline.reply_skip = session->reply_skip_next;
+    session->reply_skip_next = false;
+    if (!fill_argv(worker, frame->parse, frame->base, (uint32_t)argc)) {
+        kw_session_close(session);
+        return true;
+    }
+    const struct kw_command *cmd = find_command(session, argc, argc);
+    if (!cmd) return true;
+    if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
+    struct kw_outq flattened = {0};
+    bool taken = true;
+    if (KW_UNLIKELY(frame->big_count > 0) && !see_large(session, cmd, frame, &flattened)) {
+        kw_session_close(session);
+    } else {
+        taken = KW_UNLIKELY(session->checked)               ? run_checked(session, cmd, frame, argc)
+                : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
+                                                            : run(session, cmd, frame, argc);
+        if (!taken) {
+            /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is given again. */
+            session->reply_skip_next = session->pipeline.reply_skip;
+            if (session->pipeline.tracking) kw_tracking_caching(session, session->pipeline.caching);
+        }
+    }
+    if (KW_UNLIKELY(flattened.head != NULL)) kw_outq_clear(&flattened, worker->pool);
+    return taken;
+}
+
+bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_request_parse *parse = &intake->parse;
+    uint32_t have = parse->argc_seen;
+    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->carry->data, have)) return false;
+    const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
+    int slot;
+    /* Unusual commands are handled by kw_command_request, which reports errors. */
+    if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
+        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
+        kw_alert_word(worker->alert) & KW_ALERT_FAMILIES)
+        return false;
+    if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, have)) return false;
+    if (session->pipeline.space) {
+        if (!kw_named_stream(session, cmd, intake)) return false;
+        (void)fill_argv(worker, parse, intake->carry->data, have); /* there was room before */
+    }
+    if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, have, &slot)) return false;
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    bool known = kw_command_keys_early(cmd, worker->argv, parse->argc, have, &keys) > 0;
+    const struct kw_arg *key = known ? &worker->argv[keys.pos[0]] : NULL;
+    for (unsigned i = 0; key && !session->pipeline.database && i < keys.count; i++) {
+        const struct kw_arg *name = &worker->argv[keys.pos[i]];
+        /* A name that may be reserved takes the buffered path, which reports the error. */
+        if (!name->data || kw_space_owner(name->data, name->len) || kw_space_is_own(name->data, name->len)) key = NULL;
+    }
+    if (key && worker->serves_locks && kw_recipe_claims(session, cmd, worker->argv, have)) key = NULL;
+    struct kw_request *req = NULL;
+    if (key && key->len < KW_REF_MIN) {
+        session->pipeline.reply_skip = session->reply_skip_next;
+        session->reply_skip_next = false;
+        req = request_for(session, cmd, slot);
+        if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+        req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
+        session->pipeline.hold = true;
+        session->last_command = (uint16_t)(cmd->id + 1);
+        if (kw_request_keep_copy(worker, req, key->data, key->len)) {
+            fail_memory(session, req);
+            session->pipeline.hold = false;
+            req = NULL;
+        }
+    }
+    kw_key_positions_deinit(&keys);
+    if (!req) return false;
+    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
+    intake->upload.request = req;
+    if (KW_UNLIKELY(kw_alert_word(worker->alert))) {
+        show_stream(session, cmd, parse);
+        if (kw_pause_holds(session, cmd, worker->argv, have)) return true;
+    }
+    kw_dispatch_new(&session->pipeline, req, NULL, 0);
+    return true;
+}

@@ -1,0 +1,308 @@
+/*
+ * MOVE, and COPY to another database. The two databases may be on different shards, so these commands run as a script
+ * in a cross-slot transaction. Where cross-slot writes are unavailable, the proxy transfers the value in three steps:
+ *
+ *   read     DUMP, with the time when it expires
+ *   write    RESTORE in the other database
+ *   delete   MOVE: if the value is still the one that was read; if not, it is read again
+ *
+ * A key that MOVE has not deleted yet is in both databases for a moment.
+ */
+#include <string.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
+#include "lua/rewrite/database_scripts.h"
+#include "proxy/txn/cross_slot.h"
+#include "proxy/keyspace/database.h"
+#include "proxy/commands/gather.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/keyspace/reserved.h"
+#include "proxy/request/group.h"
+#include "proxy/request/steps.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/engine.h"
+
+enum { TRIES_MAX = 20 };
+enum step { READ, WRITE, DELETE };
+
+struct copy {
+    struct kw_steps steps;
+    enum step step;
+    struct kw_str from, to; /* stored names */
+    struct kw_str frame;    /* the next step */
+    char sha1[48];          /* of the value that was read */
+    bool replace, moves;
+    unsigned tries;
+};
+
+static void copy_free(void *context) {
+    struct copy *copy = context;
+    kw_str_deinit(&copy->from);
+    kw_str_deinit(&copy->to);
+    kw_str_deinit(&copy->frame);
+    kw_free(copy);
+}
+
+static const char read_script[] = "local v=redis.call('DUMP',KEYS[1]) if not v then return false end "
+                                  "return {v,redis.call('PEXPIRETIME',KEYS[1]),redis.sha1hex(v)}";
+
+static void put_read(struct copy *copy) {
+    copy->step = READ;
+    kw_str_clear(&copy->frame);
+    kw_str_resp_array(&copy->frame, 4);
+    kw_str_resp_text(&copy->frame, "EVAL");
+    kw_str_resp_text(&copy->frame, read_script);
+    kw_str_resp_text(&copy->frame, "1");
+    kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
+}
+
+static void put_write(struct copy *copy, const redisReply *value, long long expires_ms) {
+    char expires[24];
+    snprintf(expires, sizeof(expires), "%lld", expires_ms > 0 ? expires_ms : 0);
+    copy->step = WRITE;
+    kw_str_clear(&copy->frame);
+    kw_str_resp_array(&copy->frame, (copy->moves ? 8U : 9U) + copy->replace);
+    kw_str_resp_text(&copy->frame, "EVAL");
+    kw_str_resp_text(&copy->frame, kw_served_copy_step);
+    kw_str_resp_text(&copy->frame, copy->moves ? "1" : "2");
+    kw_str_resp_bulk(&copy->frame, copy->to.data, copy->to.len);
+    if (!copy->moves) {
+        char temporary[32];
+        const char *tag = kw_slot_tag(kw_slot_of_key(copy->to.data, copy->to.len));
+        snprintf(temporary, sizeof(temporary), "keyway:{%.*s}tmp:1", (int)KW_SLOT_TAG_LEN, tag);
+        kw_str_resp_text(&copy->frame, temporary);
+    }
+    kw_str_resp_text(&copy->frame, copy->moves ? "move_to" : "copy_to");
+    kw_str_resp_text(&copy->frame, expires);
+    kw_str_resp_bulk(&copy->frame, value->str, value->len);
+    kw_str_resp_text(&copy->frame, "ABSTTL");
+    if (copy->replace) kw_str_resp_text(&copy->frame, "REPLACE");
+}
+
+static void put_delete(struct copy *copy) {
+    copy->step = DELETE;
+    kw_str_clear(&copy->frame);
+    kw_str_resp_array(&copy->frame, 6);
+    kw_str_resp_text(&copy->frame, "EVAL");
+    kw_str_resp_text(&copy->frame, kw_served_copy_step);
+    kw_str_resp_text(&copy->frame, "1");
+    kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
+    kw_str_resp_text(&copy->frame, "move_from");
+    kw_str_resp_text(&copy->frame, copy->sha1);
+}
+
+static struct kw_broadcast_options options_of(const struct copy *copy) {
+    const struct kw_str *key = copy->step == WRITE ? &copy->to : &copy->from;
+    return (struct kw_broadcast_options){
+        .by_slot = true,
+        .slot = (uint16_t)kw_slot_of_key(key->data, key->len),
+        .plain = true,
+        .tolerant = true,
+    };
+}
+
+static void copy_on(struct kw_worker *worker, struct kw_request *parent) {
+    struct copy *copy = parent->group->context;
+    struct kw_broadcast_options options = options_of(copy);
+    (void)worker;
+    kw_broadcast_more(parent, copy->frame.data, copy->frame.len, &options);
+}
+
+static bool answer(struct kw_worker *worker, struct kw_request *parent, int done) {
+    kw_request_reply_text(worker, parent, done ? ":1\r\n" : ":0\r\n", 4);
+    return true;
+}
+
+/* The reply is the value, when it expires, and its SHA-1. Nil: there is no such key (any more). */
+static bool was_read(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
+    struct copy *copy = parent->group->context;
+    const redisReply *value = kw_reply_at(reply, 0, REDIS_REPLY_STRING);
+    const redisReply *expires = kw_reply_at(reply, 1, REDIS_REPLY_INTEGER);
+    const redisReply *sha1 = kw_reply_at(reply, 2, REDIS_REPLY_STRING);
+    if (!value || !expires || !sha1) return answer(worker, parent, copy->tries > 0);
+    snprintf(copy->sha1, sizeof(copy->sha1), "%s", sha1->str);
+    put_write(copy, value, expires->integer);
+    return kw_steps_go_on(worker, parent);
+}
+
+static bool was_deleted(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
+    struct copy *copy = parent->group->context;
+    if (reply->type == REDIS_REPLY_INTEGER && reply->integer == 1) return answer(worker, parent, 1);
+    if (++copy->tries == TRIES_MAX) {
+        kw_request_reply_error(
+            worker, parent,
+            "INDOUBT MOVE could not finish because the key keeps changing. The key now exists in both databases.");
+        return true;
+    }
+    copy->replace = true; /* what is there is an older copy */
+    put_read(copy);
+    return kw_steps_go_on(worker, parent);
+}
+
+static bool answered(struct kw_worker *worker, struct kw_request *parent) {
+    struct copy *copy = parent->group->context;
+    struct kw_request *part = parent->group->parts[0];
+    redisReply *reply = kw_reply_parse(&part->reply);
+    bool complete = true;
+    if (!reply) {
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node");
+    } else if (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSYKEY", 7) == 0) {
+        complete = answer(worker, parent, 0);
+    } else if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "payload version")) {
+        kw_request_reply_error(worker, parent,
+                               "ERR Cannot copy a value between shards whose DUMP formats differ. The command changed "
+                               "nothing. Upgrade all shards to the same server version.");
+    } else if (reply->type == REDIS_REPLY_ERROR) {
+        kw_outq_splice(&parent->reply, &part->reply);
+        parent->reply_type = '-';
+    } else if (copy->step == READ) {
+        complete = was_read(worker, parent, reply);
+    } else if (copy->step == DELETE) {
+        complete = was_deleted(worker, parent, reply);
+    } else if (copy->moves) {
+        put_delete(copy);
+        complete = kw_steps_go_on(worker, parent);
+    } else {
+        complete = answer(worker, parent, 1);
+    }
+    if (reply) freeReplyObject(reply);
+    return complete;
+}
+
+static void store_name(struct kw_str *out, unsigned database, const struct kw_arg *name) {
+    const struct kw_space *space = kw_space_of(kw_space_number(database));
+    if (!space) {
+        kw_str_append(out, name->data, name->len);
+        return;
+    }
+    char *stored = kw_malloc(kw_space_stored_length(space, name->data, name->len));
+    kw_space_store(space, name->data, name->len, stored);
+    kw_str_append(out, stored, kw_space_stored_length(space, name->data, name->len));
+    kw_free(stored);
+}
+
+/* Whether that database can have no key of this name. If so, `error` is the reply. */
+static bool refuses(const struct kw_session *session, unsigned database, const struct kw_arg *name,
+                    struct kw_str *error) {
+    const struct kw_space *space = kw_space_of(kw_space_number(database));
+    if (database == 0 && kw_name_reserved(session, name, error)) return true;
+    if (!space || !space->families) return false;
+    if (kw_families_judge(space->families, name->data, name->len) <= KW_FAMILY_TAGGED) return false;
+    kw_families_put_error(space->families, name, error);
+    return true;
+}
+
+static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy) {
+    copy->steps.next = copy_on;
+    put_read(copy);
+    struct kw_broadcast_options options = options_of(copy);
+    options.merge = answered;
+    options.context = copy;
+    options.free_context = copy_free;
+    kw_broadcast(&session->pipeline, cmd, copy->frame.data, copy->frame.len, &options);
+    session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands find the copy */
+}
+
+/* Returns the last DB option of COPY source destination [DB number] [REPLACE], or NULL. */
+static const struct kw_arg *database_option(const struct kw_arg *argv, size_t argc) {
+    const struct kw_arg *number = NULL;
+    for (size_t i = 3; i + 1 < argc; i++) {
+        if (kw_arg_is(&argv[i], "db")) number = &argv[++i];
+    }
+    return number;
+}
+
+bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                             size_t argc) {
+    if (!(cmd->traits & KW_TRAIT_DATABASE)) return false;
+    if (cmd->serving->handler == KW_HANDLER_move) return true;
+    const struct kw_arg *number = database_option(argv, argc);
+    long long database;
+    return number && !(kw_arg_int(number, &database) && database == session->pipeline.database);
+}
+
+/* Sets the options and the stored names. Returns false, with nothing to free, if it has written `error`. */
+static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct copy *copy,
+                          struct kw_str *error) {
+    unsigned source = session->pipeline.database, destination = source;
+    copy->moves = kw_arg_is(&argv[0], "move");
+    if (copy->moves && !kw_database_number(session, &argv[2], &destination, error)) return false;
+    for (size_t i = 3; i < argc; i++) {
+        if (kw_arg_is(&argv[i], "replace")) {
+            copy->replace = true;
+        } else if (!kw_arg_is(&argv[i], "db") || i + 1 == argc) {
+            kw_str_resp_error(error, "ERR syntax error");
+            return false;
+        } else if (!kw_database_number(session, &argv[++i], &destination, error)) {
+            return false;
+        }
+    }
+    if (destination == source) {
+        kw_str_resp_error(error, "ERR source and destination objects are the same");
+        return false;
+    }
+    const struct kw_arg *new_name = &argv[copy->moves ? 1 : 2];
+    if (refuses(session, source, &argv[1], error) || refuses(session, destination, new_name, error)) return false;
+    store_name(&copy->from, source, &argv[1]);
+    store_name(&copy->to, destination, new_name);
+    return true;
+}
+
+bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *call,
+                       unsigned slots[2], struct kw_str *error) {
+    struct copy copy = {0};
+    if (!parse_command(session, argv, argc, &copy, error)) return false;
+    slots[0] = kw_slot_of_key(copy.from.data, copy.from.len);
+    slots[1] = kw_slot_of_key(copy.to.data, copy.to.len);
+    kw_str_resp_array(call, 5 + argc);
+    kw_str_resp_text(call, "EVAL");
+    kw_str_resp_text(call, kw_served_copy);
+    kw_str_resp_text(call, "2");
+    kw_str_resp_bulk(call, copy.from.data, copy.from.len);
+    kw_str_resp_bulk(call, copy.to.data, copy.to.len);
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(call, argv[i].data, argv[i].len);
+    kw_str_deinit(&copy.from);
+    kw_str_deinit(&copy.to);
+    return true;
+}
+
+/* Starts the command, or writes `error`. The client must have no other request in flight. */
+static void run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                     struct kw_str *error) {
+    if (kw_cross_slot_is_on(session) && kw_txn_engine_can_lock(session->worker)) {
+        struct kw_str call = {0};
+        unsigned slots[2];
+        if (kw_copy_as_script(session, argv, argc, &call, slots, error))
+            kw_cross_slot_run_copy(session, cmd, argv, argc, &call);
+        kw_str_deinit(&call);
+        return;
+    }
+    struct copy *copy = kw_calloc(1, sizeof(*copy));
+    if (parse_command(session, argv, argc, copy, error)) {
+        start(session, cmd, copy);
+    } else {
+        copy_free(copy);
+    }
+}
+
+void kw_cmd_move(struct kw_command_call *call) {
+    run_copy(call->session, call->cmd, call->argv, call->argc, call->out);
+}
+
+bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (session->pipeline.queue_head) {
+        session->pipeline.wait_idle = true;
+        return false;
+    }
+    struct kw_str error = {0};
+    run_copy(session, cmd, argv, argc, &error);
+    kw_command_answer(session, &error);
+    kw_str_deinit(&error);
+    return true;
+}

@@ -1,0 +1,219 @@
+/*
+ * See family_stats.h. Each worker tells the leader of the metadata service its own counts (raft/commands/family_stats.c).
+ * Who asks for the sum gets those of this proxy from its workers, and then those of the others from the leader. Without
+ * a leader they are missing.
+ */
+#include "proxy/keyspace/family_stats.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/family_stats.h"
+#include "cluster/keyspace/namespace.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+enum {
+    WIDTH = 1 + 2 * KW_FAMILY_EVENTS, /* words of a family: its name, and of each event the count and the example */
+    TELL_US = 2 * 1000 * 1000,
+    ALIVE_US = 10 * 1000 * 1000, /* the same again, or the leader would forget it */
+    ASK_MS = 500,
+};
+
+static const char *const events[KW_FAMILY_EVENTS] = {
+    [KW_FAMILY_CALLS] = "calls",
+    [KW_FAMILY_UNTAGGED] = "untagged",
+    [KW_FAMILY_TRIMS] = "trimmed",
+    [KW_FAMILY_LONG_MEMBERS] = "long_members",
+    [KW_FAMILY_SLOW_SCRIPTS] = "slow_scripts",
+};
+
+static struct kw_arg word_of(const char *text) {
+    return (struct kw_arg){text, strlen(text)};
+}
+
+/* ---- telling the service */
+
+static bool on_told(void *ctx, const char *reply, size_t len) {
+    (void)ctx, (void)reply, (void)len;
+    return true;
+}
+
+static void tell(struct kw_worker *worker, struct kw_leader_client *leader) {
+    const struct kw_family_uses *uses = worker->family_uses;
+    const struct kw_families *families = kw_space_families();
+    size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
+    struct kw_arg *argv = kw_calloc(5 + rows * WIDTH, sizeof(*argv));
+    char(*numbers)[24] = kw_calloc(1 + rows * KW_FAMILY_EVENTS, sizeof(*numbers)), (*number)[24] = numbers;
+    snprintf(*number, sizeof(*number), "%u", worker->index);
+    argv[argc++] = word_of("KEYWAY");
+    argv[argc++] = word_of("FAMILY");
+    argv[argc++] = word_of("COUNTS");
+    argv[argc++] = word_of(worker->server->facts.run_id);
+    argv[argc++] = word_of(*number++);
+    for (size_t i = 0; i < rows; i++) {
+        argv[argc++] = word_of(kw_families_name(families, i));
+        for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+            snprintf(*number, sizeof(*number), "%llu", (unsigned long long)uses->rows[i].counts[event]);
+            argv[argc++] = word_of(*number++);
+            argv[argc++] = word_of(uses->rows[i].examples[event]);
+        }
+    }
+    struct kw_leader_ask question = {.argv = argv, .argc = argc, .resp = 2, .timeout_ms = ASK_MS, .fn = on_told};
+    kw_leader_ask(leader, &question);
+    kw_free(argv);
+    kw_free(numbers);
+}
+
+void kw_family_stats_tick(struct kw_worker *worker) {
+    const struct kw_family_uses *uses = worker->family_uses;
+    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->family_told_us;
+    if ((!uses && !worker->family_told) || since_us < TELL_US) return;
+    for (size_t i = 0; uses && i < uses->count; i++) {
+        for (int event = 0; event < KW_FAMILY_EVENTS; event++) total += uses->rows[i].counts[event];
+    }
+    if (total == worker->family_told && since_us < ALIVE_US) return;
+    struct kw_leader_client *leader = kw_worker_leader(worker);
+    worker->family_told = total;
+    worker->family_told_us = kw_worker_now_us(worker);
+    if (leader) tell(worker, leader);
+}
+
+/* ---- STATS */
+
+struct stats {
+    struct kw_worker *home;
+    struct kw_request *req;
+    const struct kw_families *families; /* borrowed */
+    struct kw_family_uses *sum;         /* own */
+    int only;                           /* -1: all */
+};
+
+static void stats_free(struct stats *stats) {
+    kw_free(stats->sum);
+    kw_free(stats);
+}
+
+static void print_use(struct kw_str *out, int resp, const char *name, const struct kw_family_use *use) {
+    size_t examples = 0;
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) examples += use->examples[event][0] != '\0';
+    kw_str_resp_map(out, resp, 1 + KW_FAMILY_EVENTS + examples);
+    kw_str_resp_text(out, "name");
+    kw_str_resp_text(out, name);
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+        kw_str_resp_text(out, events[event]);
+        kw_str_resp_int(out, (long long)use->counts[event]);
+        if (!use->examples[event][0]) continue;
+        struct kw_str field = {0};
+        kw_str_printf(&field, "%s_example", events[event]);
+        kw_str_resp_text(out, field.data);
+        kw_str_resp_text(out, use->examples[event]);
+        kw_str_deinit(&field);
+    }
+}
+
+static void print(const struct stats *stats, int resp, struct kw_str *out) {
+    kw_str_resp_array(out, stats->only < 0 ? stats->sum->count : 1);
+    for (size_t i = 0; i < stats->sum->count; i++) {
+        if (stats->only < 0 || stats->only == (int)i)
+            print_use(out, resp, kw_families_name(stats->families, i), &stats->sum->rows[i]);
+    }
+}
+
+static int number_of(const struct kw_families *families, const char *name, size_t len) {
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        const char *its = kw_families_name(families, i);
+        if (strlen(its) == len && memcmp(its, name, len) == 0) return (int)i;
+    }
+    return -1;
+}
+
+/* Adds the WIDTH words of a family at another proxy. */
+static void add_words(struct stats *stats, redisReply *const *words) {
+    struct kw_family_use use = {0};
+    int family = number_of(stats->families, words[0]->str, words[0]->len);
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+        const redisReply *example = words[2 + 2 * event];
+        use.counts[event] = strtoull(words[1 + 2 * event]->str, NULL, 10);
+        snprintf(use.examples[event], sizeof(use.examples[event]), "%s", example->str);
+    }
+    if (family >= 0) kw_family_use_add(&stats->sum->rows[family], &use);
+}
+
+static bool is_texts(const redisReply *reply) {
+    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements % WIDTH) return false;
+    for (size_t i = 0; i < reply->elements; i++) {
+        if (reply->element[i]->type != REDIS_REPLY_STRING) return false;
+    }
+    return true;
+}
+
+static bool on_others(void *ctx, const char *reply, size_t len) {
+    struct stats *stats = ctx;
+    struct kw_str out = {0};
+    redisReader *reader = redisReaderCreate();
+    void *parsed = NULL;
+    if (reader && redisReaderFeed(reader, reply, len) == REDIS_OK && redisReaderGetReply(reader, &parsed) == REDIS_OK &&
+        is_texts(parsed)) {
+        const redisReply *words = parsed;
+        for (size_t i = 0; i < words->elements; i += WIDTH) add_words(stats, &words->element[i]);
+    }
+    if (parsed) freeReplyObject(parsed);
+    if (reader) redisReaderFree(reader);
+    print(stats, kw_request_resp(stats->req), &out);
+    kw_request_finish_async(stats->home, stats->req, &out);
+    uv_async_send(&stats->home->wakeup); /* this may run from a timer: the reply must not wait for another event */
+    kw_str_deinit(&out);
+    stats_free(stats);
+    return true;
+}
+
+static void visit(struct kw_worker *worker, void *context) {
+    struct stats *stats = context;
+    const struct kw_family_uses *uses = worker->family_uses;
+    if (!uses || uses->count != stats->sum->count) return; /* the families have just changed */
+    for (size_t i = 0; i < uses->count; i++) kw_family_use_add(&stats->sum->rows[i], &uses->rows[i]);
+}
+
+static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
+    struct stats *stats = context;
+    struct kw_leader_client *leader = kw_worker_leader(worker);
+    if (!leader) {
+        print(stats, resp, out);
+        stats_free(stats);
+        return;
+    }
+    const struct kw_arg argv[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, word_of(worker->server->facts.run_id)};
+    struct kw_leader_ask question = {
+        .argv = argv, .argc = KW_ARRAY_LEN(argv), .resp = 2, .timeout_ms = ASK_MS, .fn = on_others, .ctx = stats};
+    kw_leader_ask(leader, &question);
+}
+
+static void keep(void *context) {
+    (void)context; /* finish() has freed it, or on_others() will */
+}
+
+void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
+    const struct kw_families *families = kw_space_families();
+    int only = call->argc > 3 ? number_of(families, call->argv[3].data, call->argv[3].len) : -1;
+    if (call->argc > 3 && only < 0) {
+        kw_str_resp_error(call->out, "ERR No such family");
+        return;
+    }
+    struct kw_worker *home = call->session->worker;
+    struct stats *stats = kw_calloc(1, sizeof(*stats));
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    *stats = (struct stats){home, req, families, kw_family_uses_new(kw_families_count(families)), only};
+    struct kw_visit round = {visit, finish, keep, stats};
+    kw_visit_start(home, req, &round);
+}

@@ -1,0 +1,32 @@
+/*
+ * Events of locks, for clients that subscribe to __lock__:NAME, or to a pattern that begins so. The leader of the
+ * metadata service tells each worker that has had such a client, and the worker tells its subscribers: these messages
+ * never are at a Redis node.
+ */
+#include <string.h>
+
+#include "base/str.h"
+#include "proxy/locks/lock.h"
+#include "proxy/pubsub/pubsub.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/worker.h"
+
+static const char prefix[] = "__lock__:";
+
+static void on_event(void *ctx, const struct kw_arg *name, const struct kw_arg *text) {
+    struct kw_worker *worker = ctx;
+    struct kw_str channel = {0};
+    kw_str_append(&channel, prefix, sizeof(prefix) - 1);
+    kw_str_append(&channel, name->data, name->len);
+    kw_pubsub_tell(worker, &(struct kw_arg){channel.data, channel.len}, text);
+    kw_str_deinit(&channel);
+}
+
+void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
+    size_t len = sizeof(prefix) - 1;
+    for (size_t i = 0; i < count; i++) {
+        if (names[i].len < len || memcmp(names[i].data, prefix, len) != 0) continue;
+        if (kw_worker_leader(worker)) kw_leader_hear(worker->leader, on_event, worker);
+        return;
+    }
+}

@@ -1,0 +1,240 @@
+/* See fenced.h. */
+#include "proxy/locks/fenced.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/planner.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/fence.h"
+#include "lua/registry/functions.h"
+#include "lua/registry/scripts.h"
+#include "lua/rewrite/shebang.h"
+#include "proxy/txn/cross_slot.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/dispatch/run.h"
+#include "proxy/txn/multi.h"
+#include "proxy/keyspace/command.h"
+#include "proxy/keyspace/mapping.h"
+#include "proxy/keyspace/reserved.h"
+#include "proxy/request/fence.h"
+#include "proxy/request/names.h"
+#include "proxy/session/session.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "raft/state/lock.h"
+
+enum { ARGS_MAX = 7000 }; /* more do not fit on the stack of a script */
+
+#define TOKEN_LIMIT (1LL << 53) /* Lua numbers are exact below this */
+
+/* ---- Rewriting the queued commands */
+
+struct rewrite {
+    struct kw_session *session;
+    struct kw_arg token;
+    struct kw_str record;
+    struct kw_str out;
+};
+
+/* Appends an EVAL of `script`. The record becomes the last key, and the token the last argument. */
+static void append_eval(struct rewrite *rewrite, struct kw_arg script, const struct kw_arg *keys, size_t key_count,
+                        const struct kw_arg *args, size_t arg_count) {
+    struct kw_str *out = &rewrite->out;
+    kw_str_resp_array(out, 3 + key_count + 1 + arg_count + 1);
+    kw_str_resp_text(out, "EVAL");
+    kw_str_resp_bulk(out, script.data, script.len);
+    kw_str_resp_count(out, key_count + 1);
+    for (size_t i = 0; i < key_count; i++) kw_str_resp_bulk(out, keys[i].data, keys[i].len);
+    kw_str_resp_bulk(out, rewrite->record.data, rewrite->record.len);
+    for (size_t i = 0; i < arg_count; i++) kw_str_resp_bulk(out, args[i].data, args[i].len);
+    kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
+}
+
+static void append_command(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
+    struct kw_key_positions positions;
+    kw_key_positions_init(&positions);
+    (void)kw_command_keys(cmd, argv, argc, &positions); /* they were found before, for the slot */
+    struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
+    for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
+    enum kw_fence_script script = rewrite->session->pipeline.resp3 ? KW_FENCE_COMMAND_RESP3 : KW_FENCE_COMMAND_RESP2;
+    append_eval(rewrite, kw_fence_script(script), keys, positions.count, argv, argc);
+    kw_free(keys);
+    kw_key_positions_deinit(&positions);
+}
+
+/* Appends the text of the script or function that is called. If it is unknown, appends a script that says so. */
+static void find_script(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *name,
+                        struct kw_str *text) {
+    struct kw_scripts *scripts = worker->server->scripts;
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
+        kw_str_append(text, name->data, name->len);
+    } else if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) {
+        if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_moment(scripts), text))
+            kw_str_append_text(text, "return {err='NOSCRIPT No matching script. Please use EVAL.'}");
+    } else {
+        const char *sha1 = kw_functions_script(worker->functions, name, scripts);
+        if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), text))
+            kw_str_append_text(text, "return {err='ERR Function not found'}");
+    }
+}
+
+/* The check runs first, before any line that maps key names or limits permissions. */
+static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc) {
+    struct kw_str text = {0}, checked = {0};
+    struct kw_arg check = kw_fence_script(KW_FENCE_CHECK);
+    long long key_count = 0;
+    (void)kw_arg_int(&argv[2], &key_count);
+    kw_str_append(&text, "", 0);
+    find_script(rewrite->session->worker, cmd, &argv[1], &text);
+    size_t body = kw_script_behind_shebang(text.data, text.len);
+    kw_str_append(&checked, text.data, body);
+    kw_str_append(&checked, check.data, check.len);
+    kw_str_append(&checked, text.data + body, text.len - body);
+    append_eval(rewrite, (struct kw_arg){checked.data, checked.len}, argv + 3, (size_t)key_count, argv + 3 + key_count,
+                argc - 3 - (size_t)key_count);
+    kw_str_deinit(&checked);
+    kw_str_deinit(&text);
+}
+
+static bool runs_script(const struct kw_command *cmd) {
+    return kw_name_rule_runs_script(kw_name_rule(cmd));
+}
+
+/* Whether the command may have an effect besides its reply. */
+static bool needs_check(const struct kw_command *cmd) {
+    return !(cmd->flags & KW_CMD_READONLY) && cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE | KW_CMD_NOSCRIPT);
+}
+
+/* Returns why the check cannot be put in front of the command, or NULL if it can. */
+static const char *check_obstacle(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (runs_script(cmd)) return kw_script_takes_text(&argv[2], argc) ? NULL : "its number of keys is invalid";
+    if (argc > ARGS_MAX) return "it has too many arguments";
+    return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_may(cmd) ? "it is not allowed in scripts" : NULL;
+}
+
+bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
+                       struct kw_str *reason) {
+    struct rewrite rewrite = {.session = session, .token = {fence->token.data, fence->token.len}};
+    struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
+    size_t argc;
+    kw_fence_record_name(&rewrite.record, &(struct kw_arg){fence->lock.data, fence->lock.len}, slot);
+    kw_fence_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
+    (void)kw_next_words(&rest, &argv); /* MULTI */
+    for (const char *from = rest.data; !reason->len && (argc = kw_next_words(&rest, &argv)); from = rest.data) {
+        const struct kw_command *cmd = kw_command_resolve(argv, argc);
+        KW_ASSERT(cmd); /* it was resolved when it was queued */
+        const char *obstacle = check_obstacle(cmd, argv, argc);
+        if (!needs_check(cmd)) {
+            kw_str_append(&rewrite.out, from, (size_t)(rest.data - from));
+        } else if (obstacle) {
+            kw_str_printf(reason, "'%s' cannot be fenced: %s", cmd->name, obstacle);
+        } else {
+            (runs_script(cmd) ? append_script : append_command)(&rewrite, cmd, argv, argc);
+        }
+    }
+    kw_free(argv);
+    kw_str_deinit(&rewrite.record);
+    kw_str_deinit(frames);
+    *frames = rewrite.out;
+    return reason->len == 0;
+}
+
+/* ---- The command */
+
+/* Returns why the planned command cannot run in one slot, or NULL if it can. */
+static const char *slot_obstacle(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                                 size_t argc, const struct kw_plan *plan) {
+    if (plan->kind == KW_PLAN_SPLIT || plan->kind == KW_PLAN_ERROR)
+        return "its keys are in different slots. Give them a common hash tag.";
+    if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
+    if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
+    /* With a hash tag, a script's other keys are assumed to have the same tag. */
+    bool is_tagged_script = kw_name_rule_runs_script(kw_name_rule(cmd)) && kw_slot_has_tag(argv[3].data, argv[3].len);
+    if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, plan))
+        return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
+    return kw_client_user_may(cmd) ? NULL : "it is not allowed in scripts";
+}
+
+int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                   struct kw_str *error) {
+    struct kw_plan plan;
+    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    if (plan.kind == KW_PLAN_ERROR && !plan.crosses) {
+        kw_names_clean(session->pipeline.space, plan.error, error);
+        return -1;
+    }
+    if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return -1;
+    const char *obstacle = slot_obstacle(session, cmd, argv, argc, &plan);
+    if (obstacle) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", cmd->name, obstacle);
+    return obstacle ? -1 : plan.slot;
+}
+
+/* Validates FENCED's own arguments, and returns the wrapped command. Otherwise writes `error` and returns NULL. */
+static const struct kw_command *parse(struct kw_worker *worker, size_t argc, long long *token, struct kw_str *error) {
+    const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_WORDS;
+    size_t inner_argc = argc - KW_FENCED_WORDS;
+    const struct kw_command *inner = kw_command_resolve(inner_argv, inner_argc);
+    if (argv[1].len == 0 || argv[1].len > KW_LOCK_NAME_MAX) {
+        kw_str_resp_error(error, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
+    } else if (!kw_arg_int(&argv[2], token) || *token <= 0 || *token >= TOKEN_LIMIT) {
+        kw_str_resp_error(error, "ERR The fencing token must be the positive integer that LOCK ACQUIRE returned");
+    } else if (!inner || !kw_command_is_accepted(inner)) {
+        kw_planner_unknown_error(error, inner_argv, inner_argc);
+    } else if (!kw_command_arity_ok(inner, inner_argc)) {
+        kw_planner_arity_error(error, inner);
+    } else if (inner->flags & KW_CMD_NOSCRIPT && !(inner->flags & KW_CMD_BLOCKING) && !runs_script(inner)) {
+        kw_str_resp_error(error, "ERR '%s' cannot be fenced: it is not allowed in scripts", inner->name);
+    } else if (!kw_worker_leader(worker)) {
+        kw_str_resp_error(error, "ERR No metadata service is configured, and FENCED requires one. Set 'meta-nodes'.");
+    }
+    return error->len ? NULL : inner;
+}
+
+/* Removes FENCED's own arguments from worker->argv and from the frame. The caller ends `out` if this succeeds. */
+static bool unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
+                   size_t argc, struct kw_named_command *out, struct kw_str *error) {
+    struct kw_mapping mapping = {
+        .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
+    struct kw_str text = {0};
+    *out = (struct kw_named_command){0};
+    kw_str_resp_array(&text, argc - KW_FENCED_WORDS);
+    kw_mapping_put_args(&mapping, KW_FENCED_WORDS, &text);
+    if (kw_mapping_replace(&mapping, inner, &text)) return true;
+    kw_named_command_end(out);
+    return false;
+}
+
+bool kw_fenced_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                   size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_named_command unwrapped;
+    struct kw_str error = {0};
+    long long token = 0;
+    bool taken = true, implicit = !session->transaction;
+    const struct kw_command *inner = parse(worker, argc, &token, &error);
+    if (inner && kw_transaction_fence(session, &worker->argv[1], token, &error) &&
+        unwrap(worker, inner, frame, argc, &unwrapped, &error)) {
+        taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
+        kw_named_command_end(&unwrapped);
+    } else {
+        kw_command_reject(session, cmd, &error);
+    }
+    if (implicit) kw_transaction_end_implicit(session, cmd);
+    kw_str_deinit(&error);
+    return taken;
+}
+
+/*
+ * Never called. FENCED has an ANSWERED row in serve_table.inc so that it is not sent to a node, and each such row must
+ * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_fenced_run() instead.
+ */
+void kw_cmd_fenced(struct kw_command_call *call KW_UNUSED) {
+    KW_ASSERT(false);
+}

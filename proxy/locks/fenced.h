@@ -1,0 +1,44 @@
+/*
+ * FENCED name token command ...: runs the command only if the token holds the lock, as far as its slot knows.
+ *
+ * The wrapped command takes the same path as any command in a transaction, so key names, permissions and scripts need
+ * no special handling. Outside MULTI, it gets an implicit transaction of its own. At EXEC, the queued commands are
+ * rewritten as proxy/request/fence.h describes. Worker's thread.
+ */
+#ifndef KW_PROXY_LOCKS_FENCED_H
+#define KW_PROXY_LOCKS_FENCED_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+
+struct kw_command;
+struct kw_frame_source;
+struct kw_session;
+
+/* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
+struct kw_fence {
+    struct kw_str lock, token;
+};
+
+/* Runs or queues the FENCED command in worker->argv, which it overwrites. Returns false if the command must wait. */
+bool kw_fenced_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                   size_t argc);
+
+/*
+ * Returns the slot of a command that is fenced outside MULTI. Its key names must already be the stored ones. If it
+ * cannot be fenced, writes the reply to `error` and returns -1.
+ */
+int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                   struct kw_str *error);
+
+/*
+ * Rewrites `frames`, which are MULTI and the queued commands, so that they have no effect unless the token is accepted.
+ * This adds one command. If one of them cannot be fenced, appends the reason to `reason` and returns false.
+ */
+bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
+                       struct kw_str *reason);
+
+#endif

@@ -1,0 +1,186 @@
+/*
+ * SCRIPT EXISTS, KILL and DEBUG, FUNCTION STATS and KILL, over all shards. A shard that runs a long script does not
+ * read from the connection that sent it. So commands that stop or show scripts use links of their own.
+ */
+#include <string.h>
+
+#include <hiredis/hiredis.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "lua/registry/scripts.h"
+#include "proxy/commands/gather.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/request/group.h"
+#include "proxy/session/session.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/txn/engine.h"
+
+/*
+ * ---- SCRIPT EXISTS: 1 when every shard has the script, or when Keyway has it and would load it where it is missing.
+ */
+
+struct known {
+    size_t count;
+    bool here[];
+};
+
+static void finish_exists(struct kw_gathered *all) {
+    const struct known *known = all->context;
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (kw_reply_len(all->replies[i]) != known->count) return;
+    }
+    kw_str_resp_array(all->out, known->count);
+    for (size_t n = 0; n < known->count; n++) {
+        bool everywhere = true;
+        for (uint32_t i = 0; i < all->count; i++) {
+            const redisReply *one = kw_reply_at(all->replies[i], n, REDIS_REPLY_INTEGER);
+            everywhere = everywhere && one && one->integer;
+        }
+        kw_str_resp_int(all->out, everywhere || known->here[n]);
+    }
+}
+
+void kw_cmd_script_exists(struct kw_command_call *call) {
+    struct kw_scripts *scripts = call->session->worker->server->scripts;
+    size_t count = call->argc - 2;
+    struct known *known = kw_calloc(1, sizeof(*known) + count * sizeof(known->here[0]));
+    known->count = count;
+    struct kw_str text = {0};
+    for (size_t n = 0; n < count; n++) {
+        kw_str_clear(&text);
+        const struct kw_arg *sha1 = &call->argv[n + 2];
+        known->here[n] = kw_scripts_find(scripts, sha1->data, sha1->len, kw_scripts_moment(scripts), &text);
+    }
+    kw_str_deinit(&text);
+    struct kw_gather_options options = {.context = known, .free_context = kw_free};
+    kw_gather(call, finish_exists, &options);
+}
+
+/* ---- SCRIPT SHOW: from the proxy's cache, or from any shard that has the script. */
+
+static void finish_show(struct kw_gathered *all) {
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->replies[i]->type != REDIS_REPLY_STRING) continue;
+        kw_str_resp_bulk(all->out, all->replies[i]->str, all->replies[i]->len);
+        return;
+    }
+    kw_gather_first_status(all);
+}
+
+void kw_cmd_script_show(struct kw_command_call *call) {
+    struct kw_scripts *scripts = call->session->worker->server->scripts;
+    struct kw_str text = {0};
+    if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_moment(scripts), &text)) {
+        kw_str_resp_bulk(call->out, text.data ? text.data : "", text.len);
+    } else {
+        kw_gather(call, finish_show, &(struct kw_gather_options){.tolerant = true});
+    }
+    kw_str_deinit(&text);
+}
+
+/* ---- SCRIPT DEBUG */
+
+void kw_cmd_script_debug(struct kw_command_call *call) {
+    const struct kw_arg *mode = &call->argv[2];
+    if (call->argc == 3 && kw_arg_is(mode, "no")) {
+        kw_str_resp_simple(call->out, "OK");
+    } else if (call->argc == 3 && (kw_arg_is(mode, "yes") || kw_arg_is(mode, "sync"))) {
+        kw_str_resp_error(call->out, "ERR The script debugger is not available through Keyway. Connect directly to the "
+                                     "node that runs the script.");
+    } else {
+        kw_str_resp_error(call->out, "ERR Use SCRIPT DEBUG YES/SYNC/NO");
+    }
+}
+
+/* ---- SCRIPT KILL, FUNCTION KILL */
+
+/* How important a shard's reply is. The client gets the most important one. */
+enum worth { NOT_BUSY, OTHER_ERROR, KILLED, UNKILLABLE };
+
+static enum worth worth_of(const struct kw_request *part) {
+    char head[16] = "";
+    size_t len = kw_outq_peek(&part->reply, head, sizeof(head) - 1);
+    head[len] = '\0';
+    if (head[0] != '-') return KILLED;
+    if (strncmp(head, "-NOTBUSY ", 9) == 0) return NOT_BUSY;
+    return strncmp(head, "-UNKILLABLE ", 12) == 0 ? UNKILLABLE : OTHER_ERROR;
+}
+
+static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
+    (void)worker;
+    struct kw_group *group = parent->group;
+    struct kw_request *best = group->parts[0];
+    for (uint32_t i = 1; i < group->part_count; i++) {
+        if (worth_of(group->parts[i]) > worth_of(best)) best = group->parts[i];
+    }
+    kw_outq_splice(&parent->reply, &best->reply);
+    parent->reply_type = best->reply_type;
+    return true;
+}
+
+/* Like merge_kill(), while a cross-slot script that has written is running. */
+static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent) {
+    merge_kill(worker, parent);
+    if (worth_of(parent) != NOT_BUSY) return true;
+    kw_request_reply_error(worker, parent,
+                           "UNKILLABLE A cross-slot script has already written. It runs until it finishes or reaches "
+                           "'cross-slot-max-hops'.");
+    return true;
+}
+
+/* Sends the first two words of the command to every shard, on links that a running script does not block. */
+static void ask_past_scripts(struct kw_command_call *call, const struct kw_broadcast_options *options) {
+    struct kw_str frame = {0};
+    kw_str_resp_array(&frame, 2);
+    for (size_t i = 0; i < 2; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
+    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, options);
+    kw_str_deinit(&frame);
+}
+
+void kw_cmd_script_kill(struct kw_command_call *call) {
+    enum kw_txn_script_state state = kw_txn_engine_kill_scripts(call->session->worker->server);
+    if (state == KW_TXN_SCRIPT_KILLABLE) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    struct kw_broadcast_options options = {
+        .merge = state == KW_TXN_NO_SCRIPT ? merge_kill : merge_unkillable, .tolerant = true, .admin = true};
+    ask_past_scripts(call, &options);
+}
+
+void kw_cmd_function_kill(struct kw_command_call *call) {
+    kw_cmd_script_kill(call);
+}
+
+/* ---- FUNCTION STATS: from the shard that runs a script. The libraries are the same on all shards. */
+
+static bool runs_script(const struct kw_request *part) {
+    static const char *const idle[] = {"*4\r\n$14\r\nrunning_script\r\n$-1\r\n",
+                                       "%2\r\n$14\r\nrunning_script\r\n_\r\n"};
+    char head[48];
+    size_t len = kw_outq_peek(&part->reply, head, sizeof(head));
+    for (size_t i = 0; i < KW_ARRAY_LEN(idle); i++) {
+        size_t n = strlen(idle[i]);
+        if (len >= n && memcmp(head, idle[i], n) == 0) return false;
+    }
+    return true;
+}
+
+static bool merge_running(struct kw_worker *worker, struct kw_request *parent) {
+    (void)worker;
+    struct kw_group *group = parent->group;
+    struct kw_request *shown = group->parts[0];
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        if (runs_script(group->parts[i])) shown = group->parts[i];
+    }
+    kw_outq_splice(&parent->reply, &shown->reply);
+    parent->reply_type = shown->reply_type;
+    return true;
+}
+
+void kw_cmd_function_stats(struct kw_command_call *call) {
+    struct kw_broadcast_options options = {.merge = merge_running, .admin = true};
+    ask_past_scripts(call, &options);
+}

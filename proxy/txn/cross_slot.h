@@ -1,0 +1,81 @@
+/*
+ * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h), if the setting cross-slot is on. The
+ * functions that start one expect all earlier requests of the client to be answered, and make later ones wait. Worker's
+ * thread.
+ */
+#ifndef KW_PROXY_TXN_CROSS_SLOT_H
+#define KW_PROXY_TXN_CROSS_SLOT_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
+
+struct kw_plan;
+struct kw_request;
+struct kw_session;
+
+bool kw_cross_slot_is_on(const struct kw_session *session);
+
+/*
+ * Returns true if the setting is on and the command's declared keys are in at most one slot, but it may use others:
+ * SORT with patterns, or a script that computes key names. A function whose first key has a hash tag is assumed to stay
+ * in that slot.
+ */
+bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                                  size_t argc, const struct kw_plan *plan);
+
+/*
+ * For a script that may leave its slot but is not expected to. Writes the call of its runtime to `frame`, to be
+ * forwarded like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
+ */
+bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                               size_t argc, unsigned slot, struct kw_str *frame);
+
+/*
+ * `error` is a node's reply to a wrapped script. If it says that the script needs another shard, starts a transaction
+ * that completes `req` and returns true.
+ */
+bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len);
+
+/* Counts a command that was rejected because of its keys' slots, for KEYWAY ADVICE. */
+void kw_cross_slot_note_rejected(const struct kw_session *session, const struct kw_arg *argv,
+                                 const struct kw_plan *plan);
+
+/* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
+bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+
+/* Starts a command that is accepted. Its arguments must be contiguous. */
+void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                       size_t argc);
+
+/* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
+void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                            size_t argc, const struct kw_str *call);
+
+/* Starts one that blocks. kw_cross_slot_run() calls this where necessary. */
+void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         size_t argc);
+
+/*
+ * Remembers the keys of a WATCH, which a cross-slot EXEC has to lock. Returns true if the client now watches several
+ * slots, in which case kw_cross_slot_watch() must run the command.
+ */
+bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
+                              const struct kw_plan *plan);
+void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         size_t argc);
+
+/*
+ * Call this before forwarding a single-slot EXEC that follows WATCH. It makes EXEC wait while a watched key is locked.
+ * `frames` has MULTI and the queued commands in RESP.
+ */
+void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames);
+
+/* Starts EXEC, and takes the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
+void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
+                        unsigned count, uint8_t replicas);
+
+#endif
