@@ -8,8 +8,8 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cli/help.h"
-#include "cli/report.h"
+#include "cli/lib/help.h"
+#include "cli/lib/report.h"
 
 /* The first words of those commands that have some. */
 static const struct {

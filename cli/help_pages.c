@@ -2,7 +2,7 @@
  * The text of every --help page. Options are described in the option table of each command. After changing either, run
  * `./dev docs` to regenerate docs/reference/cli.md.
  */
-#include "cli/help.h"
+#include "cli/lib/help.h"
 
 #define WITHOUT_META "If you do not run the metadata service, pass the address of any Redis node as HOST:PORT."
 #define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard number from `keyway-cli status`."

@@ -7,13 +7,13 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cli/args.h"
-#include "cli/command.h"
+#include "cli/lib/args.h"
+#include "cli/lib/command.h"
 #include "cli/completion.h"
-#include "cli/credentials.h"
-#include "cli/help.h"
-#include "cli/report.h"
-#include "cli/tls.h"
+#include "cli/lib/credentials.h"
+#include "cli/lib/help.h"
+#include "cli/lib/report.h"
+#include "cli/lib/tls.h"
 
 static int completion(int argc, char **argv);
 

@@ -1,4 +1,4 @@
-/* What moves.c (what is next, and its records) and migration/steps.c (the steps at the Redis nodes) share. */
+/* What manage/migration.c (what is next, and its records) and migration/steps.c (the steps at the Redis nodes) share. */
 #ifndef KW_RAFT_MIGRATION_INTERNAL_H
 #define KW_RAFT_MIGRATION_INTERNAL_H
 

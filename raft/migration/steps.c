@@ -1,5 +1,5 @@
 /*
- * See moves.h. A step is one or several commands to one or several nodes. When all have answered well, the progress is
+ * See manage/migration.h. A step is one or several commands to one or several nodes. When all have answered well, the progress is
  * noted.
  */
 #include <hiredis/hiredis.h>

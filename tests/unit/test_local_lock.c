@@ -12,7 +12,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/local_state.h"
+#include "cli/local/state.h"
 
 struct folder {
     char dir[64];

@@ -1,0 +1,118 @@
+/* Checks that every node has the right Redis settings, and that every primary can run scripts. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/doctor/doctor.h"
+#include "cli/lib/reply.h"
+#include "cluster/failover/witness.h"
+#include "cluster/topology/node_config.h"
+#include "lua/rewrite/probe.h"
+
+enum { SAFE_SYNC_DELAY_S = 5 };
+
+static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
+    struct kw_cli_fleet *fleet = &doctor->fleet;
+    struct kw_str detail = {0};
+    for (unsigned i = 0; i < fleet->count; i++) {
+        if (fleet->nodes[i].link != NULL) (void)redisAppendCommand(fleet->nodes[i].link, "CONFIG GET %s", name);
+        kw_cli_fleet_flush(&fleet->nodes[i]);
+    }
+    for (unsigned i = 0; i < fleet->count; i++) {
+        redisReply *reply = fleet->nodes[i].link != NULL ? kw_cli_fleet_reply(&fleet->nodes[i]) : NULL;
+        if (reply == NULL) continue;
+        const char *actual = kw_cli_reply_text(kw_cli_list_at(reply, 1));
+        if (kw_cli_list_len(reply) != 2) {
+            kw_cli_doctor_unseen(doctor, "'%s' on %s, because the node does not report it.", name,
+                                 fleet->nodes[i].at->addr);
+        } else if (!kw_node_config_matches(name, stored, actual)) {
+            kw_str_clear(&detail);
+            kw_str_printf(&detail, "%s is '%s' instead of '%s'", name, actual, stored);
+            kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail.data, "CONFIG SET %s '%s'", name, stored);
+        }
+        freeReplyObject(reply);
+    }
+    kw_str_deinit(&detail);
+}
+
+void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
+    if (doctor->fleet.meta == NULL) return;
+    redisReply *stored = kw_cli_meta_ask(doctor->fleet.meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
+    if (stored == NULL) {
+        kw_cli_doctor_unseen(doctor, "Stored Redis settings, because the metadata service did not return them.");
+        return;
+    }
+    for (size_t i = 0; i + 1 < kw_cli_list_len(stored); i += 2) {
+        check_setting(doctor, kw_cli_reply_text(stored->element[i]), kw_cli_reply_text(stored->element[i + 1]));
+    }
+    freeReplyObject(stored);
+}
+
+static bool uses_durable(struct kw_cli_meta_link *meta) {
+    bool found = false;
+    for (unsigned level = 1; level <= KW_DURABLE_MAX && !found; level++) {
+        char key[KW_DURABLE_KEY_SIZE];
+        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+        redisReply *reply = kw_cli_meta_ask(meta, KW_CLI_META_ANY, "GET", "families", key, NULL);
+        if (reply == NULL) return false;
+        found = reply->type == REDIS_REPLY_STRING;
+        freeReplyObject(reply);
+    }
+    return found;
+}
+
+static bool ends_delay_early(const char *name, const char *value) {
+    if (strcmp(name, "repl-diskless-sync") == 0) return strcmp(value, "yes") != 0;
+    if (strcmp(name, "repl-diskless-sync-delay") == 0) return strtoll(value, NULL, 10) < SAFE_SYNC_DELAY_S;
+    return strcmp(name, "repl-diskless-sync-max-replicas") == 0 && strcmp(value, "0") != 0;
+}
+
+void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
+    struct kw_cli_fleet *fleet = &doctor->fleet;
+    if (fleet->meta == NULL || !uses_durable(fleet->meta)) return;
+    for (unsigned i = 0; i < fleet->count; i++) {
+        if (fleet->nodes[i].link != NULL)
+            (void)redisAppendCommand(fleet->nodes[i].link, "CONFIG GET repl-diskless-sync*");
+        kw_cli_fleet_flush(&fleet->nodes[i]);
+    }
+    for (unsigned i = 0; i < fleet->count; i++) {
+        redisReply *reply = fleet->nodes[i].link != NULL ? kw_cli_fleet_reply(&fleet->nodes[i]) : NULL;
+        if (reply == NULL) continue;
+        bool early = false;
+        for (size_t at = 0; at + 1 < kw_cli_list_len(reply); at += 2) {
+            early |= ends_delay_early(kw_cli_reply_text(reply->element[at]), kw_cli_reply_text(reply->element[at + 1]));
+        }
+        if (early) {
+            kw_cli_doctor_add_node(
+                doctor, KW_FAULT_EARLY_RESYNC, i, "",
+                "CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay %d repl-diskless-sync-max-replicas 0",
+                SAFE_SYNC_DELAY_S);
+        }
+        freeReplyObject(reply);
+    }
+}
+
+static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_fleet_node *node, unsigned slot) {
+    struct kw_script_probe probe;
+    kw_script_probe_init(&probe, slot);
+    (void)redisAppendCommandArgv(node->link, KW_SCRIPT_PROBE_ARGS, probe.argv, NULL);
+    redisReply *reply = kw_cli_fleet_reply(node);
+    if (reply == NULL) return;
+    if (reply->type == REDIS_REPLY_ERROR && !kw_script_probe_is_inconclusive(reply->str))
+        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->at->addr, reply->str, "keyway-cli failover %s",
+                          node->at->addr);
+    freeReplyObject(reply);
+}
+
+void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor) {
+    struct kw_cli_fleet *fleet = &doctor->fleet;
+    bool *checked = kw_calloc(fleet->count + 1, sizeof(*checked));
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = fleet->topology->owner[slot];
+        if (owner < 0 || checked[owner] || fleet->nodes[owner].link == NULL) continue;
+        checked[owner] = true;
+        check_scripts(doctor, &fleet->nodes[owner], slot);
+    }
+    kw_free(checked);
+}

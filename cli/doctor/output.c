@@ -1,0 +1,371 @@
+/* The words for what `keyway-cli doctor` finds, and its output. A fault is one sentence, however many have it. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/doctor/doctor.h"
+#include "cli/lib/json.h"
+#include "cli/lib/text.h"
+#include "cli/lib/report.h"
+#include "cluster/topology/lock_module.h"
+
+enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counted */
+
+static const struct words {
+    const char *code, *one, *several, *why;
+} words[KW_FAULTS] = {
+    [KW_FAULT_DOWN] = {"down", "", "",
+                       "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
+                       "because it has the most recent data."},
+    [KW_FAULT_METADATA] =
+        {"metadata", "", "",
+         "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},
+    [KW_FAULT_NO_OWNER] = {"slots-without-owner", "is unassigned", "are unassigned",
+                           "Commands on keys in unassigned slots fail with CLUSTERDOWN. With "
+                           "'cluster-require-full-coverage yes', all other keys are unavailable too."},
+    [KW_FAULT_NO_ANSWER] = {"no-answer", "is unreachable", "are unreachable",
+                            "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
+                            "the node, or check the network and the password."},
+    [KW_FAULT_NO_REPLICA] =
+        {"no-replica", "has no replica", "have no replica",
+         "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a replica."},
+    [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
+                            "A restart loses all keys, and a primary that restarts empty also empties its replicas. "
+                            "Enable persistence unless the data is only a cache."},
+    [KW_FAULT_SAVE_FAILED] = {"save-failed", "failed to write to disk", "failed to write to disk",
+                              "The node may reject all writes until a save succeeds. Check that the disk has free "
+                              "space and that Redis can fork (set vm.overcommit_memory to 1)."},
+    [KW_FAULT_NO_LINK] = {"replica-cut-off", "is disconnected from its primary",
+                          "are disconnected from their primaries",
+                          "New writes are not replicated and would be lost if the primary failed. Check the replica's "
+                          "log. A wrong 'masterauth' is a common cause."},
+    [KW_FAULT_SCRIPTS] = {"scripts-rejected", "cannot run scripts", "cannot run scripts",
+                          "Scripts, slot migration and cross-slot operations fail on the shard. If an ACL denies the "
+                          "script, grant the permission. Otherwise, fail over the shard, then restart the node."},
+    [KW_FAULT_MODULE_MISSING] = {"module-missing", "has not loaded the Keyway module",
+                                 "have not loaded the Keyway module",
+                                 "Such a replica is not promoted, and such a primary ignores locks and fails "
+                                 "cross-slot writes. " KW_MODULE_FIX},
+    [KW_FAULT_MODULE_ADVISED] =
+        {"no-module", "has not loaded the Keyway module", "have not loaded the Keyway module",
+         "Cross-slot writes need the metadata service, and the module on every node. " KW_MODULE_FIX},
+    [KW_FAULT_MIXED_PRODUCTS] =
+        {"mixed-servers", "runs Valkey in a cluster with Redis nodes", "run Valkey in a cluster with Redis nodes",
+         "Valkey reports unusable addresses for Redis 8 nodes, so Keyway must find them through "
+         "a Redis node. Run the same product on all nodes."},
+    [KW_FAULT_DUMP_FORMAT] = {"dump-format", "cannot read the DUMP format of another node",
+                              "cannot read the DUMP format of other nodes",
+                              "Slot migrations, full synchronizations and commands that copy values fail in that "
+                              "direction. Upgrade all nodes to the same server version."},
+    [KW_FAULT_SETTING_DRIFT] = {"setting-drift", "differs from a stored setting", "differ from the stored settings",
+                                "The shard's behavior will change after a failover or restart. Apply the stored value, "
+                                "or run `KEYWAY NODECONFIG DEL name` on a proxy to forget it."},
+    [KW_FAULT_EARLY_RESYNC] = {"early-resync", "starts a full synchronization too soon",
+                               "start a full synchronization too soon",
+                               "If a primary restarts while the metadata service has no leader, its replicas can copy "
+                               "its incomplete data and lose durable writes. Also change the configuration file."},
+    [KW_FAULT_COPYING] =
+        {"replica-copying", "is still synchronizing with its primary", "are still synchronizing with their primaries",
+         "A replica cannot be promoted until its full synchronization finishes. Wait for it to finish."},
+    [KW_FAULT_BEHIND] =
+        {"replica-behind", "has high replication lag", "have high replication lag",
+         "Unreplicated writes would be lost if the primary failed. Check the replica's CPU, disk and network."},
+    [KW_FAULT_OPEN_SLOT] =
+        {"slot-open", "is partially migrated, but no migration is running",
+         "are partially migrated, but no migration is running",
+         "The keys of such a slot are split between two shards, so multi-key commands on it can fail."},
+    [KW_FAULT_FULL] = {"memory-full", "is close to its memory limit", "are close to their memory limits",
+                       "At 'maxmemory', a node rejects writes with OOM or evicts keys. Raise the limit, or add a shard "
+                       "with `keyway-cli shard add`."},
+    [KW_FAULT_MACHINE_FULL] =
+        {"machine-full", "is almost out of memory", "are almost out of memory",
+         "The kernel may OOM-kill Redis or start swapping. Add memory to the host, or move data to other hosts."},
+    [KW_FAULT_EVICTS_WORK] = {"evicts-work", "may evict queues, locks or rate limit counters",
+                              "may evict queues, locks or rate limit counters",
+                              "When memory is full, jobs can disappear without an error and a second client can "
+                              "acquire a held lock. Store these keys on nodes that do not evict."},
+    [KW_FAULT_CLIENTS] =
+        {"clients-full", "is close to its connection limit", "are close to their connection limits",
+         "At 'maxclients', a node rejects new connections, including those from proxies and replicas."},
+    [KW_FAULT_CLOCK] = {"clock", "has a clock that differs from the other nodes",
+                        "have clocks that differ from the other nodes",
+                        "Keys may expire too early or too late after a failover or slot migration. Check NTP on the "
+                        "host with `chronyc tracking`."},
+    [KW_FAULT_SAME_MACHINE] = {"same-machine", "is on the same host as all of its replicas",
+                               "are on the same hosts as all of their replicas",
+                               "If that host fails, the shard is unavailable. Add a replica on another host."},
+    [KW_FAULT_EVICTS] = {"evicts", "may evict keys", "may evict keys",
+                         "Eviction is fine for a cache, but it can also delete queues, locks and rate limit counters."},
+    [KW_FAULT_NO_LIMIT] = {"no-maxmemory", "has no 'maxmemory' limit", "have no 'maxmemory' limit",
+                           "Memory use is unbounded, so the kernel may OOM-kill Redis. With a limit, a full node "
+                           "rejects writes and keeps serving reads."},
+    [KW_FAULT_UNEVEN_SLOTS] =
+        {"uneven-slots", "has far more slots than average", "have far more slots than average",
+         "An oversized shard runs out of CPU and memory before the others. Rebalance the cluster."},
+    [KW_FAULT_UNEVEN_KEYS] = {"uneven-keys", "has far more keys than average", "have far more keys than average",
+                              "The usual cause is a hash tag that puts many keys in one slot, which cannot be split. "
+                              "List the largest slots to find it."},
+    [KW_FAULT_UNEVEN_MEMORY] =
+        {"uneven-memory", "uses far more memory than average", "use far more memory than average",
+         "The usual causes are large keys and hash tags that put many keys in one slot. List the largest keys first."},
+    [KW_FAULT_BIG_KEY] =
+        {"big-key", "is a very large key", "are very large keys",
+         "Reading all of a large key, deleting it or migrating it blocks every other client of its shard."},
+    [KW_FAULT_LIMITER] =
+        {"limiter-without-ttl", "looks like a rate limit counter but has no TTL",
+         "look like rate limit counters but have no TTL",
+         "A client that reaches the limit stays blocked forever. This often happens when INCR succeeds and EXPIRE "
+         "never runs. Run both in one script, or use a built-in function (`keyway-cli library list`)."},
+    [KW_FAULT_LOCK] =
+        {"lock-without-ttl", "looks like a lock but has no TTL", "look like locks but have no TTL",
+         "If the holder crashes, the lock is never released. Acquire locks with SET NX PX or LOCK ACQUIRE."},
+    [KW_FAULT_SERVER_VERSION] = {"server-version", "runs an older server version than other nodes",
+                                 "run an older server version than other nodes",
+                                 "An older server may be unable to replicate from a newer primary. Upgrade the "
+                                 "replicas first, run `keyway-cli failover`, then upgrade the former primaries."},
+    [KW_FAULT_PROXY_VERSION] =
+        {"proxy-version", "is a proxy whose version differs from this keyway-cli (" KW_VERSION ")",
+         "are proxies whose versions differ from this keyway-cli (" KW_VERSION ")",
+         "This is expected during an upgrade. Finish the upgrade so that all proxies behave the same way."},
+    [KW_FAULT_FORK] = {"slow-fork", "was blocked by a slow fork", "were blocked by slow forks",
+                       "Redis forks for every background save and full synchronization. To shorten the pause, use "
+                       "smaller shards and disable transparent huge pages."},
+    [KW_FAULT_HUGE_PAGES] = {"huge-pages", "uses transparent huge pages", "use transparent huge pages",
+                             "Transparent huge pages increase latency and memory use after each fork."},
+};
+
+/* ---- collecting */
+
+static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
+                struct kw_str *command) {
+    if (doctor->count == doctor->room) {
+        doctor->room = doctor->room * 2 + 16;
+        doctor->list = kw_realloc(doctor->list, doctor->room * sizeof(*doctor->list));
+    }
+    doctor->list[doctor->count++] = (struct kw_cli_finding){
+        .fault = fault,
+        .subject = kw_strdup(subject),
+        .detail = kw_strdup(detail != NULL ? detail : ""),
+        .command = kw_strdup(command->len > 0 ? command->data : ""),
+    };
+    kw_str_deinit(command);
+}
+
+static void append_args(struct kw_str *out, const char *fmt, va_list args) {
+    char text[512];
+    (void)vsnprintf(text, sizeof(text), fmt, args);
+    kw_str_append_text(out, text);
+}
+
+void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
+                       const char *command, ...) {
+    struct kw_str text = {0};
+    va_list args;
+    va_start(args, command);
+    if (command != NULL) append_args(&text, command, args);
+    va_end(args);
+    add(doctor, fault, subject, detail, &text);
+}
+
+void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
+                            const char *command, ...) {
+    const struct kw_topo_node *at = doctor->fleet.nodes[node].at;
+    struct kw_str text = {0};
+    va_list args;
+    va_start(args, command);
+    if (command != NULL) kw_str_printf(&text, "redis-cli -h %s -p %u ", at->host, at->port);
+    if (command != NULL) append_args(&text, command, args);
+    va_end(args);
+    add(doctor, fault, at->addr, detail, &text);
+}
+
+void kw_cli_doctor_unseen(struct kw_cli_doctor *doctor, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    append_args(&doctor->unseen, fmt, args);
+    va_end(args);
+    kw_str_append_text(&doctor->unseen, "\n");
+}
+
+/* ---- going through the faults */
+
+static int by_subject(const void *a, const void *b) {
+    const struct kw_cli_finding *one = a, *other = b;
+    return strverscmp(one->subject, other->subject);
+}
+
+void kw_cli_doctor_sort(struct kw_cli_doctor *doctor) {
+    if (doctor->count > 0) qsort(doctor->list, doctor->count, sizeof(*doctor->list), by_subject);
+}
+
+struct group {
+    const struct kw_cli_finding *first; /* NULL: nothing has the fault */
+    size_t count;
+    struct kw_str text; /* own: the sentence */
+};
+
+/* Texts of the metadata service are sentences of their own already, and stand alone. */
+static void group_make(struct group *group, const struct kw_cli_doctor *doctor, enum kw_cli_fault fault, size_t *at) {
+    *group = (struct group){0};
+    for (; *at < doctor->count; (*at)++) {
+        const struct kw_cli_finding *finding = &doctor->list[*at];
+        if (finding->fault != fault) continue;
+        if (group->first == NULL) group->first = finding;
+        if (group->count++ >= NAMED_MAX) continue;
+        if (group->count > 1) kw_str_append_text(&group->text, ", ");
+        kw_str_append_text(&group->text, finding->subject);
+        if (finding->detail[0] != '\0') kw_str_printf(&group->text, " (%s)", finding->detail);
+        if (words[fault].one[0] != '\0') continue;
+        (*at)++;
+        return;
+    }
+    if (group->count > NAMED_MAX) kw_str_printf(&group->text, " and %zu more", group->count - NAMED_MAX);
+    if (group->count > 0)
+        kw_str_printf(&group->text, " %s.", group->count > 1 ? words[fault].several : words[fault].one);
+}
+
+static void faults_each(const struct kw_cli_doctor *doctor, void *ctx,
+                        void (*see)(void *ctx, enum kw_cli_fault fault, const struct group *group)) {
+    for (enum kw_cli_fault fault = 0; fault < KW_FAULTS; fault++) {
+        struct group group;
+        for (size_t at = 0; at < doctor->count; kw_str_deinit(&group.text)) {
+            group_make(&group, doctor, fault, &at);
+            if (group.first != NULL) see(ctx, fault, &group);
+        }
+    }
+}
+
+static bool is_grave(enum kw_cli_fault fault) {
+    return fault < KW_FAULT_SAME_MACHINE;
+}
+
+struct counts {
+    unsigned grave, advice;
+};
+
+static void count_see(void *ctx, enum kw_cli_fault fault, const struct group *group) {
+    struct counts *counts = ctx;
+    (void)group;
+    if (is_grave(fault))
+        counts->grave++;
+    else
+        counts->advice++;
+}
+
+unsigned kw_cli_doctor_grave(const struct kw_cli_doctor *doctor) {
+    struct counts counts = {0};
+    faults_each(doctor, &counts, count_see);
+    return counts.grave;
+}
+
+/* ---- for people */
+
+struct page {
+    struct kw_str *out;
+    unsigned width;
+};
+
+static void fault_print(void *ctx, enum kw_cli_fault fault, const struct group *group) {
+    const struct page *page = ctx;
+    const char *why = words[fault].why, *command = group->first->command;
+    kw_str_append_text(page->out, "\n");
+    kw_cli_paragraph_print(page->out, is_grave(fault) ? "  ! " : "  - ", group->text.data, group->text.len,
+                           page->width);
+    kw_cli_paragraph_print(page->out, "    ", why, strlen(why), page->width);
+    if (command[0] == '\0') return;
+    kw_str_printf(page->out, "      %s", command);
+    if (group->count > 1 && strncmp(command, "redis-cli", 9) == 0)
+        kw_str_printf(page->out, "   # repeat for the other%s", group->count > 2 ? "s" : "");
+    kw_str_append_text(page->out, "\n");
+}
+
+static void unseen_print(const struct kw_cli_doctor *doctor, const struct page *page) {
+    const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : "";
+    if (*at != '\0') kw_str_append_text(page->out, "\nNot checked:\n");
+    for (size_t len; *at != '\0'; at += len + 1) {
+        len = strcspn(at, "\n");
+        kw_cli_paragraph_print(page->out, "  ? ", at, len, page->width);
+    }
+}
+
+static void amount_put(struct kw_str *out, unsigned long long count, const char *what) {
+    kw_str_printf(out, "%llu %s%s", count, what, count == 1 ? "" : "s");
+}
+
+void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out) {
+    struct counts counts = {0};
+    struct page page = {out, width};
+    faults_each(doctor, &counts, count_see);
+    if (counts.grave == 0) kw_str_append_text(out, "No problems found");
+    if (counts.grave > 0) amount_put(out, counts.grave, "problem");
+    if (counts.grave > 0) kw_str_append_text(out, " found");
+    if (counts.advice > 0) kw_str_printf(out, ", %u recommendation%s", counts.advice, KW_CLI_PLURAL(counts.advice));
+    kw_str_append_text(out, ". Checked ");
+    amount_put(out, doctor->fleet.shard_count, "shard");
+    kw_str_append_text(out, ", ");
+    amount_put(out, doctor->fleet.count, "node");
+    if (doctor->fleet.meta != NULL) {
+        kw_str_append_text(out, ", ");
+        kw_str_printf(out, "%u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
+    }
+    kw_str_printf(out, " and %llu of ", doctor->sampled);
+    amount_put(out, doctor->keys, "key");
+    kw_str_append_text(out, ".\n");
+    faults_each(doctor, &page, fault_print);
+    unseen_print(doctor, &page);
+}
+
+/* ---- for programs */
+
+static void field(struct kw_str *out, const char *name, const char *text) {
+    kw_str_printf(out, ", \"%s\": ", name);
+    kw_cli_json_text(out, text);
+}
+
+struct json {
+    const struct kw_cli_doctor *doctor;
+    struct kw_str *out;
+    unsigned count;
+};
+
+static void fault_json(void *ctx, enum kw_cli_fault fault, const struct group *group) {
+    struct json *json = ctx;
+    const char *separator = "";
+    kw_str_printf(json->out, "%s{\"code\": \"%s\", \"level\": \"%s\"", json->count++ > 0 ? ", " : "", words[fault].code,
+                  is_grave(fault) ? "fault" : "advice");
+    field(json->out, "text", group->text.data);
+    field(json->out, "why", words[fault].why);
+    kw_str_append_text(json->out, ", \"where\": [");
+    for (const struct kw_cli_finding *at = group->first; at < json->doctor->list + json->doctor->count; at++) {
+        if (at->fault != fault || (words[fault].one[0] == '\0' && at != group->first)) continue;
+        kw_str_printf(json->out, "%s{\"subject\": ", separator);
+        kw_cli_json_text(json->out, at->subject);
+        field(json->out, "detail", at->detail);
+        field(json->out, "command", at->command);
+        kw_str_append_text(json->out, "}");
+        separator = ", ";
+    }
+    kw_str_append_text(json->out, "]}");
+}
+
+void kw_cli_doctor_json(const struct kw_cli_doctor *doctor, struct kw_str *out) {
+    struct json json = {.doctor = doctor, .out = out};
+    const char *separator = "";
+    kw_str_printf(
+        out, "{\"faults\": %u, \"shards\": %u, \"nodes\": %u, \"keys\": %llu, \"sampled\": %llu, \"findings\": [",
+        kw_cli_doctor_grave(doctor), doctor->fleet.shard_count, doctor->fleet.count, doctor->keys, doctor->sampled);
+    faults_each(doctor, &json, fault_json);
+    kw_str_printf(out, "], \"unavailable_slots\": %u, \"not_looked_at\": [", doctor->unavailable_slots);
+    struct kw_str line = {0};
+    for (const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : ""; *at != '\0'; at += line.len + 1) {
+        kw_str_clear(&line);
+        kw_str_append(&line, at, strcspn(at, "\n"));
+        kw_str_append_text(out, separator);
+        kw_cli_json_text(out, line.data);
+        separator = ", ";
+    }
+    kw_str_deinit(&line);
+    kw_str_append_text(out, "]}\n");
+}

@@ -1,0 +1,264 @@
+/*
+ * One source of an import. Happy path: go over all keys of the source and copy them; meanwhile and from then on copy
+ * again what changes; compare both sides. import/command.c does that with all sources.
+ */
+#include "cli/import/import.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/import/switch.h"
+#include "cli/lib/info.h"
+#include "cli/lib/link.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/catalog/command.h"
+#include "cluster/topology/lock_module.h"
+
+enum { ANSWER_MS = 30000 };
+
+/* ---- both ends */
+
+/* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
+static void learn_commands(struct kw_import *import) {
+    redisReply *reply = kw_cli_link_command(import->source, "COMMAND");
+    if (reply != NULL) (void)kw_command_learn_reply(reply);
+    freeReplyObject(reply);
+    /* A server that has the command rejects this call for its arguments. */
+    reply = kw_cli_link_command(import->source, "HPEXPIRETIME");
+    import->has_field_ttls =
+        reply != NULL && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL;
+    freeReplyObject(reply);
+}
+
+static bool source_open(struct kw_import *import) {
+    const struct kw_import_options *options = import->options;
+    struct kw_cli_redis_node node;
+    enum kw_cli_redis_kind kind;
+    char run_id[KW_IMPORT_REPLID + 1] = "";
+    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, ANSWER_MS) != 0) return false;
+    import->source = node.link;
+    if (kw_cli_redis_node_kind(&node, &kind) != 0) return false;
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(&node), false;
+    if (kind == KW_CLI_REDIS_CLUSTERED && options->source_count == 0) {
+        kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
+                        "`keyway-cli attach %s` to use it without copying.",
+                        options->source, options->source);
+        return false;
+    }
+    redisReply *info = kw_cli_link_command(import->source, "INFO server");
+    const char *at = strstr(kw_cli_reply_text(info), "run_id:");
+    if (at != NULL) (void)snprintf(run_id, sizeof(run_id), "%.40s", at + 7);
+    import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
+    if (info != NULL) freeReplyObject(info);
+    if (strcmp(run_id, import->run_id) != 0) import->again = true;
+    memcpy(import->run_id, run_id, sizeof(run_id));
+    learn_commands(import);
+    char error[128];
+    if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %llu",
+                             (unsigned long long)options->database))
+        return true;
+    kw_report_error("Cannot select database %llu on %s: %s", (unsigned long long)options->database, options->source,
+                    error);
+    return false;
+}
+
+static bool proxy_open(struct kw_import *import, bool fresh) {
+    const struct kw_import_options *options = import->options;
+    char error[256];
+    struct kw_seed *at = NULL;
+    int count = kw_seeds_parse(&at, options->proxy, error, sizeof(error));
+    if (count == 1)
+        import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, ANSWER_MS, error, sizeof(error));
+    if (count > 0) kw_free(at);
+    bool good = import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %llu",
+                                                              (unsigned long long)options->into);
+    if (!good)
+        kw_report_error("Cannot open database %llu on proxy %s: %s", (unsigned long long)options->into, options->proxy,
+                        error);
+    if (!good || !fresh) return good;
+    redisReply *size = kw_cli_link_command(import->proxy, "DBSIZE");
+    long long keys = kw_cli_reply_int(size, -1);
+    if (size != NULL) freeReplyObject(size);
+    if (keys != 0)
+        kw_report_error(
+            "Cannot import into database %llu because it is not empty (DBSIZE is %lld). Choose an empty database with "
+            "--into. To resume an earlier import, run the command in the same directory or pass --state.",
+            (unsigned long long)options->into, keys);
+    return keys == 0;
+}
+
+bool kw_import_open(struct kw_import *import, bool fresh) {
+    if (!source_open(import) || !proxy_open(import, fresh)) return false;
+    kw_import_keys_count(import);
+    return true;
+}
+
+void kw_import_keys_count(struct kw_import *import) {
+    redisReply *size = kw_cli_link_command(import->source, "DBSIZE");
+    import->keys = (unsigned long long)kw_cli_reply_int(size, 0);
+    if (size != NULL) freeReplyObject(size);
+}
+
+/* ---- phases */
+
+static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
+    import->phase = phase;
+    import->seen = 0;
+    import->has_goal = false;
+    import->looks = import->doubts = 0;
+    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
+    kw_import_keys_count(import);
+}
+
+static void page_take(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+    bool same[KW_IMPORT_PAGE];
+    switch (import->phase) {
+    case KW_IMPORT_COPY: (void)kw_import_copy(import, keys, count); break;
+    case KW_IMPORT_SWEEP: kw_import_sweep(import, keys, count); break;
+    case KW_IMPORT_COMPARE:
+        kw_import_compare(import, keys, count, same);
+        for (unsigned i = 0; i < count; i++) {
+            if (same[i]) continue;
+            kw_import_owe(import, keys[i]);
+            kw_import_set_add(&import->suspects, keys[i]->name, keys[i]->len);
+        }
+        break;
+    case KW_IMPORT_FOLLOW: break;
+    }
+    import->seen += count;
+}
+
+/* The cursor moves on only when the whole page is done. */
+static void phase_go(struct kw_import *import) {
+    redisContext *link = import->phase == KW_IMPORT_SWEEP ? import->proxy : import->source;
+    redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
+    const redisReply *names = kw_cli_list_at(reply, 1);
+    if (names == NULL)
+        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot scan the keys on %.100s: %.200s",
+                       link == import->proxy ? import->options->proxy : import->options->source,
+                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
+    size_t total = kw_cli_list_len(names);
+    for (size_t at = 0; at < total && import->trouble[0] == '\0';) {
+        struct kw_import_key *page[KW_IMPORT_PAGE];
+        unsigned count = 0;
+        for (; at < total && count < KW_IMPORT_PAGE; at++) {
+            const redisReply *name = kw_cli_list_at(names, at);
+            if (name != NULL && name->type == REDIS_REPLY_STRING && !kw_module_is_record(name->str, name->len))
+                page[count++] = kw_import_key_new(name->str, name->len);
+        }
+        page_take(import, page, count);
+        for (unsigned i = 0; i < count; i++) kw_free(page[i]);
+    }
+    if (import->trouble[0] == '\0') {
+        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
+        if (strcmp(import->cursor, "0") == 0) phase_begin(import, import->phase + 1);
+    }
+    if (reply != NULL) freeReplyObject(reply);
+}
+
+/* ---- changes */
+
+void kw_import_changes_copy(struct kw_import *import) {
+    struct kw_import_key *page[KW_IMPORT_PAGE];
+    if (import->round.first == NULL) {
+        struct kw_import_set empty = import->round;
+        import->owes_round = import->owes;
+        import->owes = false;
+        if (!import->owes_round) import->safe_offset = import->round_offset;
+        import->round_offset = import->offset;
+        import->round = import->changed;
+        import->changed = empty;
+    }
+    unsigned count = kw_import_set_take(&import->round, page);
+    if (count > 0) (void)kw_import_copy(import, page, count);
+    for (unsigned i = 0; i < count; i++) kw_free(page[i]);
+}
+
+bool kw_import_is_level(const struct kw_import *import) {
+    return import->feed != NULL && import->phase == KW_IMPORT_FOLLOW && import->round.first == NULL &&
+           import->changed.first == NULL;
+}
+
+unsigned kw_import_suspects_look(struct kw_import *import) {
+    struct kw_import_key *page[KW_IMPORT_PAGE];
+    bool same[KW_IMPORT_PAGE];
+    unsigned different = 0, count = kw_import_set_take(&import->suspects, page);
+    if (count > 0) kw_import_compare(import, page, count, same);
+    if (count > 0) kw_import_feed_read(import, 0);
+    for (unsigned i = 0; i < count; i++) {
+        if (!same[i] && !kw_import_set_has(&import->rejected, page[i])) {
+            different += !kw_import_set_has(&import->changed, page[i]);
+            kw_import_owe(import, page[i]);
+            kw_import_set_add(&import->suspects, page[i]->name, page[i]->len);
+        }
+        kw_free(page[i]);
+    }
+    import->looks++;
+    import->doubts = different > 0 ? import->doubts + 1 : 0;
+    return different;
+}
+
+bool kw_import_is_complete(struct kw_import *import) {
+    bool primary;
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->again) return false;
+    if (!import->has_goal) import->has_goal = kw_import_offset_ask(import, &import->goal, &primary);
+    bool sure = import->suspects.first == NULL || (import->looks > 0 && import->doubts == 0);
+    return import->has_goal && import->safe_offset >= import->goal && sure;
+}
+
+void kw_import_step(struct kw_import *import, unsigned idle_ms) {
+    kw_import_feed_read(import, kw_import_is_level(import) ? idle_ms : 0);
+    if (import->trouble[0] != '\0') return;
+    if (import->again) {
+        phase_begin(import, KW_IMPORT_COPY);
+        kw_import_set_clear(&import->rejected);
+    }
+    import->again = false;
+    kw_import_changes_copy(import);
+    if (import->phase != KW_IMPORT_FOLLOW && import->trouble[0] == '\0') phase_go(import);
+    if (import->phase == KW_IMPORT_FOLLOW && !import->owes && !import->owes_round && import->suspects.first != NULL)
+        (void)kw_import_suspects_look(import);
+}
+
+/* Before the first key is copied it is written down whose keys they are: the database is not empty any more then. */
+bool kw_import_begin(struct kw_import *import) {
+    bool good = kw_import_feed_open(import);
+    if (!good && import->trouble[0] == '\0')
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
+                       import->options->source);
+    if (good && import->again) phase_begin(import, KW_IMPORT_COPY);
+    if (good) import->again = false;
+    if (good) kw_import_state_save(import);
+    return import->trouble[0] == '\0';
+}
+
+struct kw_import *kw_import_new(const struct kw_import_options *options) {
+    struct kw_import *import = kw_calloc(1, sizeof(*import));
+    import->options = options;
+    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
+    if (options->state != NULL)
+        (void)snprintf(import->state, sizeof(import->state), options->source_count > 0 ? "%s-%s" : "%s", options->state,
+                       options->source);
+    else
+        (void)snprintf(import->state, sizeof(import->state), "keyway-import-%s-%llu", options->source,
+                       (unsigned long long)options->database);
+    return import;
+}
+
+void kw_import_free(struct kw_import *import) {
+    redisContext *links[] = {import->source, import->proxy, import->feed};
+    for (size_t i = 0; i < KW_ARRAY_LEN(links); i++) {
+        if (links[i] != NULL) redisFree(links[i]);
+    }
+    kw_import_set_clear(&import->changed);
+    kw_import_set_clear(&import->round);
+    kw_import_set_clear(&import->suspects);
+    kw_import_set_clear(&import->rejected);
+    kw_free(import);
+}

@@ -1,0 +1,53 @@
+/*
+ * The file that an interrupted import goes on from: lines of a name and a value, replaced in one step. It names the
+ * place up to which all changes were copied, never a later one; so the worst that a lost file costs is time.
+ */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "cli/import/import.h"
+#include "cli/lib/report.h"
+
+#define HEAD "keyway-cli import 1"
+
+bool kw_import_state_load(struct kw_import *import) {
+    char line[256], name[16], value[128];
+    unsigned phase = 0;
+    FILE *file = fopen(import->state, "re");
+    if (file == NULL) return false;
+    bool good = fgets(line, sizeof(line), file) != NULL && strncmp(line, HEAD, sizeof(HEAD) - 1) == 0;
+    while (good && fgets(line, sizeof(line), file) != NULL) {
+        if (sscanf(line, "%15s %127s", name, value) != 2) continue;
+        if (strcmp(name, "run") == 0) (void)snprintf(import->run_id, sizeof(import->run_id), "%.40s", value);
+        if (strcmp(name, "history") == 0) (void)snprintf(import->replid, sizeof(import->replid), "%.40s", value);
+        if (strcmp(name, "offset") == 0) import->offset = strtoull(value, NULL, 10);
+        if (strcmp(name, "phase") == 0) phase = (unsigned)strtoul(value, NULL, 10);
+        if (strcmp(name, "cursor") == 0) (void)snprintf(import->cursor, sizeof(import->cursor), "%.23s", value);
+    }
+    (void)fclose(file);
+    import->safe_offset = import->round_offset = import->offset;
+    import->phase = phase <= KW_IMPORT_FOLLOW ? (enum kw_import_phase)phase : KW_IMPORT_COPY;
+    return good;
+}
+
+void kw_import_state_save(struct kw_import *import) {
+    char fresh[PATH_MAX + 8];
+    if (import->owes || import->owes_round || import->replid[0] == '\0') return;
+    /* Keys that differed or were rejected are not saved. A new comparison finds them again. */
+    bool doubts =
+        import->phase >= KW_IMPORT_COMPARE && (import->suspects.first != NULL || import->rejected.first != NULL);
+    (void)snprintf(fresh, sizeof(fresh), "%s.new", import->state);
+    FILE *file = fopen(fresh, "we");
+    if (file != NULL) {
+        (void)fprintf(file, HEAD "\nrun %s\nhistory %s\noffset %llu\nphase %d\ncursor %s\n", import->run_id,
+                      import->replid, import->safe_offset, doubts ? KW_IMPORT_COMPARE : import->phase,
+                      doubts ? "0" : import->cursor);
+    }
+    if (file != NULL && fclose(file) == 0 && rename(fresh, import->state) == 0) return;
+    (void)snprintf(import->trouble, sizeof(import->trouble),
+                   "Cannot save progress to %.150s: %s. Pass --state with a writable path.", import->state,
+                   strerror(errno));
+}

@@ -1,0 +1,191 @@
+/*
+ * Lays out help pages for an 80-column terminal. The completion script, cmake/package/man.sh and
+ * tests/tools/cli_reference.py parse this layout: a heading ends with a colon, and its rows are indented by two spaces.
+ */
+#include "cli/lib/help.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "cli/lib/redis_node.h"
+#include "cli/lib/report.h"
+
+enum { WIDTH = 80, ACTION_COLUMN = 12, OPTION_COLUMN = 27, TERM_BYTES = 64 };
+
+#define CLUSTER_NODES "the Redis nodes"
+#define DEFAULT_LABEL "(default: " /* stays on the same line as the next word */
+
+/* ---- layout */
+
+/* Prints `len` bytes of words between `column` and the right margin. The cursor must already be at `column`. */
+static void words_print(FILE *out, const char *text, size_t len, int column) {
+    int at = column;
+    for (const char *end = text + len; text < end;) {
+        int label = strncmp(text, DEFAULT_LABEL, strlen(DEFAULT_LABEL)) == 0 ? (int)strlen(DEFAULT_LABEL) : 0;
+        int word = label + (int)strcspn(text + label, " \n");
+        if (at > column && at + 1 + word > WIDTH) {
+            (void)fprintf(out, "\n%*s", column, "");
+            at = column;
+        }
+        at += fprintf(out, "%s%.*s", at > column ? " " : "", word, text);
+        text += word + (text[word] != '\0');
+    }
+    (void)fputc('\n', out);
+}
+
+static const char *line_next(const char *line) {
+    size_t len = strcspn(line, "\n");
+    return line + len + (line[len] == '\n');
+}
+
+static void paragraphs_print(FILE *out, const char *text) {
+    for (; *text != '\0'; text = line_next(text)) {
+        size_t len = strcspn(text, "\n");
+        if (text[0] == ' ')
+            (void)fprintf(out, "%.*s\n", (int)len, text);
+        else
+            words_print(out, text, len, 0);
+    }
+}
+
+/* Prints the lines of `text` indented, up to the first empty line if `first_only` is set. */
+static void lines_print(FILE *out, const char *text, bool first_only) {
+    for (; *text != '\0' && !(first_only && *text == '\n'); text = line_next(text)) {
+        int len = (int)strcspn(text, "\n");
+        (void)fprintf(out, "%s%.*s\n", len > 0 ? "  " : "", len, text);
+    }
+}
+
+void kw_cli_help_row(FILE *out, const char *term, int column, const char *text) {
+    int at = fprintf(out, "  %s", term);
+    if (at + 2 > column) {
+        (void)fputc('\n', out);
+        at = 0;
+    }
+    (void)fprintf(out, "%*s", column - at, "");
+    words_print(out, text, strlen(text), column);
+}
+
+void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text) {
+    char term[TERM_BYTES];
+    (void)snprintf(term, sizeof(term), "--%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
+    kw_cli_help_row(out, term, OPTION_COLUMN, text);
+}
+
+/* ---- options and environment */
+
+static bool option_applies(const struct kw_cli_args *args, const struct kw_cli_option *option) {
+    return option->mask == 0 || (option->mask & args->mask) != 0;
+}
+
+static bool has_option(const struct kw_cli_args *args, const char *name) {
+    for (size_t i = 0; i < args->option_count; i++) {
+        if (strcmp(args->options[i].name, name) == 0) return option_applies(args, &args->options[i]);
+    }
+    return false;
+}
+
+static void options_print(FILE *out, const struct kw_cli_args *args) {
+    (void)fputs("\nOptions:\n", out);
+    for (size_t i = 0; i < args->option_count; i++) {
+        const struct kw_cli_option *option = &args->options[i];
+        if (option_applies(args, option)) kw_cli_help_option(out, option->name, option->value, option->help);
+    }
+    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
+}
+
+/* Lists the credentials for each kind of server that a command connects to. `redis_role` is NULL for no Redis. */
+static void environment_print(FILE *out, bool meta, const char *redis_role, bool proxy) {
+    if (!meta && redis_role == NULL && !proxy) return;
+    (void)fputs("\nEnvironment:\n", out);
+    kw_cli_help_row(out, "KEYWAY_CREDENTIALS", OPTION_COLUMN, "Credentials file, as with --credentials FILE");
+    if (meta) kw_cli_help_row(out, "KEYWAY_SECRET", OPTION_COLUMN, "Secret of the metadata service");
+    if (redis_role != NULL) {
+        char text[TERM_BYTES];
+        (void)snprintf(text, sizeof(text), "Password for %s", redis_role);
+        kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, text);
+    }
+    if (proxy) {
+        kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
+        kw_cli_help_row(out, "KEYWAY_PROXY_USER", OPTION_COLUMN, "ACL user to log in to the proxy as instead");
+        kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
+    }
+}
+
+void kw_cli_help_environment(FILE *out) {
+    environment_print(out, true, CLUSTER_NODES, true);
+}
+
+/* ---- pages */
+
+const struct kw_cli_help_page *kw_cli_help_find(const char *name) {
+    for (const struct kw_cli_help_page *page = kw_cli_help_pages; page->name != NULL; page++) {
+        if (strcmp(page->name, name) == 0) return page;
+    }
+    return NULL;
+}
+
+/* Returns the number of pages after `page` that describe its actions. */
+static size_t actions_count(const struct kw_cli_help_page *page) {
+    size_t count = 0;
+    while (page->usage == NULL && page[count + 1].name != NULL && strchr(page[count + 1].name, ' ') != NULL) count++;
+    return count;
+}
+
+/* An indented line of `usage` continues the previous form. */
+static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
+    for (const char *line = page->usage; line != NULL && *line != '\0'; line = line_next(line)) {
+        int len = (int)strcspn(line, "\n");
+        if (line[0] == ' ')
+            (void)fprintf(out, "    %.*s\n", len, line);
+        else
+            (void)fprintf(out, "  keyway-cli %s %.*s\n", page->name, len, line);
+    }
+}
+
+/* A command with actions shows the usage, the summary and the first example of each action. */
+void kw_cli_help_print(FILE *out, const struct kw_cli_args *args) {
+    const struct kw_cli_help_page *page = kw_cli_help_find(args->command);
+    KW_ASSERT(page != NULL);
+    size_t actions = actions_count(page);
+
+    (void)fprintf(out, "%s.\n\nUsage:\n", page->summary);
+    for (size_t i = 0; i <= actions; i++) usage_print(out, &page[i]);
+    (void)fputc('\n', out);
+    paragraphs_print(out, page->description);
+
+    if (actions > 0) (void)fputs("\nActions:\n", out);
+    for (size_t i = 1; i <= actions; i++) {
+        kw_cli_help_row(out, page[i].name + strlen(page->name) + 1, ACTION_COLUMN, page[i].summary);
+    }
+
+    (void)fputs("\nExamples:", out);
+    for (size_t i = 0; i <= actions; i++) {
+        if (page[i].examples == NULL) continue;
+        (void)fputc('\n', out);
+        lines_print(out, page[i].examples, i > 0);
+    }
+
+    options_print(out, args);
+    const char *redis_role = page->redis_role != NULL ? page->redis_role : CLUSTER_NODES;
+    environment_print(out, has_option(args, "secret-file"), has_option(args, "username") ? redis_role : NULL,
+                      has_option(args, "proxy") || has_option(args, "host"));
+    if (page->exit_codes != NULL) {
+        (void)fputs("\nExit codes:\n", out);
+        lines_print(out, page->exit_codes, false);
+    }
+    if (actions > 0) (void)fprintf(out, "\nRun `keyway-cli %s ACTION --help` for details on an action.\n", page->name);
+}
+
+int kw_cli_help(const struct kw_cli_args *args) {
+    kw_cli_help_print(stdout, args);
+    return KW_EXIT_OK;
+}
+
+int kw_cli_help_action(const struct kw_cli_args *args, const char *action) {
+    char name[TERM_BYTES];
+    struct kw_cli_args shown = *args;
+    (void)snprintf(name, sizeof(name), "%s %s", args->command, action != NULL ? action : "");
+    if (kw_cli_help_find(name) != NULL) shown.command = name;
+    return kw_cli_help(&shown);
+}

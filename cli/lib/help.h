@@ -1,0 +1,47 @@
+/*
+ * Prints the --help pages of keyway-cli. A page combines its text from help_pages.c with the option table that the
+ * command parses, so every option that a command accepts is listed. Main thread.
+ */
+#ifndef KW_CLI_LIB_HELP_H
+#define KW_CLI_LIB_HELP_H
+
+#include <stdio.h>
+
+#include "cli/lib/args.h"
+
+/* The text of one page. Fields marked optional may be NULL. */
+struct kw_cli_help_page {
+    const char *name;        /* a command ("meta"), or a command and one of its actions ("meta add") */
+    const char *summary;     /* one line that starts with a verb, without a final period */
+    const char *usage;       /* the arguments after the name, one form per line; NULL for a command with actions */
+    const char *description; /* paragraphs, wrapped when printed; an indented line is printed unchanged */
+    const char *examples;    /* shell lines, printed unchanged; NULL for a command with actions */
+    const char *exit_codes;  /* optional: one code per line */
+    const char *redis_role;  /* optional: the servers that KEYWAY_CLUSTER_PASSWORD is for, if not the cluster's nodes */
+};
+
+/* Every page. The actions of a command directly follow it. The last entry has no name. */
+extern const struct kw_cli_help_page kw_cli_help_pages[];
+
+/* Returns the page with this name, or NULL. */
+const struct kw_cli_help_page *kw_cli_help_find(const char *name);
+
+/* Prints the page named args->command, which must exist, with the options that args->mask allows. */
+void kw_cli_help_print(FILE *out, const struct kw_cli_args *args);
+
+/* Prints that page on standard output. Returns KW_EXIT_OK. */
+int kw_cli_help(const struct kw_cli_args *args);
+
+/* Like kw_cli_help, but prints the page of `action` if that is an action of args->command. `action` may be NULL. */
+int kw_cli_help_action(const struct kw_cli_args *args, const char *action);
+
+/* Prints a row of a two-column list, such as a command and its summary. Wraps `text`. */
+void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);
+
+/* Prints the row for an option. `value` is NULL if the option takes none. */
+void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text);
+
+/* Prints the "Environment" section of the top-level help, which lists every credential variable. */
+void kw_cli_help_environment(FILE *out);
+
+#endif

@@ -1,0 +1,120 @@
+/* hiredis with bounded waits. The context is the caller's; replies are, too. */
+#include "cli/lib/link.h"
+
+#include <errno.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <uv.h>
+
+#include "base/alloc.h"
+#include "cli/lib/credentials.h"
+#include "cli/lib/tls.h"
+#include "cluster/topology/seeds.h"
+
+/* By descriptor. Behind a relay the socket cannot be asked any more, and hiredis 0.14 has no field for its user. */
+static struct sockaddr_storage *addresses;
+static size_t address_count;
+
+static void address_note(int fd) {
+    socklen_t len = sizeof(*addresses);
+    if ((size_t)fd >= address_count) {
+        address_count = (size_t)fd + 1;
+        addresses = kw_realloc(addresses, address_count * sizeof(*addresses));
+    }
+    if (getpeername(fd, (struct sockaddr *)&addresses[fd], &len) != 0) addresses[fd].ss_family = AF_UNSPEC;
+}
+
+struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
+    return addresses[link->fd];
+}
+
+/* In TLS 1.3 a client learns only from the first reply whether its certificate was accepted; any reply will do. */
+static bool secure(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
+    int err = kw_cli_tls_secure(link->fd, host);
+    if (err != 0) {
+        (void)snprintf(error, error_size, "TLS: %s", uv_strerror(err));
+        return false;
+    }
+    redisReply *reply = redisSetTimeout(link, timeout) == REDIS_OK ? kw_cli_link_command(link, "PING") : NULL;
+    if (reply != NULL) {
+        freeReplyObject(reply);
+        return true;
+    }
+    if (!kw_cli_tls_failure(error, error_size))
+        (void)snprintf(error, error_size,
+                       "no response over TLS (the server is unresponsive, or this port does not use TLS)");
+    return false;
+}
+
+static redisContext *connect_to(const char *host, unsigned port, bool tls, unsigned timeout_ms, char *error,
+                                size_t error_size) {
+    struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
+    redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
+    if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
+        address_note(link->fd);
+        if (!tls || secure(link, host, timeout, error, error_size)) return link;
+    } else {
+        (void)snprintf(error, error_size, "%s",
+                       link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
+    }
+    if (link != NULL) redisFree(link);
+    return NULL;
+}
+
+redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
+    char error[128];
+    return connect_to("127.0.0.1", port, false, timeout_ms, error, sizeof(error));
+}
+
+redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
+                                  const char *password, unsigned timeout_ms, char *error, size_t error_size) {
+    redisContext *link = connect_to(host, port, kw_tls_dials(peer), timeout_ms, error, error_size);
+    if (link == NULL || password == NULL || password[0] == '\0') return link;
+    bool good = user != NULL && user[0] != '\0'
+                    ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)
+                    : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", password);
+    if (good) return link;
+    redisFree(link);
+    return NULL;
+}
+
+redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
+                                        char *error, size_t error_size) {
+    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
+    if (password == NULL) password = login->password;
+    return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, login->user, password, timeout_ms, error, error_size);
+}
+
+redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
+    enum { TIMEOUT_MS = 2000 };
+    struct kw_seed *at = NULL;
+    if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
+    redisContext *link = kw_cli_link_open_proxy_at(at->host, at->port, NULL, TIMEOUT_MS, error, error_size);
+    kw_free(at);
+    return link;
+}
+
+redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
+    va_end(args);
+    return reply;
+}
+
+bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
+    va_end(args);
+    if (reply == NULL) {
+        bool silent = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
+        (void)snprintf(error, error_size, "no response: %s", silent ? "timed out" : link->errstr);
+        return false;
+    }
+    bool good = reply->type != REDIS_REPLY_ERROR;
+    if (!good) (void)snprintf(error, error_size, "%s", reply->str);
+    freeReplyObject(reply);
+    return good;
+}

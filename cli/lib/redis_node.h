@@ -1,0 +1,78 @@
+/*
+ * A connection to one Redis node, as people have named it. Each function reports what goes wrong, with the node's
+ * address. Every wait is bounded. Main thread.
+ */
+#ifndef KW_CLI_LIB_REDIS_NODE_H
+#define KW_CLI_LIB_REDIS_NODE_H
+
+#include <arpa/inet.h>
+#include <hiredis/hiredis.h>
+#include <stdbool.h>
+
+#include "base/str.h"
+#include "cli/lib/credentials.h"
+#include "cluster/topology/seeds.h"
+#include "cluster/topology/topology.h"
+
+/* Where users set the password of the Redis nodes, for messages. */
+#define KW_CLI_PASSWORD_ENV  "KEYWAY_CLUSTER_PASSWORD"
+#define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
+
+/* A row for the table of options of a command that talks to Redis nodes. */
+#define KW_CLI_LOGIN_OPTION(id)                                                                                        \
+    { "username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)", id, 0 }
+
+struct kw_cli_redis_node {
+    redisContext *link;               /* own */
+    char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as it was named */
+    char host[INET6_ADDRSTRLEN];      /* in numbers, as connected to */
+    unsigned port;
+    struct kw_cli_login login; /* its strings are borrowed from the caller that opened the node */
+};
+
+/*
+ * Fills in the password for the cluster's nodes, and the user unless --username has set it. Returns false after
+ * reporting a user without a password.
+ */
+bool kw_cli_login_complete(struct kw_cli_login *login);
+/* Completes the login to an import's source, which never gets the 'cluster-password' of the credentials file. */
+bool kw_cli_login_complete_source(struct kw_cli_login *login);
+
+/* Connects; each command waits `timeout_ms` at most. 0, or KW_EUNREACHABLE: then there is nothing to close. */
+int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed *at, const struct kw_cli_login *login,
+                           unsigned timeout_ms);
+/* The same for "host:port". KW_EINVALID when it is no address. */
+int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *address, const struct kw_cli_login *login,
+                              unsigned timeout_ms);
+void kw_cli_redis_node_close(struct kw_cli_redis_node *node);
+
+/* The text that a command answers, to be freed with freeReplyObject; NULL when there is none. */
+redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command);
+/* The error after that. A node that hangs counts as one that cannot be reached: the next may answer. */
+int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
+
+enum kw_cli_redis_kind { KW_CLI_REDIS_CLUSTERED, KW_CLI_REDIS_SINGLE, KW_CLI_REDIS_KEYWAY };
+
+/* What answers there: a node of a Redis Cluster, a Redis without cluster mode, or a process of Keyway. 0 or an error.
+ */
+int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind);
+/* Whether it is a node of a Redis Cluster. 0 or an error. */
+int kw_cli_redis_node_check(const struct kw_cli_redis_node *node);
+/* Reports that a process of Keyway was named in place of a Redis node. */
+int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
+
+/*
+ * What the node says of its cluster, and its own index there. The caller gets the only reference; NULL when it says
+ * nothing that can be understood. `text` (may be NULL) gets its words. Addresses that the node reports in an unusable
+ * form are taken from the other nodes, also in `text`.
+ */
+struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
+                                               struct kw_str *text);
+
+/*
+ * Restores the settings that the metadata service changed, in memory and, if they were saved there, in the node's
+ * configuration file. Returns false after reporting a failure.
+ */
+bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node);
+
+#endif

@@ -1,0 +1,68 @@
+/* Signals only set a flag. The first screen clears the terminal; after that each line is overwritten where it stands.
+ */
+#include "cli/lib/screen.h"
+
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/lib/process.h"
+#include "cli/lib/report.h"
+
+enum { STEP_MS = 50 };
+
+static volatile sig_atomic_t ended;
+
+static void end_note(int sig) {
+    (void)sig;
+    ended = 1;
+}
+
+void kw_cli_screen_watch(void) {
+    struct sigaction action = {.sa_handler = end_note};
+    (void)sigaction(SIGINT, &action, NULL);
+    (void)sigaction(SIGTERM, &action, NULL);
+}
+
+void kw_cli_screen_unwatch(void) {
+    (void)signal(SIGINT, SIG_DFL);
+    (void)signal(SIGTERM, SIG_DFL);
+}
+
+bool kw_cli_screen_ended(void) {
+    return ended != 0 || ferror(stdout) != 0;
+}
+
+void kw_cli_screen_wait(unsigned ms) {
+    for (unsigned waited = 0; !kw_cli_screen_ended() && waited < ms; waited += STEP_MS) {
+        kw_process_pause_ms(ms - waited < STEP_MS ? ms - waited : STEP_MS);
+    }
+}
+
+static void over_draw(const char *text, unsigned rows) {
+    static bool cleared;
+    unsigned line = 0;
+    unsigned hidden = 0;
+    (void)fputs(cleared ? "\033[H" : "\033[2J\033[H", stdout);
+    cleared = true;
+    for (const char *at = text; *at != '\0';) {
+        int len = (int)strcspn(at, "\n");
+        if (rows == 0 || line + 2 < rows)
+            (void)printf("%.*s\033[K\n", len, at);
+        else
+            hidden++;
+        line++;
+        at += len + (at[len] == '\n');
+    }
+    if (hidden > 0)
+        (void)printf("(%u more line%s; enlarge the window to see everything)\033[K", hidden, KW_CLI_PLURAL(hidden));
+    (void)fputs("\033[J", stdout);
+}
+
+void kw_cli_screen_draw(const char *text, unsigned columns, unsigned rows) {
+    if (columns > 0)
+        over_draw(text, rows);
+    else
+        (void)printf("%s\n", text);
+    (void)fflush(stdout);
+}

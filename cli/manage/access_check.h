@@ -1,0 +1,18 @@
+/* Verifies that the metadata nodes can use a set of Redis nodes, before a command changes anything. Main thread. */
+#ifndef KW_CLI_MANAGE_ACCESS_CHECK_H
+#define KW_CLI_MANAGE_ACCESS_CHECK_H
+
+#include <stdbool.h>
+
+#include "cli/lib/meta_target.h"
+#include "cluster/topology/seeds.h"
+
+/*
+ * Has every metadata node log in to each of the `count` Redis nodes. Returns false, after reporting why, if a metadata
+ * node is rejected or reaches none of them, or if the service has no leader. Prints a warning for commands that a node
+ * denies, and for anything that could not be checked. `command` names the keyway-cli command in messages.
+ */
+bool kw_cli_access_check(const struct kw_cli_meta_target *target, const char *command, const struct kw_seed *nodes,
+                         unsigned count);
+
+#endif

@@ -1,0 +1,308 @@
+/*
+ * The leader of the metadata service does the work; here it is asked for, and asked how far it is. So whoever looks on
+ * may leave at any time.
+ */
+#include "cli/manage/migration.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/lib/table.h"
+#include "cli/lib/json.h"
+#include "cli/manage/meta.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+
+enum { LOOK_MS = 200, SAY_MS = 5000 };
+/* How long to wait without progress: while a node rejects a step, and for any other reason. */
+enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
+
+bool kw_cli_moves_option(struct kw_cli_moves_order *order, int id) {
+    switch (id) {
+    case KW_CLI_MOVES_OPT_DRY_RUN: order->dry_run = true; return true;
+    case KW_CLI_MOVES_OPT_LARGE: order->large = true; return true;
+    case KW_CLI_MOVES_OPT_NO_WATCH: order->no_watch = true; return true;
+    case KW_CLI_MOVES_OPT_YES: order->yes = true; return true;
+    case KW_CLI_MOVES_OPT_JSON: order->json = true; return true;
+    default: return false;
+    }
+}
+
+void kw_cli_moves_word(struct kw_cli_moves_order *order, const char *word) {
+    KW_ASSERT(order->count < KW_CLI_MOVES_WORDS_MAX);
+    order->words[order->count++] = word;
+}
+
+unsigned long long kw_cli_moves_number(const char *text, const char *name) {
+    char word[32];
+    int len = snprintf(word, sizeof(word), "%s=", name);
+    const char *at = strstr(text, word);
+    while (at != NULL && at > text && at[-1] != ' ') at = strstr(at + 1, word);
+    return at != NULL ? strtoull(at + len, NULL, 10) : 0;
+}
+
+/* ---- the plan */
+
+static redisReply *ask(struct kw_cli_meta_link *link, const struct kw_cli_moves_order *order, bool dry_run) {
+    const char *words[KW_CLI_MOVES_WORDS_MAX + 2];
+    size_t lens[KW_CLI_MOVES_WORDS_MAX + 2];
+    size_t count = order->count;
+    memcpy((void *)words, (const void *)order->words, count * sizeof(words[0]));
+    if (order->large) words[count++] = "LARGE";
+    if (dry_run) words[count++] = "DRYRUN";
+    for (size_t i = 0; i < count; i++) lens[i] = strlen(words[i]);
+    return kw_cli_meta_ask_words(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, words, lens, count);
+}
+
+static void plan_print(const redisReply *plan) {
+    static const char *const titles[] = {"FROM", "TO", ">SLOTS", "WHICH"};
+    struct kw_cli_grid grid;
+    struct kw_str out = {0};
+    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    for (size_t i = 0; i < kw_cli_list_len(plan); i++) {
+        const redisReply *leg = kw_cli_list_at(plan, i);
+        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "from"));
+        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "to"));
+        kw_cli_grid_number(&grid, kw_cli_map_int(leg, "slot_count", 0));
+        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "slots"));
+    }
+    kw_cli_grid_print(&grid, 0, &out);
+    (void)fputs(out.data, stdout);
+    (void)fflush(stdout);
+    kw_str_deinit(&out);
+    kw_cli_grid_deinit(&grid);
+}
+
+static void plan_print_json(const redisReply *plan) {
+    struct kw_str out = {0};
+    kw_cli_json_maps(&out, plan);
+    (void)printf("%s\n", out.data);
+    kw_str_deinit(&out);
+}
+
+/* Scripts are not asked. */
+static bool plan_is_accepted(const struct kw_cli_moves_order *order) {
+    char answer[16];
+    if (order->yes || order->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
+    (void)fputs("Migrate these slots? [y/N] ", stdout);
+    (void)fflush(stdout);
+    if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
+    kw_report_error("Canceled. No slots were migrated.");
+    return false;
+}
+
+/* ---- looking on */
+
+/* The text of the move that runs; "" when there is none. NULL: nobody answers. The caller frees `*reply`. */
+static const char *running(struct kw_cli_meta_link *link, redisReply **reply) {
+    *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "OPS", NULL);
+    if (*reply == NULL) return NULL;
+    for (size_t i = 0; i < kw_cli_list_len(*reply); i++) {
+        const redisReply *op = kw_cli_list_at(*reply, i);
+        if (strcmp(kw_cli_map_text(op, "kind"), "move") == 0) return kw_cli_map_text(op, "detail");
+    }
+    return "";
+}
+
+/* Since when it is looked on, and what was done already then. */
+struct progress {
+    uint64_t begun_ms, said_ms;
+    unsigned long long slots, keys;
+    bool shown;
+    unsigned long long last_count; /* migrated slots plus keys, at the last poll */
+    uint64_t advanced_ms;          /* when that number last changed */
+};
+
+static unsigned long long slots_of(const char *text) {
+    return kw_cli_moves_number(text, "moved") + kw_cli_moves_number(text, "left");
+}
+
+static unsigned long long keys_of(const char *text) {
+    return kw_cli_moves_number(text, "keys") + kw_cli_moves_number(text, "now");
+}
+
+static void bar_print(unsigned long long done, unsigned long long total) {
+    enum { WIDTH = 24 };
+    static const char full[] = "########################", empty[] = "........................";
+    int filled = total > 0 ? (int)(done * WIDTH / total) : 0;
+    (void)printf("[%.*s%.*s] ", filled, full, WIDTH - filled, empty);
+}
+
+void kw_cli_moves_describe(struct kw_str *out, const char *text) {
+    const char *waits = strstr(text, " waits=");
+    kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), kw_cli_moves_number(text, "total"),
+                  keys_of(text), KW_CLI_PLURAL(keys_of(text)));
+    if (strstr(text, " paused=yes") != NULL)
+        kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
+    else if (strstr(text, " cancelled=yes") != NULL)
+        kw_str_append_text(out, "; canceled, finishing partially migrated slots");
+    unsigned long long pace = kw_cli_moves_number(text, "pace");
+    if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
+    if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
+}
+
+static void progress_print(const struct progress *progress, const char *text) {
+    unsigned long long total = kw_cli_moves_number(text, "total"), done = slots_of(text), keys = keys_of(text);
+    uint64_t took_ms = kw_clock_ms() - progress->begun_ms;
+    struct kw_str out = {0};
+    kw_cli_moves_describe(&out, text);
+    (void)fputs(out.data, stdout);
+    kw_str_deinit(&out);
+    if (keys > progress->keys && took_ms > 0)
+        (void)printf("; %llu keys per second", (keys - progress->keys) * 1000 / took_ms);
+    if (done > progress->slots && total > done)
+        (void)printf(", about %llus left", took_ms * (total - done) / (done - progress->slots) / 1000 + 1);
+}
+
+/* On a terminal one line that changes, otherwise a line every few seconds. */
+static void progress_show(struct progress *progress, const char *text) {
+    bool terminal = isatty(STDOUT_FILENO) == 1;
+    if (!progress->shown) {
+        progress->slots = slots_of(text);
+        progress->keys = keys_of(text);
+        progress->shown = true;
+    }
+    if (!terminal && kw_clock_ms() - progress->said_ms < SAY_MS) return;
+    progress->said_ms = kw_clock_ms();
+    if (terminal) (void)fputs("\r\033[K", stdout);
+    if (terminal) bar_print(slots_of(text), kw_cli_moves_number(text, "total"));
+    progress_print(progress, text);
+    if (!terminal) (void)fputs("\n", stdout);
+    (void)fflush(stdout);
+}
+
+static void outcome_print_json(const char *text, const char *why) {
+    static const char *const names[] = {"total", "moved", "left", "keys"};
+    struct kw_str out = {0};
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++)
+        kw_str_printf(&out, "%s\"%s\": %llu", i > 0 ? ", " : "{", names[i], kw_cli_moves_number(text, names[i]));
+    kw_str_append_text(&out, ", \"why\": ");
+    kw_cli_json_text(&out, why);
+    (void)printf("%s}\n", out.data);
+    kw_str_deinit(&out);
+}
+
+/* The record of the last move stays. */
+static int outcome(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
+    if (reply == NULL) return kw_cli_meta_failed(link, target, "ops");
+    const char *text = kw_cli_reply_text(reply);
+    const char *why = strstr(text, " why=");
+    unsigned long long left = kw_cli_moves_number(text, "left");
+    why = why != NULL ? why + strlen(" why=") : "";
+    if (json) {
+        outcome_print_json(text, why);
+    } else if (text[0] == '\0') {
+        (void)printf("No slot migration is running.\n");
+    } else {
+        (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", kw_cli_moves_number(text, "moved"),
+                     kw_cli_moves_number(text, "total"), kw_cli_moves_number(text, "keys"),
+                     KW_CLI_PLURAL(kw_cli_moves_number(text, "keys")));
+        if (left > 0)
+            kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
+    }
+    freeReplyObject(reply);
+    return left > 0 ? KW_EXIT_FAILED : KW_EXIT_OK;
+}
+
+/* Returns true if the migration has made no progress for too long. A pause does not count. */
+static bool is_stuck(struct progress *progress, const char *text) {
+    unsigned long long count = slots_of(text) + keys_of(text);
+    bool failing = kw_cli_moves_number(text, "failing") != 0;
+    if (count != progress->last_count || (!failing && strstr(text, " paused=yes") != NULL))
+        progress->advanced_ms = kw_clock_ms();
+    progress->last_count = count;
+    return kw_clock_ms() - progress->advanced_ms >= (failing ? FAILING_LIMIT_MS : STALL_LIMIT_MS);
+}
+
+static void report_stuck(const struct progress *progress, const char *text) {
+    const char *waits = strstr(text, " waits=");
+    if (progress->shown && isatty(STDOUT_FILENO) == 1) (void)fputs("\n", stdout);
+    (void)fflush(stdout);
+    kw_report_error("The slot migration has made no progress for %llus: %s. The leader keeps retrying. Fix the cause "
+                    "and run the command again, or run `keyway-cli ops cancel`.",
+                    (unsigned long long)(kw_clock_ms() - progress->advanced_ms) / 1000,
+                    waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
+}
+
+/* Waits for the migration to finish. Returns KW_EXIT_LEFT on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
+static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+    struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
+    bool runs = true;
+    kw_cli_screen_watch();
+    while (runs && !kw_cli_screen_ended()) {
+        redisReply *reply;
+        const char *text = running(link, &reply);
+        if (text == NULL) {
+            kw_cli_screen_unwatch();
+            return kw_cli_meta_failed(link, target, "ops");
+        }
+        runs = text[0] != '\0';
+        if (runs && is_stuck(&progress, text)) {
+            kw_cli_screen_unwatch();
+            report_stuck(&progress, text);
+            freeReplyObject(reply);
+            return KW_EXIT_FAILED;
+        }
+        if (runs && !json) progress_show(&progress, text);
+        freeReplyObject(reply);
+        if (runs) kw_cli_screen_wait(LOOK_MS);
+    }
+    kw_cli_screen_unwatch();
+    if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs(runs ? "\n" : "\r\033[K", stdout);
+    if (runs && !json) (void)printf("The slot migration is still running. Run `keyway-cli ops watch` to follow it.\n");
+    return runs ? KW_EXIT_LEFT : KW_EXIT_OK;
+}
+
+int kw_cli_moves_watch(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+    int code = look_on(link, target, json);
+    return code == KW_EXIT_OK ? outcome(link, target, json) : code;
+}
+
+int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+    redisReply *reply;
+    const char *text = running(link, &reply);
+    if (text == NULL) return kw_cli_meta_failed(link, target, "ops");
+    bool runs = text[0] != '\0';
+    freeReplyObject(reply);
+    if (!runs) return KW_EXIT_OK;
+    kw_report_progress("A slot migration is already running. Waiting for it to finish.");
+    return look_on(link, target, json);
+}
+
+/* ---- all together */
+
+int kw_cli_moves_none(const struct kw_cli_moves_order *order) {
+    (void)fputs(!order->json     ? "No slots need to be migrated.\n"
+                : order->dry_run ? "[]\n"
+                                 : "{\"total\": 0, \"moved\": 0, \"left\": 0, \"keys\": 0, \"why\": \"\"}\n",
+                stdout);
+    return KW_EXIT_OK;
+}
+
+int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_moves_order *order) {
+    redisReply *plan = ask(link, order, true);
+    if (plan == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
+    size_t legs = kw_cli_list_len(plan);
+    if (legs > 0 && order->json && order->dry_run)
+        plan_print_json(plan);
+    else if (legs > 0 && !order->json)
+        plan_print(plan);
+    freeReplyObject(plan);
+    if (legs == 0) return kw_cli_moves_none(order);
+    if (order->dry_run) return KW_EXIT_OK;
+    if (!plan_is_accepted(order)) return KW_EXIT_FAILED;
+    redisReply *begun = ask(link, order, false);
+    if (begun == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
+    freeReplyObject(begun);
+    if (!order->json)
+        (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
+                     "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
+    (void)fflush(stdout);
+    return order->no_watch ? KW_EXIT_OK : kw_cli_moves_watch(link, order->target, order->json);
+}

@@ -1,0 +1,236 @@
+/*
+ * `keyway-cli node remove`. Happy path: every other node forgets the replica, then the replica forgets them; the
+ * metadata service has seen it. The nodes take no word of it for 60 seconds, so all must have forgotten it by then, or
+ * those that have not tell the others of it again.
+ *
+ * Where it was interrupted it begins anew: to forget twice does no harm.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/lib/link.h"
+#include "cli/manage/node.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+
+enum { AGAIN_MS = 3000 };
+
+/* ---- checks */
+
+/* Replicas of the shard, beside this one, that answer. */
+static unsigned others_count(const struct kw_cli_cluster *cluster, const redisReply *node) {
+    unsigned count = 0;
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *other = kw_cli_list_at(cluster->nodes, i);
+        bool sibling = strcmp(kw_cli_map_text(other, "primary"), kw_cli_map_text(node, "primary")) == 0;
+        count += other != node && sibling && !kw_cli_cluster_is_primary(other) &&
+                 kw_cli_map_int(other, "failed", 0) == 0 && kw_cli_map_int(other, "reachable", -1) != 0;
+    }
+    return count;
+}
+
+static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
+    const char *address = kw_cli_map_text(node, "address");
+    long long slots = kw_cli_map_int(node, "slots", 0);
+    const redisReply *primary = kw_cli_cluster_primary(cluster, node);
+    if (slots > 0) {
+        kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas with "
+                        "`keyway-cli failover %s`, or migrate its slots first.",
+                        address, slots, KW_CLI_PLURAL(slots), address);
+        return false;
+    }
+    const redisReply *replica = kw_cli_cluster_replica_of(cluster, node);
+    if (replica != NULL) {
+        kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with `keyway-cli "
+                        "shard remove`.",
+                        kw_cli_map_text(replica, "address"), address);
+        return false;
+    }
+    if (yes || primary == node || primary == NULL || others_count(cluster, node) > 0) return true;
+    kw_report_error(
+        "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
+        address, kw_cli_map_text(primary, "address"));
+    return false;
+}
+
+/* Whether any node takes the password: else nothing can be done, and waiting would not help. */
+static bool is_let_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const char *address = kw_cli_map_text(kw_cli_list_at(cluster->nodes, i), "address");
+        struct kw_cli_redis_node node;
+        unsigned self;
+        if (kw_cli_map_int(kw_cli_list_at(cluster->nodes, i), "reachable", -1) == 0) continue;
+        if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) continue;
+        struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+        bool answered = view != NULL;
+        kw_topology_unref(view);
+        kw_cli_redis_node_close(&node);
+        if (answered) return true;
+    }
+    return false;
+}
+
+/* ---- forgetting */
+
+/* A node that does not answer cannot forget. */
+static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
+    char error[256];
+    struct kw_cli_redis_node node;
+    if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
+        return false;
+    bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
+                strstr(error, "Unknown node") != NULL;
+    if (!good) kw_report_error("CLUSTER FORGET failed on node %s: %s", node.name, error);
+    kw_cli_redis_node_close(&node);
+    return good;
+}
+
+static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
+                                  const char *id) {
+    unsigned missed = 0;
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *at = kw_cli_list_at(cluster->nodes, i);
+        if (strcmp(kw_cli_map_text(at, "id"), id) != 0) missed += !forget_at(at, login, id);
+    }
+    return missed;
+}
+
+/* The address of a dead node may have passed to another server. One that is alone and without slots has nothing to
+ * lose. */
+static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
+    unsigned self;
+    struct kw_topology *view = kw_cli_redis_node_topology(node, &self, NULL);
+    if (view == NULL) return false;
+    bool may = strcmp(view->nodes[self].id, id) == 0 || (view->node_count == 1 && view->nodes[self].slot_count == 0);
+    if (!may)
+        kw_report_progress("A different node is now running at %s (ID %s). It was not reset.", node->name,
+                           view->nodes[self].id);
+    kw_topology_unref(view);
+    return may;
+}
+
+enum reset_result { RESET_FAILED, RESET_DONE, RESET_SETTINGS_REMAIN };
+
+/* Empties the removed node, and gives it a new id, so that it can be used again at once. `id` NULL: whoever is there.
+ */
+static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
+    char error[256];
+    struct kw_cli_redis_node node;
+    enum reset_result result = RESET_FAILED;
+    if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return result;
+    if (id == NULL || may_be_reset(&node, id)) {
+        if (kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD"))
+            result = kw_cli_redis_node_release(&node) ? RESET_DONE : RESET_SETTINGS_REMAIN;
+        else
+            kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
+    }
+    kw_cli_redis_node_close(&node);
+    return result;
+}
+
+/* It was interrupted when all others had forgotten the node, but not the node them. */
+static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
+    struct kw_cli_redis_node node;
+    unsigned self;
+    if (kw_cli_redis_node_open_at(&node, options->address, &options->login, KW_CLI_NODE_ANSWER_MS) != 0)
+        return KW_EXIT_FAILED;
+    struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+    bool ours = view != NULL && kw_cli_cluster_is_seen(cluster, view, self);
+    kw_topology_unref(view);
+    kw_cli_redis_node_close(&node);
+    enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
+    if (result != RESET_FAILED) {
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.",
+                           options->address);
+        return result == RESET_DONE ? KW_EXIT_OK : KW_EXIT_FAILED;
+    }
+    if (!ours) kw_report_error("Cannot remove node %s: it is not part of the cluster.", options->address);
+    return KW_EXIT_FAILED;
+}
+
+/* Whoever has heard of it again meanwhile, or did not answer before. */
+static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
+    for (size_t i = 0; i < kw_cli_list_len(now->nodes); i++) {
+        const redisReply *at = kw_cli_list_at(now->nodes, i);
+        if (kw_cli_map_int(at, "reachable", 0) == 1 && strcmp(kw_cli_map_text(at, "id"), id) != 0)
+            (void)forget_at(at, login, id);
+    }
+}
+
+/*
+ * Waits until the metadata service has seen that it is gone. A node that did not answer and is back meanwhile thinks
+ * that it belongs to the cluster still: it is emptied then. If it came back while the others forgot it, one of them may
+ * know it still: so they are asked again after a while.
+ */
+static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options, const char *id,
+                      enum reset_result *emptied) {
+    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
+    struct kw_cli_cluster now = {0};
+    bool gone = false;
+    for (uint64_t again_ms = kw_clock_ms() + AGAIN_MS; !gone;) {
+        if (!kw_cli_cluster_read(&now, link, &options->target, "node remove")) break;
+        const redisReply *node = kw_cli_cluster_by_id(&now, id);
+        gone = node == NULL;
+        if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1)
+            *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
+        if (!gone && kw_clock_ms() >= again_ms) {
+            forget_again(&now, &options->login, id);
+            again_ms = kw_clock_ms() + AGAIN_MS;
+        }
+        if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
+    }
+    kw_cli_cluster_deinit(&now);
+    return gone;
+}
+
+/* Valkey meets lost peers again by itself: the node may be back under the id that the reset gave it. */
+static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                       const struct kw_cli_cluster *before, const char *address) {
+    struct kw_cli_cluster now = {0};
+    bool good = kw_cli_cluster_read(&now, link, &options->target, "node remove");
+    const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
+    if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
+        (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
+        enum reset_result emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
+        good = be_missed(link, options, kw_cli_map_text(back, "id"), &emptied);
+    }
+    kw_cli_cluster_deinit(&now);
+    return good;
+}
+
+static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                const struct kw_cli_cluster *cluster, const redisReply *node) {
+    const char *address = kw_cli_map_text(node, "address");
+    const char *id = kw_cli_map_text(node, "id");
+    unsigned missed = forget_everywhere(cluster, &options->login, id);
+    enum reset_result emptied = reset(address, id, &options->login);
+    if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED)
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
+    else
+        kw_report_progress("Removed node %s from the cluster, but could not reset it. Empty its data directory before "
+                           "you start it again. Then run `keyway-cli detach --nodes %s` to restore its settings.",
+                           address, address);
+    if (missed > 0)
+        kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
+                        "does, remove it again.",
+                        missed, KW_CLI_PLURAL(missed));
+    return emptied == RESET_SETTINGS_REMAIN ? KW_EXIT_FAILED : KW_EXIT_OK;
+}
+
+int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
+    struct kw_cli_cluster cluster = {0};
+    int code = KW_EXIT_FAILED;
+    if (kw_cli_cluster_read(&cluster, link, &options->target, "node remove")) {
+        const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
+        if (node == NULL)
+            code = go_on(options, &cluster);
+        else if (may_go(&cluster, node, options->yes) && is_let_in(&cluster, &options->login))
+            code = work(link, options, &cluster, node);
+    }
+    kw_cli_cluster_deinit(&cluster);
+    return code;
+}

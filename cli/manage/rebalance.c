@@ -1,0 +1,297 @@
+/*
+ * `keyway-cli rebalance`: even shares for all shards. The leader of the metadata service counts slots by itself. What
+ * slots cost is asked for here, and the plan is made here, too: it is sent slot by slot (KEYWAY RESHARD SLOTS).
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cli/lib/cluster.h"
+#include "cli/lib/command.h"
+#include "cli/lib/node_pool.h"
+#include "cli/lib/table.h"
+#include "cli/lib/help.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/migration.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cli/manage/slot_costs.h"
+#include "cluster/migration/rebalance.h"
+
+enum { OPT_BY = KW_CLI_MOVES_OPT_LAST + 1, OPT_WEIGHTS, OPT_USER };
+enum { WEIGHTS_MAX = 256, LEG_WORDS = 6 };
+
+static const struct kw_cli_option options_table[] = {
+    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", OPT_BY, 0},
+    {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)", OPT_WEIGHTS,
+     0},
+    KW_CLI_MOVES_OPTIONS,
+    KW_CLI_LOGIN_OPTION(OPT_USER),
+    KW_CLI_META_OPTIONS,
+};
+
+static const struct {
+    const char *name;  /* first: kw_cli_args_nearest */
+    const char *title; /* of a column */
+    unsigned percent;  /* so far from its share a shard may be: load is never the same twice */
+} costs_table[KW_CLI_COSTS] = {
+    [KW_CLI_COST_SLOTS] = {"slots", ">SLOTS", 0},
+    [KW_CLI_COST_KEYS] = {"keys", ">KEYS", 2},
+    [KW_CLI_COST_BYTES] = {"bytes", ">BYTES", 2},
+    [KW_CLI_COST_LOAD] = {"load", ">LOAD", 10},
+};
+
+struct weight {
+    char *name;       /* own; of a shard */
+    const char *text; /* behind it */
+    unsigned weight;
+};
+
+struct request {
+    struct kw_cli_fleet_target target;
+    struct kw_cli_moves_order order;
+    enum kw_cli_cost by;
+    struct weight weights[WEIGHTS_MAX];
+    unsigned weight_count;
+};
+
+/* ---- the command line */
+
+static bool by_take(struct request *request, const char *value) {
+    for (unsigned i = 0; i < KW_CLI_COSTS; i++) {
+        if (strcmp(value, costs_table[i].name) != 0) continue;
+        request->by = (enum kw_cli_cost)i;
+        return true;
+    }
+    kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
+    return false;
+}
+
+static bool weights_take(struct request *request, const char *value) {
+    while (*value != '\0') {
+        size_t len = strcspn(value, ",");
+        const char *sign = memrchr(value, '=', len);
+        struct weight *weight = &request->weights[request->weight_count];
+        if (sign == NULL || request->weight_count == WEIGHTS_MAX ||
+            !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight)) {
+            kw_report_error(
+                "Invalid --weights entry '%.*s'. Use SHARD=WEIGHT with weights of up to 1000, such as 1=2,3=0.5.",
+                (int)len, value);
+            return false;
+        }
+        weight->name = kw_strndup(value, (size_t)(sign - value));
+        weight->text = sign + 1;
+        request->weight_count++;
+        value += len + (value[len] == ',');
+    }
+    return true;
+}
+
+static int parse(struct request *request, int argc, char **argv, bool *leave) {
+    struct kw_cli_args args = {.argc = argc,
+                               .argv = argv,
+                               .command = "rebalance",
+                               .options = options_table,
+                               .option_count = KW_ARRAY_LEN(options_table)};
+    int id;
+    *leave = true;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
+        if (id == KW_CLI_ARGS_WORD)
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli rebalance --help`.", args.value);
+        bool good = id == OPT_BY        ? by_take(request, args.value)
+                    : id == OPT_WEIGHTS ? weights_take(request, args.value)
+                                        : kw_cli_moves_option(&request->order, id) ||
+                                              kw_cli_meta_target_option(&request->target.meta, id, args.value);
+        if (id == OPT_USER) request->target.login.user = args.value;
+        if (!good && id != OPT_USER) return KW_EXIT_USAGE;
+    }
+    *leave = false;
+    return KW_EXIT_OK;
+}
+
+/* ---- shares of slots */
+
+/* The primary of a shard that was given a weight; NULL, and reported, when there is no such shard. */
+static const redisReply *shard_of(const struct kw_cli_cluster *cluster, const struct weight *weight) {
+    const redisReply *node = kw_cli_cluster_need(cluster, weight->name);
+    return node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
+}
+
+static int by_slots(struct kw_cli_meta_link *link, struct request *request, const struct kw_cli_cluster *cluster) {
+    char texts[WEIGHTS_MAX][16];
+    kw_cli_moves_word(&request->order, "REBALANCE");
+    for (unsigned i = 0; i < request->weight_count; i++) {
+        const redisReply *primary = shard_of(cluster, &request->weights[i]);
+        if (primary == NULL) return KW_EXIT_FAILED;
+        (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request->weights[i].text, ","),
+                       request->weights[i].text);
+        kw_cli_moves_word(&request->order, "WEIGHT");
+        kw_cli_moves_word(&request->order, kw_cli_map_text(primary, "id"));
+        kw_cli_moves_word(&request->order, texts[i]);
+    }
+    return kw_cli_moves_run(link, &request->order);
+}
+
+/* ---- shares of what slots cost */
+
+struct plan {
+    struct kw_move_shard *shards; /* own; their ids are the cluster's */
+    const char **addresses;       /* own; of their primaries, the cluster's */
+    unsigned count;
+    uint64_t costs[KW_SLOT_COUNT];
+    struct kw_move_op op; /* own */
+};
+
+/* In the order of `keyway-cli status`; those without slots are last. */
+static void shards_sort(struct plan *plan) {
+    for (unsigned i = 1; i < plan->count; i++) {
+        for (unsigned j = i;
+             j > 0 && kw_slot_set_next(&plan->shards[j].slots, 0) < kw_slot_set_next(&plan->shards[j - 1].slots, 0);
+             j--) {
+            struct kw_move_shard shard = plan->shards[j];
+            const char *address = plan->addresses[j];
+            plan->shards[j] = plan->shards[j - 1];
+            plan->addresses[j] = plan->addresses[j - 1];
+            plan->shards[j - 1] = shard;
+            plan->addresses[j - 1] = address;
+        }
+    }
+}
+
+static void shards_take(struct plan *plan, const struct kw_cli_cluster *cluster, const struct kw_topology *topology) {
+    size_t most = kw_cli_list_len(cluster->nodes) + 1;
+    plan->shards = kw_calloc(most, sizeof(*plan->shards));
+    plan->addresses = (const char **)kw_calloc(most, sizeof(*plan->addresses));
+    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
+        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
+        if (!kw_cli_cluster_is_primary(node) || kw_cli_map_int(node, "failed", 0) != 0) continue;
+        struct kw_move_shard *shard = &plan->shards[plan->count];
+        plan->addresses[plan->count++] = kw_cli_map_text(node, "address");
+        shard->id = kw_cli_map_text(node, "id");
+        int index = kw_topology_find_id(topology, shard->id);
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT && index >= 0; slot++) {
+            if (topology->owner[slot] != index) continue;
+            kw_slot_set_add(&shard->slots, slot);
+            shard->count++;
+        }
+    }
+    shards_sort(plan);
+}
+
+static bool weights_give(struct plan *plan, const struct request *request, const struct kw_cli_cluster *cluster) {
+    for (unsigned i = 0; i < request->weight_count; i++) {
+        const redisReply *primary = shard_of(cluster, &request->weights[i]);
+        if (primary == NULL) return false;
+        for (unsigned s = 0; s < plan->count; s++) {
+            if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;
+            plan->shards[s].weight = request->weights[i].weight;
+            plan->shards[s].leaves = request->weights[i].weight == 0;
+        }
+    }
+    return true;
+}
+
+static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots) {
+    uint64_t cost = 0;
+    unsigned slot = kw_slot_set_next(slots, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) cost += plan->costs[slot];
+    return cost;
+}
+
+/* What each shard has of the whole, now and then. */
+static void shares_print(const struct plan *plan, const char *what) {
+    const char *const titles[] = {"#", "PRIMARY", what, ">AFTER"};
+    struct kw_cli_grid grid;
+    struct kw_str out = {0};
+    uint64_t all = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
+    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    for (unsigned i = 0; i < plan->count; i++) {
+        uint64_t now = cost_of(plan, &plan->shards[i].slots), then = now;
+        for (unsigned l = 0; l < plan->op.leg_count; l++) {
+            const struct kw_move_leg *leg = &plan->op.legs[l];
+            if (strcmp(leg->to, plan->shards[i].id) == 0) then += cost_of(plan, &leg->slots);
+            if (strcmp(leg->from, plan->shards[i].id) == 0) then -= cost_of(plan, &leg->slots);
+        }
+        kw_cli_grid_number(&grid, i + 1);
+        kw_cli_grid_text(&grid, plan->addresses[i]);
+        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
+        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)then / (double)all : 0.0);
+    }
+    kw_cli_grid_print(&grid, 0, &out);
+    (void)printf("%s\n", out.data);
+    kw_str_deinit(&out);
+    kw_cli_grid_deinit(&grid);
+}
+
+static int plan_run(struct kw_cli_meta_link *link, struct request *request, const struct plan *plan) {
+    const struct kw_move_op *op = &plan->op;
+    struct kw_str *ranges = kw_calloc(op->leg_count + 1, sizeof(*ranges));
+    int code = KW_EXIT_FAILED;
+    if (op->leg_count * LEG_WORDS + 1 > KW_CLI_MOVES_WORDS_MAX) {
+        kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
+                        "between a few shards at a time.");
+    } else if (op->leg_count == 0) {
+        code = kw_cli_moves_none(&request->order);
+    } else {
+        kw_cli_moves_word(&request->order, "RESHARD");
+        for (unsigned i = 0; i < op->leg_count; i++) {
+            kw_slot_set_print(&ranges[i], &op->legs[i].slots);
+            const char *words[LEG_WORDS] = {"SLOTS", ranges[i].data, "FROM", op->legs[i].from, "TO", op->legs[i].to};
+            for (size_t w = 0; w < LEG_WORDS; w++) kw_cli_moves_word(&request->order, words[w]);
+        }
+        code = kw_cli_moves_run(link, &request->order);
+    }
+    for (unsigned i = 0; i < op->leg_count; i++) kw_str_deinit(&ranges[i]);
+    kw_free(ranges);
+    return code;
+}
+
+static int by_costs(struct kw_cli_fleet *fleet, struct request *request, const struct kw_cli_cluster *cluster) {
+    struct plan *plan = kw_calloc(1, sizeof(*plan));
+    int code = KW_EXIT_FAILED;
+    KW_ASSERT(fleet->topology != NULL);
+    shards_take(plan, cluster, fleet->topology);
+    if (weights_give(plan, request, cluster) && kw_cli_slot_costs(fleet, request->by, plan->costs)) {
+        kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request->by].percent);
+        if (!request->order.json) shares_print(plan, costs_table[request->by].title);
+        code = plan_run(fleet->meta, request, plan);
+    }
+    kw_move_op_deinit(&plan->op);
+    kw_free(plan->shards);
+    kw_free((void *)plan->addresses);
+    kw_free(plan);
+    return code;
+}
+
+/* ---- all together */
+
+static int run(struct request *request) {
+    struct kw_cli_fleet fleet = {.target = &request->target};
+    struct kw_cli_cluster cluster = {0};
+    int code = KW_EXIT_FAILED;
+    bool good = true;
+    request->order.target = &request->target.meta;
+    if (request->by == KW_CLI_COST_SLOTS)
+        fleet.meta = kw_cli_meta_open(&request->target.meta, 0);
+    else
+        good = kw_cli_fleet_open(&fleet, &request->target, "rebalance");
+    if (good && fleet.meta != NULL && kw_cli_cluster_read(&cluster, fleet.meta, &request->target.meta, "rebalance"))
+        code = request->by == KW_CLI_COST_SLOTS ? by_slots(fleet.meta, request, &cluster)
+                                                : by_costs(&fleet, request, &cluster);
+    kw_cli_cluster_deinit(&cluster);
+    kw_cli_fleet_close(&fleet);
+    return code;
+}
+
+int kw_cli_command_rebalance(int argc, char **argv) {
+    struct request *request = kw_calloc(1, sizeof(*request));
+    bool leave;
+    int code = parse(request, argc, argv, &leave);
+    if (!leave) code = run(request);
+    for (unsigned i = 0; i < request->weight_count; i++) kw_free(request->weights[i].name);
+    kw_free(request);
+    return code;
+}

@@ -1,0 +1,175 @@
+/*
+ * See slot_costs.h. A script at each primary counts for some slots at a time, at all primaries at once, so that none is
+ * busy for long.
+ *
+ * Only Valkey 8 knows how much time each slot takes, and only when it was told to count that. Elsewhere a node's
+ * processor time is taken as spread evenly over its keys.
+ */
+#include "cli/manage/slot_costs.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cli/lib/process.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+
+enum { BATCH = 64, LOOK_MS = 3000, IDLE_PERCENT = 1, SECOND_US = 1000000 };
+
+/* ARGV: how many keys are weighed, 0 where they are only counted; slots. */
+static const char script[] =
+    "local most, out = tonumber(ARGV[1]), {}\n"
+    "for i = 2, #ARGV do\n"
+    "  local count, bytes, keys = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i]), 0, {}\n"
+    "  if count > 0 and most > 0 then keys = redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], most) end\n"
+    "  for _, key in ipairs(keys) do bytes = bytes + (redis.call('MEMORY', 'USAGE', key) or 0) end\n"
+    "  out[#out + 1] = #keys > 0 and math.floor(bytes / #keys * count) or count\n"
+    "end\n"
+    "return out";
+
+struct batch {
+    unsigned at, count;
+    unsigned slots[BATCH];
+};
+
+static bool batch_send(struct kw_cli_fleet *fleet, unsigned shard, struct batch *batch, const char *weighed) {
+    char numbers[BATCH][8];
+    const char *argv[BATCH + 4] = {"EVAL", script, "0", weighed};
+    struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[shard]];
+    batch->count = 0;
+    for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {
+        if (fleet->topology->owner[batch->at] != (int)fleet->primaries[shard]) continue;
+        (void)snprintf(numbers[batch->count], sizeof(numbers[0]), "%u", batch->at);
+        argv[4 + batch->count] = numbers[batch->count];
+        batch->slots[batch->count++] = batch->at;
+    }
+    if (batch->count == 0 || node->link == NULL) return false;
+    (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
+    kw_cli_fleet_flush(node);
+    return true;
+}
+
+static bool batch_read(struct kw_cli_fleet *fleet, unsigned shard, const struct batch *batch, uint64_t *costs) {
+    struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[shard]];
+    redisReply *reply = kw_cli_fleet_reply(node);
+    bool good = kw_cli_list_len(reply) == batch->count;
+    for (unsigned i = 0; good && i < batch->count; i++)
+        costs[batch->slots[i]] = (uint64_t)kw_cli_reply_int(kw_cli_list_at(reply, i), 0);
+    if (!good && reply != NULL)
+        kw_report_error("Cannot count the keys on node %s: %s", node->at->addr,
+                        reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
+    if (reply != NULL) freeReplyObject(reply);
+    return good;
+}
+
+static bool keys_weigh(struct kw_cli_fleet *fleet, const char *weighed, uint64_t *costs) {
+    struct batch *batches = kw_calloc(fleet->shard_count + 1, sizeof(*batches));
+    bool *sent = kw_calloc(fleet->shard_count + 1, sizeof(*sent));
+    bool good = true;
+    for (bool more = true; more && good;) {
+        more = false;
+        for (unsigned i = 0; i < fleet->shard_count; i++) {
+            sent[i] = batch_send(fleet, i, &batches[i], weighed);
+            more = more || sent[i];
+        }
+        for (unsigned i = 0; i < fleet->shard_count; i++)
+            good = (!sent[i] || batch_read(fleet, i, &batches[i], costs)) && good;
+    }
+    kw_free(batches);
+    kw_free(sent);
+    return good;
+}
+
+/* ---- time */
+
+/* "used_cpu_user_main_thread:12.345678" and the system's part. */
+static uint64_t time_of(const char *info) {
+    static const char *const fields[] = {"used_cpu_user_main_thread:", "used_cpu_sys_main_thread:"};
+    double seconds = 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
+        const char *at = strstr(info, fields[i]);
+        if (at != NULL) seconds += strtod(at + strlen(fields[i]), NULL);
+    }
+    return (uint64_t)(seconds * SECOND_US);
+}
+
+/* Takes the times of the slots away from `costs`, or adds them. False: no node counts them. */
+static bool slots_time(struct kw_cli_fleet *fleet, int sign, uint64_t *costs) {
+    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
+    bool counted = false;
+    kw_cli_fleet_ask(fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383", replies);
+    for (unsigned i = 0; i < fleet->shard_count; i++) {
+        const redisReply *rows = replies[fleet->primaries[i]];
+        for (size_t r = 0; r < kw_cli_list_len(rows); r++) {
+            const redisReply *row = kw_cli_list_at(rows, r), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
+            long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
+            if (us == NULL || slot < 0 || slot >= KW_SLOT_COUNT) continue;
+            costs[slot] += (uint64_t)(sign * kw_cli_reply_int(us, 0));
+            counted = true;
+        }
+    }
+    kw_cli_fleet_free(fleet, replies);
+    kw_free((void *)replies);
+    return counted;
+}
+
+static void nodes_time(struct kw_cli_fleet *fleet, int sign, uint64_t *times) {
+    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
+    kw_cli_fleet_ask(fleet, "INFO cpu", replies);
+    for (unsigned i = 0; i < fleet->shard_count; i++)
+        times[i] += (uint64_t)(sign * (long long)time_of(kw_cli_reply_text(replies[fleet->primaries[i]])));
+    kw_cli_fleet_free(fleet, replies);
+    kw_free((void *)replies);
+}
+
+static void spread(const struct kw_cli_fleet *fleet, const uint64_t *times, uint64_t *costs) {
+    for (unsigned i = 0; i < fleet->shard_count; i++) {
+        int owner = (int)fleet->primaries[i];
+        uint64_t keys = 0;
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+            keys += fleet->topology->owner[slot] == owner ? costs[slot] : 0;
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT && keys > 0; slot++) {
+            if (fleet->topology->owner[slot] == owner)
+                costs[slot] = (uint64_t)((double)times[i] * 1000 * (double)costs[slot] / (double)keys);
+        }
+    }
+}
+
+static bool load_weigh(struct kw_cli_fleet *fleet, uint64_t *costs) {
+    uint64_t *times = kw_calloc(fleet->shard_count + 1, sizeof(*times));
+    uint64_t all = 0;
+    bool good = true;
+    nodes_time(fleet, -1, times);
+    bool counted = slots_time(fleet, -1, costs);
+    kw_process_pause_ms(LOOK_MS);
+    nodes_time(fleet, 1, times);
+    if (counted) {
+        (void)slots_time(fleet, 1, costs);
+    } else {
+        good = keys_weigh(fleet, "0", costs);
+        spread(fleet, times, costs);
+    }
+    for (unsigned i = 0; i < fleet->shard_count; i++) all += times[i];
+    if (good && all * 100 < (uint64_t)fleet->shard_count * LOOK_MS * 1000 * IDLE_PERCENT) {
+        kw_report_error("Cannot rebalance by load: the nodes are almost idle. Try again under typical load, or pass "
+                        "--by keys or --by bytes.");
+        good = false;
+    }
+    kw_free(times);
+    return good;
+}
+
+bool kw_cli_slot_costs(struct kw_cli_fleet *fleet, enum kw_cli_cost what, uint64_t costs[KW_SLOT_COUNT]) {
+    bool good = false;
+    memset(costs, 0, KW_SLOT_COUNT * sizeof(*costs));
+    switch (what) {
+    case KW_CLI_COST_KEYS: good = keys_weigh(fleet, "0", costs); break;
+    case KW_CLI_COST_BYTES: good = keys_weigh(fleet, "10", costs); break;
+    case KW_CLI_COST_LOAD: good = load_weigh(fleet, costs); break;
+    default: break;
+    }
+    return good && !kw_cli_fleet_complain(fleet);
+}

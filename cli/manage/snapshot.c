@@ -1,0 +1,250 @@
+/*
+ * `keyway-cli snapshot`: every shard saves its data to its own disk, as it is at one moment. All primaries hold writes
+ * back; then each forks, which it does before it answers BGSAVE; then writes go on, and the children write at leisure.
+ * So no transaction over several slots is in the files by half.
+ *
+ * The pause ends by itself after PAUSE_MS, should this process die. A snapshot for which a fork took longer is none.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/lib/command.h"
+#include "cli/lib/table.h"
+#include "cli/lib/help.h"
+#include "cli/lib/info.h"
+#include "cli/lib/json.h"
+#include "cli/lib/link.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/node.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+
+enum { PAUSE_MS = 3000, TIMEOUT_S = 3600 };
+enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_JSON };
+
+static const struct kw_cli_option options[] = {
+    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
+    KW_CLI_LOGIN_OPTION(OPT_USER),
+    KW_CLI_META_OPTIONS,
+};
+
+/* A shard's primary, and the file that it writes. */
+struct saver {
+    struct kw_cli_redis_node at; /* own */
+    const redisReply *shard;     /* in the cluster */
+    char *file;                  /* own; absolute */
+    long long saves;             /* its rdb_saves with ours: while it says so, no later save has replaced the file */
+};
+
+struct snapshot {
+    struct kw_cli_meta_target target;
+    struct kw_cli_login login;
+    struct kw_cli_cluster cluster; /* own */
+    struct saver *savers;          /* own */
+    size_t count;
+    bool json;
+    uint64_t held_ms, deadline_ms;
+};
+
+/* ---- before */
+
+static redisReply *setting_of(const struct saver *saver, const char *name) {
+    redisReply *reply = kw_cli_link_command(saver->at.link, "CONFIG GET %s", name);
+    if (kw_cli_list_len(reply) == 2) return reply;
+    kw_report_error(
+        "Cannot take a snapshot: node %s did not return its '%s' setting. Check that CONFIG GET is allowed.",
+        saver->at.name, name);
+    if (reply != NULL) freeReplyObject(reply);
+    return NULL;
+}
+
+static bool find_file(struct saver *saver) {
+    redisReply *folder = setting_of(saver, "dir"), *name = folder != NULL ? setting_of(saver, "dbfilename") : NULL;
+    if (name != NULL) {
+        struct kw_str path = {0};
+        kw_str_printf(&path, "%s/%s", kw_cli_reply_text(folder->element[1]), kw_cli_reply_text(name->element[1]));
+        saver->file = path.data;
+        freeReplyObject(name);
+    }
+    if (folder != NULL) freeReplyObject(folder);
+    return saver->file != NULL;
+}
+
+static bool is_idle(const char *info) {
+    return kw_cli_info_is(info, "rdb_bgsave_in_progress", "0") && kw_cli_info_is(info, "aof_rewrite_in_progress", "0");
+}
+
+/* A node has one child at a time, whatever it is for. */
+static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, const char *what) {
+    for (;;) {
+        redisReply *info = kw_cli_redis_node_text(&saver->at, "INFO persistence");
+        if (info == NULL) return false;
+        bool idle = is_idle(info->str), good = kw_cli_info_is(info->str, "rdb_last_bgsave_status", "ok");
+        if (idle && !saver->saves) saver->saves = kw_cli_info_number(info->str, "rdb_saves") + 1;
+        freeReplyObject(info);
+        if (idle && !good)
+            kw_report_error("The last background save failed on node %s. Check its log for the cause.", saver->at.name);
+        if (idle) return good;
+        if (!kw_cli_node_wait(snapshot->deadline_ms, saver->at.name, what)) return false;
+    }
+}
+
+static bool nothing_runs(struct kw_cli_meta_link *link, const struct snapshot *snapshot) {
+    redisReply *ops = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "OPS", NULL);
+    if (ops == NULL) {
+        (void)kw_cli_meta_failed(link, &snapshot->target, "snapshot");
+        return false;
+    }
+    bool none = kw_cli_list_len(ops) == 0;
+    if (!none)
+        kw_report_error("Cannot take a snapshot during a slot migration or failover. Run `keyway-cli ops` to check, "
+                        "and try again when it has finished.");
+    freeReplyObject(ops);
+    return none;
+}
+
+static bool prepare(struct snapshot *snapshot, struct kw_cli_meta_link *link) {
+    if (!kw_cli_cluster_read(&snapshot->cluster, link, &snapshot->target, "snapshot")) return false;
+    if (!nothing_runs(link, snapshot)) return false;
+    snapshot->savers = kw_calloc(kw_cli_list_len(snapshot->cluster.shards), sizeof(*snapshot->savers));
+    for (size_t i = 0; i < kw_cli_list_len(snapshot->cluster.shards); i++) {
+        const redisReply *shard = kw_cli_list_at(snapshot->cluster.shards, i);
+        struct saver *saver = &snapshot->savers[snapshot->count];
+        if (kw_cli_redis_node_open_at(&saver->at, kw_cli_map_text(shard, "address"), &snapshot->login,
+                                      KW_CLI_NODE_ANSWER_MS) != 0)
+            return false;
+        snapshot->count++;
+        saver->shard = shard;
+        if (!find_file(saver) || !wait_idle(snapshot, saver, "to finish an earlier background save")) return false;
+    }
+    return true;
+}
+
+/* ---- the moment */
+
+/* Sends a command to all, then waits for all: they work side by side. */
+static bool all(const struct snapshot *snapshot, const char *command) {
+    bool good = true;
+    for (size_t i = 0; i < snapshot->count; i++) (void)redisAppendCommand(snapshot->savers[i].at.link, command);
+    for (size_t i = 0; i < snapshot->count; i++) {
+        const struct kw_cli_redis_node *at = &snapshot->savers[i].at;
+        redisReply *reply = NULL;
+        bool done = redisGetReply(at->link, (void **)&reply) == REDIS_OK && reply->type != REDIS_REPLY_ERROR;
+        if (!done)
+            kw_report_error("%s failed on node %s: %s", command, at->name,
+                            reply != NULL ? reply->str : at->link->errstr);
+        if (reply != NULL) freeReplyObject(reply);
+        good = good && done;
+    }
+    return good;
+}
+
+static bool take(struct snapshot *snapshot) {
+    char pause[48];
+    uint64_t began_ms = kw_clock_ms();
+    (void)snprintf(pause, sizeof(pause), "CLIENT PAUSE %d WRITE", PAUSE_MS);
+    bool good = all(snapshot, pause) && all(snapshot, "BGSAVE");
+    snapshot->held_ms = kw_clock_ms() - began_ms;
+    (void)all(snapshot, "CLIENT UNPAUSE");
+    if (good && snapshot->held_ms >= PAUSE_MS) {
+        kw_report_error("The snapshot may be inconsistent: the nodes took %llums to fork, and the write pause expired "
+                        "first. Try again when the load is lower.",
+                        (unsigned long long)snapshot->held_ms);
+        return false;
+    }
+    return good;
+}
+
+static bool wait_written(struct snapshot *snapshot) {
+    for (size_t i = 0; i < snapshot->count; i++) {
+        if (!wait_idle(snapshot, &snapshot->savers[i], "to write its snapshot")) return false;
+    }
+    return true;
+}
+
+/* ---- after */
+
+static void show_json(const struct snapshot *snapshot, struct kw_str *out) {
+    kw_str_printf(out, "{\"held_ms\": %llu, \"shards\": [", (unsigned long long)snapshot->held_ms);
+    for (size_t i = 0; i < snapshot->count; i++) {
+        const struct saver *saver = &snapshot->savers[i];
+        kw_str_append_text(out, i ? ", {\"address\": " : "{\"address\": ");
+        kw_cli_json_text(out, saver->at.name);
+        kw_str_append_text(out, ", \"file\": ");
+        kw_cli_json_text(out, saver->file);
+        kw_str_printf(out, ", \"saves\": %lld, \"slots\": ", saver->saves);
+        kw_cli_json_value(out, kw_cli_map_get(saver->shard, "slots"));
+        kw_str_append_text(out, "}");
+    }
+    kw_str_append_text(out, "]}\n");
+}
+
+static void show(const struct snapshot *snapshot, struct kw_str *out) {
+    static const char *const titles[] = {"SHARD", "FILE"};
+    struct kw_cli_grid grid;
+    kw_str_printf(out, "Saved a point-in-time snapshot of %zu shard%s. Writes were paused for %llums.\n\n",
+                  snapshot->count, KW_CLI_PLURAL(snapshot->count), (unsigned long long)snapshot->held_ms);
+    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    for (size_t i = 0; i < snapshot->count; i++) {
+        kw_cli_grid_text(&grid, snapshot->savers[i].at.name);
+        kw_cli_grid_text(&grid, snapshot->savers[i].file);
+    }
+    kw_cli_grid_print(&grid, 0, out);
+    kw_cli_grid_deinit(&grid);
+}
+
+static int work(struct snapshot *snapshot) {
+    struct kw_cli_meta_link *link = kw_cli_meta_link_new(&snapshot->target);
+    bool good = prepare(snapshot, link) && take(snapshot) && wait_written(snapshot);
+    if (good) {
+        struct kw_str out = {0};
+        (snapshot->json ? show_json : show)(snapshot, &out);
+        (void)fputs(out.data, stdout);
+        kw_str_deinit(&out);
+    }
+    kw_cli_meta_link_free(link);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+/* ---- the command line */
+
+static int parse(struct snapshot *snapshot, int argc, char **argv, bool *leave) {
+    struct kw_cli_args args = {
+        .argc = argc, .argv = argv, .command = "snapshot", .options = options, .option_count = KW_ARRAY_LEN(options)};
+    int id;
+    *leave = true;
+    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
+        if (kw_cli_meta_target_option(&snapshot->target, id, args.value)) continue;
+        switch (id) {
+        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
+        case OPT_JSON: snapshot->json = true; break;
+        case OPT_USER: snapshot->login.user = args.value; break;
+        case KW_CLI_ARGS_WORD:
+            kw_report_error("Unexpected argument '%s'. See `keyway-cli snapshot --help`.", args.value);
+            return KW_EXIT_USAGE;
+        default: return KW_EXIT_USAGE;
+        }
+    }
+    *leave = !kw_cli_login_complete(&snapshot->login);
+    return *leave ? KW_EXIT_USAGE : KW_EXIT_OK;
+}
+
+int kw_cli_command_snapshot(int argc, char **argv) {
+    struct snapshot snapshot = {.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL};
+    bool leave;
+    int code = parse(&snapshot, argc, argv, &leave);
+    if (!leave) {
+        code = kw_cli_meta_target_resolve(&snapshot.target) == 0 ? work(&snapshot) : KW_EXIT_FAILED;
+        kw_cli_meta_target_deinit(&snapshot.target);
+    }
+    for (size_t i = 0; i < snapshot.count; i++) {
+        kw_cli_redis_node_close(&snapshot.savers[i].at);
+        kw_free(snapshot.savers[i].file);
+    }
+    kw_free(snapshot.savers);
+    kw_cli_cluster_deinit(&snapshot.cluster);
+    return code;
+}
