@@ -39,7 +39,7 @@ foreach(name copy info)
 endforeach()
 
 # Embed the node guard without its comments (see node_guard.h).
-set(node_guard ${CMAKE_CURRENT_BINARY_DIR}/scripts/node_guard.lua)
+set(node_guard ${CMAKE_CURRENT_BINARY_DIR}/node_guard.lua)
 add_custom_command(OUTPUT ${node_guard}
   COMMAND ${CMAKE_COMMAND} -DIN=${CMAKE_CURRENT_SOURCE_DIR}/scripts/node_guard.lua -DOUT=${node_guard} -DMINIFY=ON
           -P ${PROJECT_SOURCE_DIR}/cmake/assemble_lua.cmake

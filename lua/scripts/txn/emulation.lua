@@ -107,7 +107,7 @@ local function create_emulator(top_level)
       --#include emulate_strings
     end
     if not handlers[command] then
-      --#include ../../events
+      --#include ../events
       --#include emulate_streams
       --#include emulate_database
       if not handlers[command] then
