@@ -10,17 +10,17 @@ function(kw_wrap target source)
   endforeach()
 endfunction()
 
-# Unit tests: every unit/test_NAME.c is one cmocka program, run by ctest as unit.NAME. Where it needs more files, they
-# are in the folder unit/NAME.
+# Unit tests: every unit/DIR/test_NAME.c is one cmocka program, which ctest runs as unit.NAME. DIR is the source directory
+# under test. Additional source files go in unit/DIR/NAME/.
 if(KEYWAY_TESTS)
-  file(GLOB unit_sources CONFIGURE_DEPENDS unit/test_*.c)
+  file(GLOB unit_sources CONFIGURE_DEPENDS unit/*/test_*.c)
   foreach(source ${unit_sources})
     get_filename_component(name ${source} NAME_WE)
     string(REPLACE "test_" "" short ${name})
-    file(GLOB parts CONFIGURE_DEPENDS unit/${short}/*.c)
+    get_filename_component(directory ${source} DIRECTORY)
+    file(GLOB parts CONFIGURE_DEPENDS ${directory}/${short}/*.c)
     add_executable(${name} ${source} ${parts})
     target_link_libraries(${name} PRIVATE kw_proxy_core kw_meta kw_meta_client kw_cli_core PkgConfig::CMOCKA)
-    target_include_directories(${name} PRIVATE unit)
     foreach(part ${source} ${parts})
       kw_wrap(${name} ${part})
     endforeach()

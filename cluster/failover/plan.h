@@ -2,7 +2,7 @@
  * What to do next about the shards' primaries. One function looks at what was committed and at what is known of the
  * nodes, and names one step. Each step may be done twice, or be lost: whoever leads looks again and is told what is
  * still missing. So a new leader goes on from any point, and tests can lose every message
- * (tests/unit/test_failover_plan.c).
+ * (tests/unit/cluster/test_failover_plan.c).
  *
  * Pure: no clock, no socket. Times are monotonic milliseconds of the leader.
  */

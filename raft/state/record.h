@@ -2,7 +2,7 @@
  * Records: versioned commands to the state machine. A log entry is a batch of
  * them. Here they are encoded and decoded; the bytes are untrusted (another
  * version may have written them). Pure; any thread. record.c has the
- * layout, and tests/unit/records/ a sample of each type and version that ever was:
+ * layout, and tests/unit/raft/records/ a sample of each type and version that ever was:
  * those stay readable for ever.
  */
 #ifndef KW_RAFT_STATE_RECORD_H

@@ -1,5 +1,5 @@
 /*
- * Checks lua/rewrite/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by unit/test_mapped_line.c.
+ * Checks lua/rewrite/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by unit/lua/test_keyspace_preamble.c.
  *
  * A text is written again from its tokens, without comments and with the same line breaks. Both must compile to the
  * same bytecode, so the tokenizer has found the same comments as Lua. Each name is then surrounded by spaces, which

@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """
-Records what a server declares of the commands that Keyway's own table lacks: record.py SERVER >tests/unit/commands/NAME
+Records what a server declares of the commands that Keyway's own table lacks: record.py SERVER >tests/unit/cluster/commands/NAME
 
-The entries of COMMAND as RESP, one element a line (tests/unit/test_recorded_commands.c). Known containers are there for
+The entries of COMMAND as RESP, one element a line (tests/unit/cluster/test_recorded_commands.c). Known containers are there for
 their unknown subcommands.
 """
 

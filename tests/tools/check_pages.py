@@ -151,7 +151,7 @@ def problems():
     for page in unlisted_pages():
         yield page.relative_to(docs.REPO), 1, "docs/README.md does not link to this page"
     for path in files:
-        if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/records/", "docs/", "tests/integration/docs/")):
+        if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/raft/records/", "docs/", "tests/integration/docs/")):
             continue
         text = read(path)
         found = list(missing_pages(text))

@@ -1,6 +1,6 @@
 """
 Families: keys of database 0 that get a hash tag, so that they share a slot. The application keeps its names, in requests
-and replies, scripts, transactions and whatever else tells of keys. Names alone: tests/unit/test_family.c.
+and replies, scripts, transactions and whatever else tells of keys. Names alone: tests/unit/cluster/test_family.c.
 """
 
 import fnmatch

@@ -278,7 +278,7 @@ CLUSTER KEYSLOT a
 
 
 def has_ambiguous_options(request):
-    """Whether a keyword may be out of place. The proxy then follows the command's syntax (see unit/test_command.c)."""
+    """Whether a keyword may be out of place. The proxy then follows the command's syntax (see unit/cluster/test_command.c)."""
     name, *words = [word.lower() for word in request]
     if name in ("xread", "xreadgroup") and "streams" in words:
         at = words.index("streams")

@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "raft/state/bytes.h"
 #include "raft/state/emulation/emulation.h"
-#include "tests/unit/next_record.h"
+#include "tests/unit/raft/next_record.h"
 
 /* ---- driving a state ---- */
 
@@ -265,7 +265,7 @@ static void a_script_that_fails_keeps_what_it_wrote(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-/* Scripts that exceed the work limit are in test_recipe_limits.c. */
+/* Scripts that exceed the work limit are in test_lock_emulation_limits.c. */
 static void a_refused_script_has_written_nothing(void **state KW_UNUSED) {
     static const char *const scripts[] = {
         "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], 'y') redis.call('xadd', KEYS[1], '*', 'a', 'b')",

@@ -17,7 +17,7 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/slot.h"
 
-#define FOLDER "tests/unit/commands/"
+#define FOLDER "tests/unit/cluster/commands/"
 
 enum { ARGS_MAX = 16, ANY = -1, REFUSED = -2, LOCAL = -3, SHARDS = -4 };
 

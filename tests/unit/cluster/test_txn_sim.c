@@ -177,7 +177,7 @@ static void open_model(const char *old, const char *new) {
     lua_register(lua, "shard_of", lua_shard_of);
     lua_register(lua, "now_ms", lua_now_ms);
     lua_register(lua, "xor4", lua_xor4);
-    if (luaL_dofile(lua, "tests/unit/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
+    if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     for (int kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
         const struct kw_txn_script *script = kw_txn_script((enum kw_txn_script_kind)kind);
         call_model("load", "ssss", script->sha1, script->text.data, old, new);

@@ -2,8 +2,8 @@
  * A folder as text, a line for each file: two texts differ if anything in it was
  * written, made, renamed or removed in between, even if only for a moment.
  */
-#ifndef KW_TESTS_UNIT_FOLDER_STATE_H
-#define KW_TESTS_UNIT_FOLDER_STATE_H
+#ifndef KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
+#define KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,6 +1,6 @@
 /* Drives a replicated state record by record. */
-#ifndef KW_TESTS_UNIT_NEXT_RECORD_H
-#define KW_TESTS_UNIT_NEXT_RECORD_H
+#ifndef KW_TESTS_UNIT_RAFT_NEXT_RECORD_H
+#define KW_TESTS_UNIT_RAFT_NEXT_RECORD_H
 
 #include <setjmp.h>
 #include <stdarg.h>

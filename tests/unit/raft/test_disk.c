@@ -29,7 +29,7 @@
 #include "raft/store/disk.h"
 #include "raft/store/disk_internal.h"
 #include "raft/store/handshake.h"
-#include "tests/unit/folder_state.h"
+#include "tests/unit/raft/data_dir_state.h"
 
 enum { PATH_SIZE = 512, TEXT_SIZE = 1024 };
 

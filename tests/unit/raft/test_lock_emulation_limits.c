@@ -18,7 +18,7 @@
 #include "base/error.h"
 #include "raft/state/bytes.h"
 #include "raft/state/emulation/emulation.h"
-#include "tests/unit/next_record.h"
+#include "tests/unit/raft/next_record.h"
 
 enum { USER_QUOTA = 8000, TOTAL_QUOTA = 20000, BATCH = 8 };
 

@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-#include "../fuzz/lua_oracle.h"
+#include "tests/fuzz/lua_oracle.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/tokens.h"

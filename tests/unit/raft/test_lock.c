@@ -20,7 +20,7 @@
 #include "raft/state/lock.h"
 #include "raft/state/requests.h"
 #include "raft/state/state.h"
-#include "tests/unit/next_record.h"
+#include "tests/unit/raft/next_record.h"
 
 /* ---- driving a state ---- */
 

@@ -27,7 +27,7 @@
 #include "raft/state/record.h"
 #include "raft/state/state.h"
 
-#define SAMPLES "tests/unit/records"
+#define SAMPLES "tests/unit/raft/records"
 
 enum { FIRST_TABLES = 7 }; /* those of format level 1 */
 
