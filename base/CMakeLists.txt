@@ -1,4 +1,4 @@
-kw_library(kw_base DEPENDS Threads::Threads PkgConfig::CRYPTO PkgConfig::UV m)
+kw_library(kw_base DEPENDS Threads::Threads PkgConfig::CRYPTO PkgConfig::UV PkgConfig::JANSSON PkgConfig::XXHASH m)
 if(TARGET PkgConfig::JEMALLOC)
   target_compile_definitions(kw_base PRIVATE KW_HAVE_JEMALLOC)
   target_link_libraries(kw_base PUBLIC PkgConfig::JEMALLOC)

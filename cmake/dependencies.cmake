@@ -22,6 +22,8 @@ endmacro()
 kw_require(UV "libuv 1.40 or later" libuv1-dev libuv>=1.40)
 kw_require(HIREDIS "hiredis 0.14 or later" libhiredis-dev hiredis>=0.14)
 kw_require(CRYPTO "OpenSSL 3.0 or later" libssl-dev openssl>=3.0)
+kw_require(JANSSON "Jansson 2.13 or later" libjansson-dev jansson>=2.13)
+kw_require(XXHASH "xxHash 0.8 or later" libxxhash-dev libxxhash>=0.8)
 # The metadata service runs the scripts of lock libraries, so it needs the same Lua version as Redis.
 kw_require(LUA "Lua 5.1" liblua5.1-0-dev lua5.1 lua-5.1 lua51)
 # Sanitizers provide their own allocator.

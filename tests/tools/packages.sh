@@ -7,7 +7,7 @@
 
 # GCC needs make to run link-time optimization in parallel.
 packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
-    libssl-dev liblua5.1-0-dev libraft-dev redis-server redis-tools)
+    libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev libraft-dev redis-server redis-tools)
 packages_test=("${packages_run[@]}" libcmocka-dev python3-pytest python3-pytest-xdist python3-pytest-timeout
     python3-redis openssl)
 packages_format=(clang-format)
