@@ -107,7 +107,7 @@ endforeach()
 
 # Static checks. tools/check.sh exits with status 77 if the tool that a check needs is not installed.
 if(KEYWAY_TESTS)
-  foreach(check layering docs format lua shell ansible)
+  foreach(check layering structure docs format lua shell ansible)
     add_test(NAME check.${check} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check.sh ${check})
     set_tests_properties(check.${check} PROPERTIES LABELS check SKIP_RETURN_CODE 77)
   endforeach()

@@ -14,6 +14,7 @@ require() {
 
 case $1 in
     layering) tests/tools/check_includes.sh ;;
+    structure) tests/tools/check_structure.py ;;
     docs) tests/tools/check_pages.py ;;
     format)
         require "$clang_format"

@@ -1,80 +1,98 @@
 #!/usr/bin/env bash
 #
-# Prints every include that points the wrong way. The rooms of the house, the lowest first, are the table below: a room is
-# a folder or one module, and uses itself and the rooms of the lines above it; rooms of one line do not know each other.
-# cli is the exception: it has its own list. Exit code 1 when an include breaks this, or a room that is named here is gone.
+# Checks that includes point only from higher to lower layers. Exits with status 1 if one does not.
+#
+# Each line of the table is a layer, from the bottom up, and lists directories or single modules. An entry may include
+# itself and the entries of lower layers, but not the other entries of its own layer.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-rooms='
+layers='
 base module
+base/resp
+base/config
 base/tls
 base/net base/metrics
 base/http
+base/status
 cluster
-cluster/catalog cluster/topology base/status
-cluster/names
+cluster/catalog cluster/topology
+cluster/keyspace
 cluster/acl
-cluster/failover cluster/moves
+cluster/failover cluster/migration
 cluster/txn
-lua
+lua/rewrite
+lua/registry lua/library
+
+cli/lib
+cli/inspect
+cli/manage
+cli/local cli/import cli/doctor
+cli
+
 raft/state
 raft/store
 raft/client raft/leader raft/settings
+raft/failover
+raft/migration
 raft/api
+raft/commands
+raft/admin
 raft
+
 proxy/settings
-proxy/thread
+proxy/core
 proxy/upstream
 proxy/request
-proxy/txn
 proxy/session
-proxy/pubsub proxy/tracking proxy/meta
-proxy/names proxy/users
-proxy/commands proxy/status
+proxy/meta
+proxy/pubsub proxy/tracking
+proxy/txn
+proxy/keyspace
+proxy/scripting
+proxy/acl
+proxy/locks
+proxy/commands
+proxy/dispatch proxy/admin
 proxy
 '
-cli='base base/tls base/net cluster cluster/catalog cluster/topology cluster/names cluster/failover cluster/moves lua'
 
-for room in $rooms; do
-    [ -d "$room" ] || [ -f "$room.h" ] || {
-        echo "tests/tools/check_includes.sh names a room that is no more: $room"
+for entry in $layers; do
+    [ -d "$entry" ] || [ -f "$entry.h" ] || {
+        echo "tests/tools/check_includes.sh lists $entry, which does not exist."
         exit 1
     }
 done
 
 grep -rnE --include='*.[ch]' --include='*.inc' '^[[:space:]]*#[[:space:]]*include[[:space:]]*"' \
-    base cluster lua raft proxy cli module | awk -v rooms="$rooms" -v cli="$cli" '
-# The innermost room that a path lies in.
-function room_of(path) {
+    base cluster lua raft proxy cli module | awk -v layers="$layers" '
+# Returns the most specific entry that contains the path.
+function entry_of(path) {
     sub(/\.[a-z]+$/, "", path)
-    while (path != "" && !(path in row)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
+    while (path != "" && !(path in layer)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
     return path
 }
 BEGIN {
-    count = split(rooms, lines, "\n")
+    count = split(layers, lines, "\n")
     for (i = 1; i <= count; i++) {
         n = split(lines[i], names, " ")
-        for (j = 1; j <= n; j++) row[names[j]] = i
+        for (j = 1; j <= n; j++) layer[names[j]] = i
     }
-    row["cli"] = count + 1
-    n = split(cli, names, " ")
-    for (j = 1; j <= n; j++) for_cli[names[j]] = 1
 }
 {
-    split($0, at, ":")
-    from = room_of(at[1])
+    split($0, location, ":")
+    from = entry_of(location[1])
     match($0, /"[^"]*"/)
-    name = substr($0, RSTART + 1, RLENGTH - 2)
-    to = room_of(name)
-    if (name !~ /\//) bad = "is not named from the top of the tree"
-    else if (from == to) bad = ""
-    else if (to == "module") bad = "only the server loads the module"
-    else if (from == "cli") bad = (to in for_cli) ? "" : "cli may not use " to
-    else bad = (to in row) && row[to] < row[from] ? "" : from " may not use " to
-    if (bad != "") { print at[1] ":" at[2] ": \"" name "\": " bad; found++ }
+    header = substr($0, RSTART + 1, RLENGTH - 2)
+    to = entry_of(header)
+    if (header !~ /\//) problem = "the path must be relative to the top of the tree"
+    else if (from == to) problem = ""
+    else if (to == "module") problem = "only the server loads the module"
+    else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
+    else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to
+    if (problem != "") { print location[1] ":" location[2] ": \"" header "\": " problem; found++ }
 }
 END {
     if (found) exit 1
-    print "Every include points the right way."
+    print "All includes follow the layering."
 }'
