@@ -7,9 +7,9 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cli/completion.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
-#include "cli/completion.h"
 #include "cli/lib/credentials.h"
 #include "cli/lib/help.h"
 #include "cli/lib/report.h"

@@ -8,12 +8,12 @@
 #include "proxy/drain.h"
 
 #include "base/log.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/group.h"
 #include "proxy/request/requeue.h"
 #include "proxy/session/session.h"
-#include "proxy/core/request.h"
-#include "proxy/core/worker.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/upstream.h"
 

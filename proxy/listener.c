@@ -9,8 +9,8 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/net/bind.h"
 #include "base/error.h"
+#include "base/net/bind.h"
 #include "base/warning.h"
 
 enum { ACCEPTS_A_TURN = 256, PAUSE_MS = 100 };

@@ -13,8 +13,8 @@
 
 #include "base/config/config.h"
 #include "base/resp/request.h"
-#include "base/tls/settings.h"
 #include "base/status/settings.h"
+#include "base/tls/settings.h"
 #include "cluster/topology/proxies.h"
 
 /* Whether the ordinary port speaks cluster. KW_EMULATION_AUTO is a word of older configurations, taken as no. */

@@ -19,19 +19,19 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/net/bind.h"
-#include "base/net/descriptors.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/systemd.h"
+#include "base/net/bind.h"
+#include "base/net/descriptors.h"
 #include "base/pidfile.h"
+#include "base/systemd.h"
 #include "base/tls/tls.h"
 #include "base/warning.h"
 #include "raft/api/api.h"
 #include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
-#include "raft/migration/migration.h"
 #include "raft/leader/observer.h"
+#include "raft/migration/migration.h"
 #include "raft/settings.h"
 #include "raft/store/node.h"
 

@@ -7,9 +7,9 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/net/bind.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/net/bind.h"
 #include "base/tls/tls.h"
 
 enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };

@@ -10,9 +10,9 @@
 #include <stddef.h>
 
 #include "base/config/config.h"
+#include "base/status/settings.h"
 #include "base/tls/settings.h"
 #include "cluster/migration/pace.h"
-#include "base/status/settings.h"
 #include "raft/store/address.h"
 
 /* The largest quotas, in bytes, with which a backup still fits (raft/commands/quota.c). */

@@ -15,10 +15,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/net/address.h"
 #include "base/net/stream_internal.h"
 #include "base/tls/context.h"
 

@@ -5,15 +5,15 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/http/server.h"
 #include "base/log.h"
 #include "base/metrics/process.h"
-#include "base/warning.h"
+#include "base/net/address.h"
 #include "base/status/page.h"
 #include "base/status/throttle.h"
+#include "base/warning.h"
 
 #define UTF8(type)   type "; charset=utf-8"
 #define OPEN_METRICS "application/openmetrics-text"

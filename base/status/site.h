@@ -12,8 +12,8 @@
 #include "base/arg.h"
 #include "base/config/config.h"
 #include "base/metrics/exposition.h"
-#include "base/str.h"
 #include "base/status/settings.h"
+#include "base/str.h"
 
 struct kw_site;
 

@@ -10,13 +10,13 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/info.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
+#include "cli/lib/table.h"
 #include "cluster/topology/lock_module.h"
 
 static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS};

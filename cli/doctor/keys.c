@@ -10,8 +10,8 @@
 #include "cli/doctor/doctor.h"
 #include "cli/lib/info.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/text.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/text.h"
 
 enum { SAMPLE_KEYS = 1000, SAMPLE_SHARE = 50, SAMPLE_MS = 3000, LARGE_BYTES = 8 * 1024 * 1024, SHOWN_BYTES = 60 };
 enum { TYPE, TTL, SIZE };

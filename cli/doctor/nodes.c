@@ -10,8 +10,8 @@
 #include "base/clock.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/info.h"
-#include "cli/lib/text.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/text.h"
 #include "cluster/topology/node_info.h"
 
 enum {

@@ -7,8 +7,8 @@
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/json.h"
-#include "cli/lib/text.h"
 #include "cli/lib/report.h"
+#include "cli/lib/text.h"
 #include "cluster/topology/lock_module.h"
 
 enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counted */

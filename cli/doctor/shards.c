@@ -5,8 +5,8 @@
 #include "base/base.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/info.h"
-#include "cli/lib/text.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/text.h"
 
 enum {
     FAR_BEHIND = 8 * 1024 * 1024, /* bytes; raft/commands/warnings.c has the same */

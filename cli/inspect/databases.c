@@ -8,9 +8,9 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/proxy_list.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/table.h"
 
 enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 

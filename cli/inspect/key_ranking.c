@@ -13,16 +13,16 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/hot.h"
 #include "cli/lib/info.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/text.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
+#include "cli/lib/text.h"
 
 enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE, OPT_SAMPLE, OPT_REPLICAS, OPT_LFU, OPT_PROXY };
 enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };

@@ -12,16 +12,16 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/node_pool.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/hot.h"
 #include "cli/lib/info.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/text.h"
+#include "cli/lib/node_pool.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
+#include "cli/lib/text.h"
 
 enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_PROXY, DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
 enum {

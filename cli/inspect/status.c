@@ -11,10 +11,10 @@
 
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 
 enum { OPT_WATCH = KW_CLI_META_OPT_LAST + 1, OPT_JSON, WATCH_MS = 1000 };
 

@@ -5,12 +5,12 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cli/lib/table.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/json.h"
-#include "cli/lib/text.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
+#include "cli/lib/table.h"
+#include "cli/lib/text.h"
 #include "cluster/slot.h"
 
 #define REASON_MARK "  ! "

@@ -12,10 +12,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
 #include "cluster/slot.h"
 
 enum { PROXY_SILENT_MS = 12000, REASON_MAX = 1024 };

@@ -13,12 +13,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/json.h"
-#include "cli/lib/text.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
+#include "cli/lib/text.h"
 
 enum { OPT_ONCE = KW_CLI_FLEET_OPT_LAST + 1, OPT_INTERVAL, OPT_PROXY, DEFAULT_INTERVAL_S = 1, COMMANDS_SHOWN = 15 };
 

@@ -10,11 +10,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "cli/inspect/top.h"
 #include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/top.h"
 #include "cluster/catalog/command.h"
 
 enum { REOPEN_MS = 10000 };

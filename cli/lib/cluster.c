@@ -8,10 +8,10 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
-#include "cli/manage/meta.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
+#include "cli/manage/meta.h"
 
 enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 4 };
 

@@ -19,8 +19,8 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cli/lib/credentials.h"
-#include "cli/local/state.h"
 #include "cli/lib/report.h"
+#include "cli/local/state.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:7380"
 

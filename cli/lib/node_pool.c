@@ -17,9 +17,9 @@
 #include "base/error.h"
 #include "cli/lib/info.h"
 #include "cli/lib/link.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 

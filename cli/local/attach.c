@@ -17,11 +17,11 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/lib/link.h"
-#include "cli/local/local.h"
-#include "cli/local/view.h"
 #include "cli/lib/meta_link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
+#include "cli/local/view.h"
 
 enum { NODE_MS = 2000, CALL_MS = 4000, POLL_MS = 50 };
 

@@ -14,9 +14,9 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/lib/link.h"
+#include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
-#include "cli/lib/report.h"
 
 enum { COMMAND_TIMEOUT_MS = 2000, MEET_AGAIN_MS = 2000, POLL_MS = 50 };
 

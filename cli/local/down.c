@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 #include "base/error.h"
-#include "cli/local/local.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
 
 static int data_remove(const struct kw_cli_local_state *state) {
     static const char *const files[] = {"proxy.conf", "proxy.log", "proxy.pid", KW_CLI_LOCAL_SECRET};

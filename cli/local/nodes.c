@@ -18,10 +18,10 @@
 
 #include "base/clock.h"
 #include "base/error.h"
-#include "cli/local/local.h"
-#include "cli/local/view.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
+#include "cli/local/view.h"
 
 enum { NODE_TIMEOUT_MS = 2000, POLL_MS = 50 };
 

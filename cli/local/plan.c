@@ -13,9 +13,9 @@
 #include <unistd.h>
 
 #include "base/error.h"
-#include "cli/local/local.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
 
 static bool program_usable(const char *path) {
     struct stat info;

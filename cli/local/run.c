@@ -17,9 +17,9 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/local/local.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
 
 enum { STOP_TERM_MS = 15000, STOP_KILL_MS = 5000, NAME_MAX_LEN = 32 };
 

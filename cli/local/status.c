@@ -13,11 +13,11 @@
 #include "base/str.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/local/local.h"
-#include "cli/local/view.h"
 #include "cli/lib/meta_target.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
+#include "cli/local/view.h"
 
 enum { PING_TIMEOUT_MS = 1000 };
 

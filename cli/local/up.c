@@ -21,12 +21,12 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/lib/info.h"
-#include "cli/manage/library.h"
 #include "cli/lib/link.h"
-#include "cli/local/local.h"
 #include "cli/lib/port.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/local/local.h"
+#include "cli/manage/library.h"
 
 enum { PROXY_TIMEOUT_MS = 5000 };
 

@@ -6,9 +6,9 @@
 
 #include "base/alloc.h"
 #include "cli/lib/link.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 
 enum { TIMEOUT_MS = 10000, TEXT_SIZE = 512 };
 

@@ -11,14 +11,14 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/manage/access_check.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
+#include "cli/lib/table.h"
+#include "cli/manage/access_check.h"
+#include "cli/manage/meta.h"
 #include "cluster/topology/topology.h"
 
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_REPLACE };

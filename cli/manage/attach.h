@@ -3,8 +3,8 @@
 #define KW_CLI_MANAGE_ATTACH_H
 
 #include "base/str.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/redis_node.h"
+#include "cli/manage/meta.h"
 
 struct kw_cli_attach_request {
     struct kw_cli_meta_target target;

@@ -12,10 +12,10 @@
 #include <string.h>
 
 #include "base/error.h"
-#include "cli/manage/attach.h"
 #include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/report.h"
+#include "cli/manage/attach.h"
 #include "cluster/topology/topology.h"
 
 enum { TIMEOUT_MS = 3000, REACH_MS = 1000 };

@@ -11,13 +11,13 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/manage/access_check.h"
-#include "cli/manage/attach.h"
 #include "cli/lib/command.h"
 #include "cli/lib/help.h"
 #include "cli/lib/link.h"
-#include "cli/manage/node.h"
 #include "cli/lib/report.h"
+#include "cli/manage/access_check.h"
+#include "cli/manage/attach.h"
+#include "cli/manage/node.h"
 #include "cluster/slot.h"
 
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1 };

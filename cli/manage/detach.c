@@ -14,10 +14,10 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/help.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 
 enum { OPT_YES = KW_CLI_META_OPT_LAST + 1, OPT_NODES, OPT_USER };
 enum { ANSWER_MS = 2000, SERVICE_MS = 1000, DETACH_MS = 10000 };

@@ -13,9 +13,9 @@
 #include "cli/lib/command.h"
 #include "cli/lib/help.h"
 #include "cli/lib/json.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 
 /* A leader gives a failover up earlier; what takes longer is a leader that is gone. */
 enum { TIMEOUT_MS = 20000 };

@@ -12,11 +12,11 @@
 #include "base/str.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
 
 enum { DEFAULT_PORT = 7379, WORDS_MAX = 24, ASK_MS = 5000, CHANGE_MS = 3600 * 1000 };
 enum { LIST = 1, SET = 2, DEL = 4 };

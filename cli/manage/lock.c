@@ -10,13 +10,13 @@
 
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/json.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
+#include "cli/manage/meta.h"
 
 enum { WATCH_MS = 200 };
 enum { OPT_JSON = KW_CLI_META_OPT_LAST + 1, OPT_OWNER };

@@ -22,9 +22,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 
 enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
 

@@ -10,11 +10,11 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cli/lib/table.h"
-#include "cli/manage/meta.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/inspect/status.h"
+#include "cli/lib/table.h"
+#include "cli/manage/meta.h"
 
 enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LOOK_MS = 2000 };
 

@@ -11,12 +11,12 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/lib/table.h"
 #include "cli/lib/json.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
+#include "cli/manage/meta.h"
 
 enum { LOOK_MS = 200, SAY_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */

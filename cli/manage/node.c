@@ -8,9 +8,9 @@
 #include "base/clock.h"
 #include "cli/lib/command.h"
 #include "cli/lib/help.h"
-#include "cli/manage/meta.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
 
 enum { DEFAULT_TIMEOUT_S = 600, TIMEOUT_MAX_S = 86400 };
 enum { OPT_REPLICA_OF = KW_CLI_META_OPT_LAST + 1, OPT_USER, OPT_TIMEOUT, OPT_YES };

@@ -12,13 +12,13 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/manage/access_check.h"
 #include "cli/lib/info.h"
 #include "cli/lib/link.h"
-#include "cli/manage/meta.h"
-#include "cli/manage/node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/access_check.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/node.h"
 #include "cluster/topology/lock_module.h"
 
 enum { SAY_MS = 5000, MEGABYTE = 1024 * 1024 };

@@ -11,9 +11,9 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/link.h"
-#include "cli/manage/node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/node.h"
 
 enum { AGAIN_MS = 3000 };
 

@@ -5,13 +5,13 @@
 
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/json.h"
-#include "cli/manage/meta.h"
-#include "cli/manage/migration.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/migration.h"
 
 enum { OPT_JSON = KW_CLI_META_OPT_LAST + 1 };
 

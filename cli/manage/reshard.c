@@ -5,10 +5,10 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/help.h"
-#include "cli/manage/meta.h"
-#include "cli/manage/migration.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/migration.h"
 
 enum { OPT_SLOTS = KW_CLI_MOVES_OPT_LAST + 1, OPT_ONLY, OPT_FROM, OPT_TO };
 

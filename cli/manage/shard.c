@@ -7,16 +7,16 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/json.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cli/lib/table.h"
 #include "cli/manage/meta.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/node.h"
-#include "cli/lib/reply.h"
-#include "cli/lib/report.h"
-#include "cli/inspect/status.h"
 #include "cluster/topology/node_info.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };

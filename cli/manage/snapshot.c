@@ -12,15 +12,15 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/command.h"
-#include "cli/lib/table.h"
 #include "cli/lib/help.h"
 #include "cli/lib/info.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/manage/meta.h"
-#include "cli/manage/node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
+#include "cli/manage/meta.h"
+#include "cli/manage/node.h"
 
 enum { PAUSE_MS = 3000, TIMEOUT_S = 3600 };
 enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_JSON };

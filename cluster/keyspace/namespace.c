@@ -1,7 +1,7 @@
 /*
- * See namespace.h. The tags are fixed for ever: with another one, the keys that are stored would be gone. No application
- * names its own tags so by chance. The letter was chosen for the slot: databases 1 to k lie evenly on 3 to 12 equal
- * shards, for every k, and none near the border of a shard.
+ * See namespace.h. The tags are fixed for ever: with another one, the keys that are stored would be gone. No
+ * application names its own tags so by chance. The letter was chosen for the slot: databases 1 to k lie evenly on 3 to
+ * 12 equal shards, for every k, and none near the border of a shard.
  */
 #include "cluster/keyspace/namespace.h"
 

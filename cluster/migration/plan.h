@@ -1,7 +1,8 @@
 /*
  * What to do next about slots on their way to another shard. One function looks at what was committed and at how far
  * the window has come, and names one step. Each step may be done twice, or be lost: whoever leads begins the window
- * anew and is told what is missing (tests/unit/cluster/test_migration_plan.c loses every message and lets every actor die).
+ * anew and is told what is missing (tests/unit/cluster/test_migration_plan.c loses every message and lets every actor
+ * die).
  *
  * Pure: no clock, no socket. Times are monotonic milliseconds of the leader.
  */

@@ -7,8 +7,8 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
-#include "lua/rewrite/analysis.h"
 #include "lua/registry/scripts.h"
+#include "lua/rewrite/analysis.h"
 
 struct function {
     const redisReply *name, *flags, *code; /* borrowed from the list */

@@ -8,8 +8,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
-#include "lua/rewrite/analysis.h"
 #include "lua/registry/scripts.h"
+#include "lua/rewrite/analysis.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
 

@@ -1,6 +1,6 @@
 /*
- * See registry/stats.h. The table has WAYS places for each hash. A digest is hashed as it stands, since its digits are random.
- * A text is recognised by a hash of all its bytes, as in scripts.c.
+ * See registry/stats.h. The table has WAYS places for each hash. A digest is hashed as it stands, since its digits are
+ * random. A text is recognised by a hash of all its bytes, as in scripts.c.
  */
 #include "lua/registry/stats.h"
 

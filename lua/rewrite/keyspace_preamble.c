@@ -1,6 +1,6 @@
 /*
- * See keyspace_preamble.h. The script's text decides whether it needs the line, and which sections of it. Each decision must
- * hold for every script, so the rules list what is known to be safe, and anything else gets the complete line.
+ * See keyspace_preamble.h. The script's text decides whether it needs the line, and which sections of it. Each decision
+ * must hold for every script, so the rules list what is known to be safe, and anything else gets the complete line.
  */
 #include "lua/rewrite/keyspace_preamble.h"
 
@@ -10,8 +10,8 @@
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
 

@@ -1,8 +1,8 @@
 /*
  * The guard for a script that runs on one node without the cross-slot runtime, in a database that spans all shards. It
  * rejects FLUSHDB, KEYS and similar calls, which would see only a part of the database along with other databases'
- * keys, and it hides the module's commands. It prevents accidents. It is not a security boundary, unlike acl_preamble.h,
- * because the script can still reach the server's own table through `_G`. Any thread.
+ * keys, and it hides the module's commands. It prevents accidents. It is not a security boundary, unlike
+ * acl_preamble.h, because the script can still reach the server's own table through `_G`. Any thread.
  */
 #ifndef KW_LUA_REWRITE_NODE_GUARD_H
 #define KW_LUA_REWRITE_NODE_GUARD_H

@@ -8,9 +8,9 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/keyspace_preamble.h"
 
 /* Leaves out the line in front of a script. */
 static void cut_line(struct kw_own_words *own) {

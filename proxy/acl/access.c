@@ -7,15 +7,15 @@
 #include "base/alloc.h"
 #include "base/dialect.h"
 #include "cluster/acl/category.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/locks/emulation.h"
-#include "proxy/txn/multi.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
+#include "proxy/txn/multi.h"
 
 /* ---- rights */
 

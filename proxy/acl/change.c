@@ -6,13 +6,13 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "proxy/commands/handlers.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/acl/file.h"
 #include "proxy/acl/user_store.h"
+#include "proxy/commands/handlers.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 
 typedef void edit_fn(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
 

@@ -16,9 +16,9 @@
 #include "proxy/acl/access.h"
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 enum {
     GROUPED_AMONG = 10,

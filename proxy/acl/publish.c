@@ -4,12 +4,12 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "proxy/pubsub/pubsub.h"
-#include "proxy/session/identity.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/pubsub.h"
+#include "proxy/session/identity.h"
+#include "proxy/session/session.h"
 
 struct news {
     struct kw_message message;

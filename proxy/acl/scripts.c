@@ -5,23 +5,23 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/registry/functions.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
-#include "lua/rewrite/node_guard.h"
-#include "lua/rewrite/analysis.h"
-#include "lua/rewrite/acl_preamble.h"
+#include "lua/registry/functions.h"
 #include "lua/registry/scripts.h"
+#include "lua/rewrite/acl_preamble.h"
+#include "lua/rewrite/analysis.h"
+#include "lua/rewrite/node_guard.h"
 #include "proxy/acl/access.h"
-#include "proxy/scripting/registry.h"
-#include "proxy/txn/multi.h"
-#include "proxy/keyspace/mapping.h"
-#include "proxy/request/elements.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/keyspace/mapping.h"
+#include "proxy/request/elements.h"
+#include "proxy/scripting/registry.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/multi.h"
 
 enum { ROWS = 1024, ERROR_MAX = 4096 };
 

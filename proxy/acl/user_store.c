@@ -1,6 +1,6 @@
 /*
- * See user_store.h. With a metadata service each change is a read, the edit, and a write that expects the version read. One
- * question is under way at a time, so sets are published in the order of their versions.
+ * See user_store.h. With a metadata service each change is a read, the edit, and a write that expects the version read.
+ * One question is under way at a time, so sets are published in the order of their versions.
  */
 #include "proxy/acl/user_store.h"
 
@@ -12,12 +12,12 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/warning.h"
-#include "proxy/meta/follow.h"
-#include "proxy/meta/users.h"
-#include "proxy/core/server.h"
 #include "proxy/acl/file.h"
 #include "proxy/acl/mark.h"
 #include "proxy/acl/publish.h"
+#include "proxy/core/server.h"
+#include "proxy/meta/follow.h"
+#include "proxy/meta/users.h"
 
 enum { AGAIN_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
 

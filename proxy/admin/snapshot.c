@@ -10,9 +10,9 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "proxy/core/worker.h"
 #include "proxy/meta/follow.h"
 #include "proxy/session/census.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { PATIENCE_MS = 500 };

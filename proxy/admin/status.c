@@ -9,12 +9,12 @@
 
 #include "base/alloc.h"
 #include "base/resp/json.h"
-#include "cluster/acl/users.h"
 #include "base/status/site.h"
-#include "proxy/meta/follow.h"
+#include "cluster/acl/users.h"
 #include "proxy/admin/metrics.h"
 #include "proxy/admin/report.h"
 #include "proxy/admin/snapshot.h"
+#include "proxy/meta/follow.h"
 
 enum { PAUSE_MS = 50 };
 

@@ -8,8 +8,8 @@
 #include <uv.h>
 
 #include "cluster/topology/discovery.h"
-#include "proxy/settings.h"
 #include "proxy/core/server.h"
+#include "proxy/settings.h"
 
 struct kw_status;
 

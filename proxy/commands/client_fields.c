@@ -10,13 +10,13 @@
 #include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/topology/server_profile.h"
-#include "proxy/txn/multi.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/multi.h"
 
 /* Values that several fields need, determined once for each line. */
 struct kw_client_facts {

@@ -14,8 +14,8 @@
 #include "cluster/topology/topology.h"
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/session/session.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 enum { QUOTED_MAX = 128, TEXT_MAX = 4096 };
 enum client_type { NORMAL, PUBSUB, NOBODY };

@@ -11,9 +11,9 @@
 #include "proxy/commands/client_fields.h"
 #include "proxy/commands/client_filter.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 /* One line of the list. */
 struct listed {

@@ -18,9 +18,9 @@
 #include "cluster/topology/proxies.h"
 #include "cluster/topology/topology.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 enum { ID_SHOWN_BYTES = 256 };
 

@@ -6,10 +6,10 @@
 #include <string.h>
 
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 /* Whether the call names one of Keyway's own commands, which no node knows. */
 static bool names_ours(const struct kw_command_call *call) {

@@ -16,16 +16,16 @@
 #include "base/secret.h"
 #include "cluster/topology/node_config.h"
 #include "lua/registry/stats.h"
+#include "proxy/acl/user_store.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/keyway.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
-#include "proxy/acl/user_store.h"
 
 enum { RESET_WAIT_US = 1000 * 1000 };
 

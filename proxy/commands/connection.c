@@ -7,16 +7,16 @@
 #include "proxy/acl/access.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/monitor.h"
-#include "proxy/txn/multi.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/multi.h"
 
 void kw_cmd_ping(struct kw_command_call *call) {
     if (call->argc > 2) {

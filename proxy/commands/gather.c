@@ -11,9 +11,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 struct gather {

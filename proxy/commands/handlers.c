@@ -2,11 +2,11 @@
 #include "proxy/commands/handlers.h"
 
 #include "base/base.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 static kw_command_handler *const handlers[] = {
 #define ANSWERED(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,

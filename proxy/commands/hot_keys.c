@@ -3,9 +3,9 @@
 
 #include "base/alloc.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 enum { DEFAULT_COUNT = 10 };
 

@@ -23,6 +23,8 @@
 #include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/info_merge.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/meta/follow.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/elements.h"
@@ -31,8 +33,6 @@
 #include "proxy/session/census.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };
 

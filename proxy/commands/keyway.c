@@ -15,12 +15,12 @@
 #include "base/secret.h"
 #include "cluster/txn/advice.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/meta/follow.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/meta/follow.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 
 enum { NAME_SHOWN_BYTES = 64, EXTRA_ARGS = 3 };
 

@@ -16,13 +16,13 @@
 #include "base/secret.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/session/flow.h"
-#include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/flow.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 

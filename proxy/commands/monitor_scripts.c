@@ -15,15 +15,15 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/commands/monitor.h"
-#include "proxy/txn/multi.h"
-#include "proxy/request/complete.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/multi.h"
 #include "proxy/upstream/script_marker.h"
 #include "proxy/upstream/upstream.h"
 
@@ -284,7 +284,8 @@ static bool starts_script(const struct kw_session *session, const struct kw_comm
 bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
     if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) return false;
-    /* An EXEC that runs in steps (see non_atomic.h) comes here again for each step, but starts its scripts only once. */
+    /* An EXEC that runs in steps (see non_atomic.h) comes here again for each step, but starts its scripts only once.
+     */
     if (session->rare && session->pipeline.rare->gathers) return false;
     bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
     /* A queued command has no line yet. */

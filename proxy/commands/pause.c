@@ -15,14 +15,14 @@
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/shebang.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/txn/multi.h"
-#include "proxy/request/send.h"
-#include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/send.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/multi.h"
 #include <limits.h>
 #include <stdio.h>
 

@@ -8,11 +8,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 
 enum { DEFAULT_COUNT = 10 };
 

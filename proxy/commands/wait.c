@@ -13,10 +13,10 @@
 #include "base/dialect.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/group.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/group.h"
+#include "proxy/session/session.h"
 #include "proxy/upstream/confirm.h"
 
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */

@@ -11,9 +11,9 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "proxy/settings.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/client_limit.h"
+#include "proxy/settings.h"
 
 struct kw_config;
 struct kw_follow;

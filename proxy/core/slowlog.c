@@ -13,14 +13,14 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/clock.h"
+#include "base/net/address.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
-#include "lua/rewrite/original_args.h"
 #include "lua/rewrite/acl_preamble.h"
+#include "lua/rewrite/original_args.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -8,12 +8,12 @@
 #include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
+#include "proxy/core/worker.h"
 #include "proxy/keyspace/family.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 static bool pass(struct kw_mapping *mapping) {
     (void)mapping;

@@ -18,14 +18,14 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "lua/rewrite/database_scripts.h"
-#include "proxy/txn/cross_slot.h"
-#include "proxy/keyspace/database.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/cross_slot.h"
 #include "proxy/txn/engine.h"
 
 enum { TRIES_MAX = 20 };

@@ -1,7 +1,7 @@
 /*
  * DBSIZE and FLUSHDB where there are several databases. A node has one only, so it cannot tell them apart: scripts do
- * (see lua/rewrite/database_scripts.h). FLUSHDB deletes a large database in batches, so that it does not block the node. Keys that are
- * written between two batches may remain.
+ * (see lua/rewrite/database_scripts.h). FLUSHDB deletes a large database in batches, so that it does not block the
+ * node. Keys that are written between two batches may remain.
  */
 #include "proxy/keyspace/database.h"
 
@@ -13,6 +13,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/server.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
@@ -20,7 +21,6 @@
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/core/server.h"
 #include "proxy/upstream/upstream.h"
 
 /* ---- FLUSHDB */

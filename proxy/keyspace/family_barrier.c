@@ -9,9 +9,9 @@
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/rules.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 /* Whether the command may make a key. Those that only take from one do not count: it would have been found. */
 static bool may_make(const struct kw_command *cmd) {

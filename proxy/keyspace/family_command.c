@@ -16,8 +16,10 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/keyspace/database.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/keyspace/database.h"
 #include "proxy/meta/families.h"
 #include "proxy/meta/follow.h"
 #include "proxy/request/complete.h"
@@ -25,8 +27,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { PAGE = 1000, NAME_SHOWN = 128, TRIES = 100, PAUSE_MS = 30 };

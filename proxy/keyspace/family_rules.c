@@ -8,9 +8,9 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/core/worker.h"
 #include "proxy/keyspace/family.h"
 #include "proxy/keyspace/mapping.h"
-#include "proxy/core/worker.h"
 
 static struct kw_family_use *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
     size_t count = kw_families_count(families);

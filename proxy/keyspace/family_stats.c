@@ -1,7 +1,7 @@
 /*
- * See family_stats.h. Each worker tells the leader of the metadata service its own counts (raft/commands/family_stats.c).
- * Who asks for the sum gets those of this proxy from its workers, and then those of the others from the leader. Without
- * a leader they are missing.
+ * See family_stats.h. Each worker tells the leader of the metadata service its own counts
+ * (raft/commands/family_stats.c). Who asks for the sum gets those of this proxy from its workers, and then those of the
+ * others from the leader. Without a leader they are missing.
  */
 #include "proxy/keyspace/family_stats.h"
 
@@ -17,11 +17,11 @@
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 
 enum {
     WIDTH = 1 + 2 * KW_FAMILY_EVENTS, /* words of a family: its name, and of each event the count and the example */

@@ -8,12 +8,12 @@
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
+#include "proxy/core/worker.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 struct copy {
     const struct kw_frame_source *from;

@@ -5,10 +5,10 @@
 
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/keyspace/command.h"
+#include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
+#include "proxy/keyspace/command.h"
 
 bool kw_mapping_fail(struct kw_mapping *mapping, const char *text) {
     kw_str_resp_error(mapping->error, "%s", text);

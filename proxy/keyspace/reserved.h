@@ -14,10 +14,10 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"
 
-#include "proxy/session/session.h"
-#include "proxy/settings.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
+#include "proxy/settings.h"
 
 /* Whether database 0 can have no key of this name, whichever the session has selected. If so, `error` is the reply. */
 bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);

@@ -16,8 +16,10 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
-#include "proxy/keyspace/database.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/keyspace/database.h"
 #include "proxy/keyspace/scan_cursor.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fence.h"
@@ -26,8 +28,6 @@
 #include "proxy/request/steps.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

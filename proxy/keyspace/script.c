@@ -4,19 +4,19 @@
 
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/library/library.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/functions.h"
-#include "lua/library/library.h"
 #include "lua/registry/mapper.h"
-#include "lua/rewrite/analysis.h"
 #include "lua/registry/stats.h"
+#include "lua/rewrite/analysis.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/session.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 
 /* In a transaction the error comes in its place among the replies. */
 static bool fail_when_run(struct kw_mapping *mapping, const char *error) {

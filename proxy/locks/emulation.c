@@ -13,11 +13,11 @@
 #include "cluster/acl/user.h"
 #include "lua/registry/scripts.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/locks/lock.h"
-#include "proxy/txn/multi.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/locks/lock.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/multi.h"
 #include "raft/state/emulation/emulation.h"
 
 enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };

@@ -6,10 +6,10 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "proxy/locks/lock.h"
-#include "proxy/pubsub/pubsub.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/worker.h"
+#include "proxy/locks/lock.h"
+#include "proxy/pubsub/pubsub.h"
 
 static const char prefix[] = "__lock__:";
 

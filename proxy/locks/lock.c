@@ -17,13 +17,13 @@
 #include "base/base.h"
 #include "cluster/acl/check.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/locks/emulation.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/locks/emulation.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 
 enum { RENEWALS = 3 }; /* in the time of a lease */
 

@@ -1,7 +1,7 @@
 /*
- * Families (cluster/keyspace/family.h) are the same at all proxies: where two had others, each would give the keys other
- * names. With the metadata service they change while clients are served, in phases that every proxy has to go along
- * with (raft/commands/families.c). From the one in which all hold their clients' commands back until the last has
+ * Families (cluster/keyspace/family.h) are the same at all proxies: where two had others, each would give the keys
+ * other names. With the metadata service they change while clients are served, in phases that every proxy has to go
+ * along with (raft/commands/families.c). From the one in which all hold their clients' commands back until the last has
  * the new families, no command runs by the old ones.
  *
  * A proxy that starts compares its own configuration. It ends when that has others; without any it takes those of the

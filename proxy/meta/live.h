@@ -19,8 +19,8 @@ void kw_live_free(struct kw_live *live);
 
 /*
  * Applies the settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Those that have not changed are skipped.
- * Appends the result for each to `report`, in the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL when
- * the reply has another form.
+ * Appends the result for each to `report`, in the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL
+ * when the reply has another form.
  */
 int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
 

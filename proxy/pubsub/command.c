@@ -9,13 +9,13 @@
 #include "base/table.h"
 #include "lua/rewrite/events.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/server.h"
+#include "proxy/core/stats.h"
+#include "proxy/core/worker.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/group.h"
 #include "proxy/session/session.h"
-#include "proxy/core/server.h"
-#include "proxy/core/stats.h"
-#include "proxy/core/worker.h"
 
 static void subscribe(struct kw_command_call *call, enum kw_topic_kind kind) {
     kw_stats_command(&call->session->worker->stats, call->cmd, 0, false);

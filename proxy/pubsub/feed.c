@@ -14,14 +14,14 @@
 #include "base/resp/cursor.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/events.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/settings.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { HEAD_MAX = 64 * 1024 };

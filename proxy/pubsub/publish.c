@@ -10,10 +10,10 @@
 #include "base/alloc.h"
 #include "base/resp/reply.h"
 #include "base/resp/request.h"
-#include "proxy/pubsub/receivers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/receivers.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_publish_mark(struct kw_worker *worker, struct kw_request *req) {

@@ -9,15 +9,15 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/acl/check.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/complete.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 
 static const char *const subscribe_words[] = {"subscribe", "psubscribe", "ssubscribe"};
 static const char *const unsubscribe_words[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};

@@ -7,9 +7,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { QUIET_US = 250 * 1000 };

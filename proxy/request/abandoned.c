@@ -17,10 +17,10 @@
 #include "base/log.h"
 #include "base/resp/request.h"
 #include "base/str.h"
-#include "proxy/request/group.h"
-#include "proxy/request/requeue.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/group.h"
+#include "proxy/request/requeue.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SILENT_US = 500 * 1000 };

@@ -5,14 +5,14 @@
 #include "proxy/request/complete.h"
 
 #include "base/error.h"
-#include "proxy/request/send.h"
-#include "proxy/request/group.h"
-#include "proxy/request/script_count.h"
-#include "proxy/request/watch.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/group.h"
+#include "proxy/request/script_count.h"
+#include "proxy/request/send.h"
+#include "proxy/request/watch.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 

@@ -10,12 +10,12 @@
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/upstream/upstream.h"
 
 /* After a failover the topology shows a node's replicas a moment later than they follow it. */

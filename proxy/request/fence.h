@@ -3,8 +3,8 @@
  *
  *   MULTI, EVAL gate, command ..., EXEC
  *
- * The slot has a record of the lock's holders (lua/scripts/fence/). Every command that writes first checks that the record
- * lists the token. Reads need no check, because their replies are discarded unless the gate accepts the token.
+ * The slot has a record of the lock's holders (lua/scripts/fence/). Every command that writes first checks that the
+ * record lists the token. Reads need no check, because their replies are discarded unless the gate accepts the token.
  *
  * If the record neither lists the token nor knows that it is stale, the gate replies with the record's nonce. The
  * request is then parked, which holds back the client's later requests for that slot. The proxy reads the lock's

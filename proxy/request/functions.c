@@ -15,10 +15,10 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "proxy/request/send.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/send.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 

@@ -7,10 +7,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "proxy/request/complete.h"
-#include "proxy/request/send.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/send.h"
 
 enum { WHY_MAX = 400 };
 

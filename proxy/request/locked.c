@@ -6,14 +6,14 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/request/blocking.h"
-#include "proxy/request/send.h"
-#include "proxy/request/exclusive.h"
-#include "proxy/request/watch.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/exclusive.h"
+#include "proxy/request/send.h"
+#include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -115,7 +115,8 @@ bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
     if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT) return false;
-    /* A part that runs a script runs one of the proxy's own (lua/rewrite/database_scripts.h), and those can be repeated. */
+    /* A part that runs a script runs one of the proxy's own (lua/rewrite/database_scripts.h), and those can be
+     * repeated. */
     return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
 }
 

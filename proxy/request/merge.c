@@ -9,12 +9,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/settings.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 
 static void set_text(struct kw_worker *worker, struct kw_request *parent, const struct kw_str *text) {
     kw_request_reply_text(worker, parent, text->data, text->len);

@@ -12,17 +12,17 @@
 #include "base/error.h"
 #include "base/glob.h"
 #include "base/resp/request.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/fence.h"
-#include "lua/rewrite/keyspace_preamble.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/registry/mapper.h"
 #include "lua/rewrite/database_scripts.h"
-#include "proxy/request/elements.h"
+#include "lua/rewrite/fence.h"
+#include "lua/rewrite/keyspace_preamble.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/elements.h"
 
 enum { OUT_CHUNK = 4096, HEADER_MAX = 32 };
 

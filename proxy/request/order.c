@@ -8,11 +8,11 @@
 
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "proxy/request/send.h"
-#include "proxy/request/slots.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/send.h"
+#include "proxy/request/slots.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass_stamp[slot] == worker->pass_generation;

@@ -1,13 +1,13 @@
 /* See release.h. */
 #include "proxy/request/release.h"
 
-#include "proxy/request/abandoned.h"
-#include "proxy/request/send.h"
-#include "proxy/request/durable.h"
-#include "proxy/request/watch.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/abandoned.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/send.h"
+#include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
 /* The node may still work for the request, or its link wait for replicas. */

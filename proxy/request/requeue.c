@@ -11,10 +11,10 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "proxy/request/locked.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/locked.h"
 #include "proxy/upstream/upstream.h"
 
 enum { NAME_SHOWN = 100 };

@@ -2,13 +2,13 @@
 #include "proxy/request/route.h"
 
 #include "base/base.h"
-#include "proxy/request/durable.h"
-#include "proxy/request/functions.h"
-#include "proxy/settings.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/functions.h"
+#include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_node *any_primary(struct kw_worker *worker) {

@@ -1,4 +1,5 @@
-/* Counts the calls of scripts and functions, for KEYWAY SCRIPTS (lua/registry/stats.h), and names slow ones in the log. */
+/* Counts the calls of scripts and functions, for KEYWAY SCRIPTS (lua/registry/stats.h), and names slow ones in the log.
+ */
 #ifndef KW_PROXY_REQUEST_SCRIPT_COUNT_H
 #define KW_PROXY_REQUEST_SCRIPT_COUNT_H
 

@@ -12,6 +12,10 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/bundle.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
@@ -21,10 +25,6 @@
 #include "proxy/request/order.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
-#include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum { NODE_RETRY_US = 10 * 1000, PAUSE_FIRST_MS = 5, PAUSE_LAST_MS = 100, GAVE_UP_LATELY_MS = 1000 };

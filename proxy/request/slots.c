@@ -8,9 +8,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/request/send.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"
 
 enum { OPEN_MARK_US = 3 * 1000 * 1000 };

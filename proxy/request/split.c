@@ -8,12 +8,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
-#include "proxy/request/complete.h"
-#include "proxy/request/send.h"
-#include "proxy/request/group.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/group.h"
+#include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_request *parent_new(struct kw_pipeline *pipeline, const struct kw_command *cmd, uint32_t part_count,

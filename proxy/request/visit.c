@@ -5,13 +5,13 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/request/complete.h"
-#include "proxy/request/names.h"
-#include "proxy/request/script_count.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/names.h"
+#include "proxy/request/script_count.h"
 
 struct walk {
     struct kw_message message;

@@ -3,11 +3,11 @@
 
 #include <string.h>
 
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch_set.h"
-#include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/upstream/upstream.h"
 
 int kw_watch_slot(const struct kw_pipeline *pipeline) {

@@ -11,10 +11,10 @@
 #include "lua/registry/scripts.h"
 #include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/group.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/group.h"
+#include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 
 /*

@@ -8,14 +8,14 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "lua/registry/scripts.h"
-#include "lua/registry/title.h"
 #include "lua/registry/stats.h"
+#include "lua/registry/title.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/visit.h"
+#include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SHOWN = 50, SHARDS_MAX = 64 };

@@ -1,9 +1,9 @@
 /* See census.h. */
 #include "proxy/session/census.h"
 
+#include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {

@@ -6,10 +6,10 @@
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
-#include "proxy/request/abandoned.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/abandoned.h"
+#include "proxy/session/session.h"
 
 static int socket_of(const struct kw_session *session) {
     return kw_stream_fd(&session->stream);

@@ -7,10 +7,10 @@
 
 #include "base/config/config.h"
 #include "base/log.h"
-#include "proxy/session/flow.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/flow.h"
+#include "proxy/session/session.h"
 
 void kw_evict_begin(struct kw_worker *worker) {
     worker->evict.sum = worker->evict.largest_bytes = 0;

@@ -3,12 +3,12 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "proxy/request/exclusive.h"
-#include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/exclusive.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
 
 enum {
     WINDOW_BYTES = 4 * 1024 * 1024,    /* replies that one client may be waiting for, by their average size */

@@ -1,9 +1,9 @@
 /* See identity.h. */
 #include "proxy/session/identity.h"
 
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/session.h"
 
 void kw_session_set_user(struct kw_session *session, const struct kw_user *user) {
     session->user = user;

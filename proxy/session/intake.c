@@ -13,15 +13,15 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "proxy/request/complete.h"
-#include "proxy/request/send.h"
-#include "proxy/request/exclusive.h"
-#include "proxy/session/flow.h"
-#include "proxy/session/session.h"
-#include "proxy/settings.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/exclusive.h"
+#include "proxy/request/send.h"
+#include "proxy/session/flow.h"
+#include "proxy/session/session.h"
+#include "proxy/settings.h"
 
 enum { CARRY_FIRST = 512, RESUME_SLICE = 1024 * 1024 };
 

@@ -5,9 +5,9 @@
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
+#include "proxy/core/worker.h"
 #include "proxy/session/delivery.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 enum { LINGER_S = 2, LINGER_LONGEST_S = 30, LINGERERS_MAX = 1000 };
 

@@ -13,11 +13,15 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/log.h"
+#include "base/net/address.h"
 #include "base/str.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/release.h"
 #include "proxy/session/delivery.h"
@@ -26,10 +30,6 @@
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/linger.h"
-#include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

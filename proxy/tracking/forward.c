@@ -9,10 +9,10 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
-#include "proxy/session/flow.h"
-#include "proxy/session/session.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/flow.h"
+#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 
 struct note {

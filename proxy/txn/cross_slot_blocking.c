@@ -5,12 +5,12 @@
 
 #include "base/base.h"
 #include "cluster/txn/streams.h"
-#include "proxy/txn/cross_slot.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
+#include "proxy/txn/cross_slot.h"
 #include "proxy/txn/wait.h"
 
 static const struct form {

@@ -49,7 +49,8 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
 /* EXEC: sends the transaction, or replies why it cannot. */
 void kw_transaction_exec(struct kw_session *session, const struct kw_command *cmd);
 
-/* Whether commands are queued that no node runs (non_atomic.h). Then EXEC is given again and again, until this is true. */
+/* Whether commands are queued that no node runs (non_atomic.h). Then EXEC is given again and again, until this is true.
+ */
 bool kw_transaction_has_asides(const struct kw_session *session);
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd);
 

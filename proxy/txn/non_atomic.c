@@ -1,4 +1,5 @@
-/* See non_atomic.h. Each command is run as if the client had sent it outside of MULTI, when all before it is answered. */
+/* See non_atomic.h. Each command is run as if the client had sent it outside of MULTI, when all before it is answered.
+ */
 #include "proxy/txn/non_atomic.h"
 
 #include <string.h>
@@ -7,12 +8,12 @@
 #include "base/base.h"
 #include "base/resp/request.h"
 #include "cluster/keyspace/rules.h"
+#include "proxy/core/worker.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
-#include "proxy/core/worker.h"
 
 struct kw_asides {
     struct kw_session *session;         /* borrowed */

@@ -9,11 +9,11 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/request/durable.h"
-#include "proxy/request/watch_set.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/watch_set.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/script_marker.h"
 #include "proxy/upstream/script_seed.h"

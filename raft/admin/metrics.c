@@ -3,9 +3,9 @@
 
 #include "base/resp/cursor.h"
 #include "cluster/migration/operation.h"
+#include "raft/admin/status.h"
 #include "raft/commands/health.h"
 #include "raft/commands/quota.h"
-#include "raft/admin/status.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
 

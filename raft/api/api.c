@@ -18,8 +18,8 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/topology/lease.h"
-#include "raft/api/api_internal.h"
 #include "raft/admin/status.h"
+#include "raft/api/api_internal.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
 

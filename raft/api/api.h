@@ -14,8 +14,8 @@
 #include "base/config/config.h"
 #include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
-#include "raft/migration/migration.h"
 #include "raft/leader/observer.h"
+#include "raft/migration/migration.h"
 #include "raft/settings.h"
 #include "raft/store/node.h"
 

@@ -14,8 +14,8 @@
 #include <uv.h>
 
 #include "base/arg.h"
-#include "base/net/bind.h"
 #include "base/buffer.h"
+#include "base/net/bind.h"
 #include "base/net/stream.h"
 #include "base/resp/request.h"
 #include "base/str.h"

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/net/address.h"
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/net/address.h"
 #include "base/warning.h"
 #include "raft/api/api_internal.h"
 

@@ -1,6 +1,6 @@
 /*
- * KEYWAY FAMILY: how all proxies get other families (cluster/keyspace/family.h) at one moment. The table `families` has a
- * record for those in force, whose lines the proxies write and compare, and during a change one more:
+ * KEYWAY FAMILY: how all proxies get other families (cluster/keyspace/family.h) at one moment. The table `families` has
+ * a record for those in force, whose lines the proxies write and compare, and during a change one more:
  *
  *   change    a phase, and in the next lines the families to come
  *

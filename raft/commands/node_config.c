@@ -1,10 +1,11 @@
 /*
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
- * them to nodes that restart or join (raft/failover/maintenance.h). KEYWAY PROBLEMS: the maintenance steps that keep failing.
+ * them to nodes that restart or join (raft/failover/maintenance.h). KEYWAY PROBLEMS: the maintenance steps that keep
+ * failing.
  */
+#include "cluster/topology/node_config.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/topology/node_config.h"
 #include "raft/api/api_internal.h"
 #include "raft/failover/maintenance.h"
 

@@ -8,9 +8,9 @@
 #include <strings.h>
 
 #include "base/base.h"
+#include "raft/admin/status.h"
 #include "raft/api/api_internal.h"
 #include "raft/commands/health.h"
-#include "raft/admin/status.h"
 #include "raft/state/hash.h"
 
 enum { NAME_MAX_LEN = 64, WORDS_MAX = 3, TAIL_MAX = 128 };

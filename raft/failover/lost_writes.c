@@ -1,7 +1,7 @@
 /*
- * See lost_writes.h. Each case has two links: one to the successor, which says where its own history begins, and one to the
- * old primary. That one is asked again until it says that it is a replica: then no write can follow any more, and it is
- * time to keep what it has.
+ * See lost_writes.h. Each case has two links: one to the successor, which says where its own history begins, and one to
+ * the old primary. That one is asked again until it says that it is a replica: then no write can follow any more, and
+ * it is time to keep what it has.
  *
  * Links close later than their case is over. A case is freed with its second link.
  */

@@ -5,9 +5,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "raft/failover/internal.h"
-#include "raft/leader/handover.h"
-#include "raft/failover/rejoin.h"
 #include "raft/failover/maintenance.h"
+#include "raft/failover/rejoin.h"
+#include "raft/leader/handover.h"
 
 enum { ASTRAY_MS = 1000 };
 

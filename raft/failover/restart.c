@@ -11,8 +11,8 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "raft/leader/durability.h"
 #include "raft/failover/internal.h"
+#include "raft/leader/durability.h"
 
 #define KEY_PREFIX "primary-"
 

@@ -7,9 +7,9 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "raft/leader/expiry.h"
 #include "raft/failover/internal.h"
 #include "raft/failover/takeover.h"
+#include "raft/leader/expiry.h"
 
 enum { ANSWER_MS = 100 };
 

@@ -1,6 +1,6 @@
 /*
- * See migration/calls.h. The spare has a field for each key, "EXPIRETIME DUMP", and the field "" with the target's run id
- * and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none.
+ * See migration/calls.h. The spare has a field for each key, "EXPIRETIME DUMP", and the field "" with the target's run
+ * id and the slot whose keys may have reached the target in part: the source still has these itself. -1: there is none.
  *
  * A node that is full lets a script write once it has deleted something, even what is not there. So that comes first.
  * At Valkey no script may call SETSLOT: it waits for its replicas there, which a script cannot.

@@ -1,12 +1,13 @@
-/* What manage/migration.c (what is next, and its records) and migration/steps.c (the steps at the Redis nodes) share. */
+/* What manage/migration.c (what is next, and its records) and migration/steps.c (the steps at the Redis nodes) share.
+ */
 #ifndef KW_RAFT_MIGRATION_INTERNAL_H
 #define KW_RAFT_MIGRATION_INTERNAL_H
 
 #include "cluster/migration/plan.h"
 #include "raft/failover/failover.h"
+#include "raft/migration/affinity.h"
 #include "raft/migration/calls.h"
 #include "raft/migration/migration.h"
-#include "raft/migration/affinity.h"
 #include "raft/store/node.h"
 
 /* One of the two primaries. */

@@ -1,7 +1,7 @@
 /*
- * Slots on their way to other shards. The leader does what cluster/migration/plan.h says is next, and records the steps, so
- * that the next leader goes on where it stopped. A failover comes first; the move goes on after it. An operation begins
- * when its record is written (raft/commands/migration.c).
+ * Slots on their way to other shards. The leader does what cluster/migration/plan.h says is next, and records the
+ * steps, so that the next leader goes on where it stopped. A failover comes first; the move goes on after it. An
+ * operation begins when its record is written (raft/commands/migration.c).
  *
  * Thread of the loop.
  */

@@ -6,7 +6,8 @@
  * off. Where the transaction is refused, for lack of memory or rights, batches go without it.
  *
  * MIGRATE uses its own connection to the target, so a script cannot mute its keyspace notifications there. Instead, the
- * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see lua/rewrite/events.h).
+ * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see
+ * lua/rewrite/events.h).
  */
 #include <hiredis/hiredis.h>
 #include <string.h>

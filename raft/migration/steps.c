@@ -1,6 +1,6 @@
 /*
- * See manage/migration.h. A step is one or several commands to one or several nodes. When all have answered well, the progress is
- * noted.
+ * See manage/migration.h. A step is one or several commands to one or several nodes. When all have answered well, the
+ * progress is noted.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>

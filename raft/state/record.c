@@ -18,8 +18,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
-#include "raft/state/lock.h"
 #include "raft/state/emulation/emulation.h"
+#include "raft/state/lock.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
 

@@ -25,19 +25,21 @@ enum {
 /* The tables of the state, and what may stand in them. X(NAME, "name", key bytes, value bytes, records, format level).
  * A new table stands at the end and has a new level. */
 #define KW_META_TABLES(X)                                                                                              \
-    X(CONFIG, "config", 256, 64 * 1024, 10000, 1)            /* cluster-wide settings */                               \
-    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000, 1)   /* sha1 -> text, and function libraries */                \
-    X(FAMILIES, "families", 256, 64 * 1024, 1000000, 1)      /* co-location rules */                                   \
-    X(PROXIES, "proxies", 64, 4096, 10000, 1)                /* proxy id -> address, version */                        \
-    X(OPERATIONS, "operations", 64, 64 * 1024, 1000, 1)      /* running failovers and slot moves, with their step */   \
-    X(SESSIONS, "sessions", 128, 4096, 10000000, 1)          /* leases */                                              \
-    X(LOCKS, "locks", 1024, 4096, 10000000, 1)               /* name -> its holders and queue (lock.h) */              \
-    X(CLAIMS, "claims", 8, 1024, 20000000, 3)                /* what one owner has at one lock */                      \
-    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* what lock libraries write (state/emulation/emulation.h) */         \
+    X(CONFIG, "config", 256, 64 * 1024, 10000, 1)          /* cluster-wide settings */                                 \
+    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000, 1) /* sha1 -> text, and function libraries */                  \
+    X(FAMILIES, "families", 256, 64 * 1024, 1000000, 1)    /* co-location rules */                                     \
+    X(PROXIES, "proxies", 64, 4096, 10000, 1)              /* proxy id -> address, version */                          \
+    X(OPERATIONS, "operations", 64, 64 * 1024, 1000, 1)    /* running failovers and slot moves, with their step */     \
+    X(SESSIONS, "sessions", 128, 4096, 10000000, 1)        /* leases */                                                \
+    X(LOCKS, "locks", 1024, 4096, 10000000, 1)             /* name -> its holders and queue (lock.h) */                \
+    X(CLAIMS, "claims", 8, 1024, 20000000, 3)              /* what one owner has at one lock */                        \
+    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000,                                                                \
+      4) /* what lock libraries write (state/emulation/emulation.h) */                                                 \
     X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
     X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
     X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */         \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)  /* Redis setting -> value, and progress (failover/maintenance.c) */
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000,                                                               \
+      6) /* Redis setting -> value, and progress (failover/maintenance.c) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count, level) KW_META_##name,

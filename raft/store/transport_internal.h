@@ -12,8 +12,8 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "base/net/bind.h"
 #include "base/log.h"
+#include "base/net/bind.h"
 #include "base/net/dial.h"
 #include "raft/store/handshake.h"
 #include "raft/store/hint.h"

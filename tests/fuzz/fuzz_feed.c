@@ -13,14 +13,14 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/reply.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/reply.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

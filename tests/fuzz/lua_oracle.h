@@ -1,5 +1,6 @@
 /*
- * Checks lua/rewrite/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by unit/lua/test_keyspace_preamble.c.
+ * Checks lua/rewrite/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
+ * unit/lua/test_keyspace_preamble.c.
  *
  * A text is written again from its tokens, without comments and with the same line breaks. Both must compile to the
  * same bytecode, so the tokenizer has found the same comments as Lua. Each name is then surrounded by spaces, which
@@ -18,8 +19,8 @@
 #include "base/str.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/analysis.h"
+#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/tokens.h"
 
 static int append_bytecode(lua_State *lua, const void *bytes, size_t len, void *out) {

@@ -10,8 +10,8 @@
 
 #include "base/base.h"
 #include "raft/state/bytes.h"
-#include "raft/state/numbers.h"
 #include "raft/state/emulation/internal.h"
+#include "raft/state/numbers.h"
 
 enum {
     CLEAN_SOME = 8, /* keys that are looked at after each command: more than it adds, as a rule */

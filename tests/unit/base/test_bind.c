@@ -13,8 +13,8 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/net/bind.h"
 #include "base/error.h"
+#include "base/net/bind.h"
 
 /* From a block that is kept for documentation: no machine has it. */
 #define NOWHERE "203.0.113.9"

@@ -21,8 +21,8 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/warning.h"
-#include "tests/unit/cluster/failover_plan/sim_events.h"
 #include "raft/failover/maintenance.h"
+#include "tests/unit/cluster/failover_plan/sim_events.h"
 
 enum { SEEDS = 2000, MUTANT_SEEDS = 20000, HEAL_MS = 45000, RECORDS_MAX = 6, SNAG_SEEDS = 300, SNAG_MS = 25000 };
 

@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/keyspace/rules.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "cluster/slot.h"
 
 /* Written out here once more: who changes a tag loses the keys that are stored. */

@@ -7,10 +7,10 @@
 
 #include <cmocka.h>
 
-#include "tests/fuzz/lua_oracle.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/tokens.h"
+#include "tests/fuzz/lua_oracle.h"
 
 static const struct {
     enum kw_script_fit fit;

@@ -9,8 +9,8 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "lua/registry/title.h"
 #include "lua/registry/stats.h"
+#include "lua/registry/title.h"
 
 enum { MANY = 5000 };
 

@@ -17,11 +17,11 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/str.h"
-#include "proxy/request/complete.h"
-#include "proxy/request/group.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/group.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
 

@@ -18,10 +18,10 @@
 #include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/commands/monitor.h"
-#include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
 
 enum { ARGS = 16 };
 

@@ -20,12 +20,12 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/request/send.h"
-#include "proxy/request/order.h"
-#include "proxy/request/slots.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/order.h"
+#include "proxy/request/send.h"
+#include "proxy/request/slots.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

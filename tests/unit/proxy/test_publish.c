@@ -15,11 +15,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
-#include "proxy/pubsub/publish.h"
-#include "proxy/pubsub/receivers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/publish.h"
+#include "proxy/pubsub/receivers.h"
 #include "proxy/upstream/upstream.h"
 
 static char node_addr[] = "127.0.0.1:7001";

@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "base/resp/json.h"
 #include "base/metrics/sketch.h"
+#include "base/resp/json.h"
 #include "proxy/core/history.h"
 #include "proxy/core/hot_keys.h"
 

@@ -14,11 +14,11 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cluster/topology/topology.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

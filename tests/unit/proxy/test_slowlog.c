@@ -18,13 +18,13 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/str.h"
-#include "proxy/request/group.h"
-#include "proxy/session/session.h"
-#include "proxy/settings.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/group.h"
+#include "proxy/session/session.h"
+#include "proxy/settings.h"
 
 enum { NOW_US = 5000000, WALL_S = 1700000000, SLOW_US = 700 };
 

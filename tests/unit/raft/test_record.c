@@ -21,9 +21,9 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
+#include "raft/state/emulation/emulation.h"
 #include "raft/state/lock.h"
 #include "raft/state/map.h"
-#include "raft/state/emulation/emulation.h"
 #include "raft/state/record.h"
 #include "raft/state/state.h"
 
