@@ -48,7 +48,7 @@ struct kw_meta_server {
     struct kw_config *cfg;
     struct kw_meta_settings *settings;
     struct kw_meta_identity identity;
-    struct kw_replica *replica;
+    struct kw_raft_node *raft_node;
     struct kw_observer *observer;
     struct kw_failover *failover;
     struct kw_leases *leases;
@@ -69,20 +69,20 @@ static void on_applied(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
     kw_api_applied(server->api);
-    kw_observer_update(server->observer, kw_replica_role(server->replica) == KW_ROLE_LEADER);
+    kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
     kw_moves_update(server->moves);
-    kw_leases_update(server->leases, kw_replica_role(server->replica) == KW_ROLE_LEADER);
+    kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
 }
 
 static void on_role(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
     kw_api_role(server->api);
-    kw_observer_update(server->observer, kw_replica_role(server->replica) == KW_ROLE_LEADER);
+    kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
     kw_moves_update(server->moves);
-    kw_leases_update(server->leases, kw_replica_role(server->replica) == KW_ROLE_LEADER);
+    kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
 }
 
 static void on_fatal(void *ctx, int code, const char *why) {
@@ -130,7 +130,7 @@ static void on_api_closed(void *ctx) {
 
 static void on_replica_closed(void *ctx) {
     struct kw_meta_server *server = ctx;
-    server->replica = NULL;
+    server->raft_node = NULL;
     kw_api_close(server->api, on_api_closed, server);
 }
 
@@ -159,7 +159,7 @@ static void close_all(struct kw_meta_server *server) {
     kw_moves_close(server->moves, on_moves_closed, server);
     kw_failover_close(server->failover, on_failover_closed, server);
     kw_leases_close(server->leases, on_leases_closed, server);
-    kw_replica_close(server->replica, on_replica_closed, server);
+    kw_raft_node_close(server->raft_node, on_replica_closed, server);
 }
 
 static void on_hand_on_over(uv_timer_t *timer) {
@@ -182,8 +182,8 @@ static void stop(struct kw_meta_server *server) {
     kw_notify("STOPPING=1");
     kw_api_stop_accepting(server->api);
     uv_timer_start(&server->hand_on, on_hand_on_over, HAND_ON_MS, 0);
-    bool leads = kw_replica_role(server->replica) == KW_ROLE_LEADER;
-    int err = leads ? kw_replica_transfer(server->replica, 0, on_handed_on, server) : KW_ENOTLEADER;
+    bool leads = kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER;
+    int err = leads ? kw_raft_node_transfer(server->raft_node, 0, on_handed_on, server) : KW_ENOTLEADER;
     if (err) uv_timer_start(&server->hand_on, on_hand_on_over, 0, 0);
 }
 
@@ -235,7 +235,7 @@ static int open_api(struct kw_meta_server *server, char *why, size_t why_size) {
 
 static int open_replica(struct kw_meta_server *server, char *why, size_t why_size) {
     const struct kw_meta_settings *settings = server->settings;
-    struct kw_replica_options options = {
+    struct kw_raft_node_options options = {
         .id = (uint64_t)settings->id,
         .address = server->identity.address,
         .bind = settings->bind,
@@ -255,7 +255,7 @@ static int open_replica(struct kw_meta_server *server, char *why, size_t why_siz
         .on_fatal = on_fatal,
         .ctx = server,
     };
-    return kw_replica_new(&server->replica, &server->loop, &options, why, why_size);
+    return kw_raft_node_new(&server->raft_node, &server->loop, &options, why, why_size);
 }
 
 static void start_signals(struct kw_meta_server *server) {
@@ -311,7 +311,7 @@ static void start_leader_work(struct kw_meta_server *server) {
     server->nodes_auth =
         (struct kw_control_link_auth){.user = settings->cluster_username, .password = settings->cluster_password};
     struct kw_failover_options options = {
-        .replica = server->replica,
+        .raft_node = server->raft_node,
         .secret = settings->secret,
         .auth = &server->nodes_auth,
         .enabled = &settings->failover,
@@ -322,15 +322,15 @@ static void start_leader_work(struct kw_meta_server *server) {
         .ctx = server,
     };
     server->observer =
-        kw_observer_new(&server->loop, server->replica, settings->cluster_username, settings->cluster_password);
+        kw_observer_new(&server->loop, server->raft_node, settings->cluster_username, settings->cluster_password);
     server->failover = kw_failover_new(&server->loop, &options);
-    struct kw_moves_options moves = {.replica = server->replica,
+    struct kw_moves_options moves = {.raft_node = server->raft_node,
                                      .failover = server->failover,
                                      .auth = &server->nodes_auth,
                                      .together_s = &settings->move_together_s,
                                      .limits = &settings->move};
     server->moves = kw_moves_new(&server->loop, &moves);
-    server->leases = kw_leases_new(&server->loop, server->replica);
+    server->leases = kw_leases_new(&server->loop, server->raft_node);
 }
 
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings) {
@@ -346,7 +346,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     int code = open_all(server);
     if (code) return code; /* nothing is closed: the process ends */
     start_leader_work(server);
-    kw_api_start(server->api, server->replica, server->observer, server->failover, server->leases, server->moves);
+    kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->moves);
     on_role(server);
     say_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);

@@ -42,7 +42,7 @@ static uint64_t nodes_down(const struct kw_api *api, const struct kw_map *map) {
     return count;
 }
 
-static uint64_t members_connected(const struct kw_replica_facts *facts) {
+static uint64_t members_connected(const struct kw_raft_node_facts *facts) {
     uint64_t count = 0;
     for (unsigned i = 0; i < facts->member_count; i++) count += facts->members[i].level > 0;
     return count;
@@ -51,8 +51,8 @@ static uint64_t members_connected(const struct kw_replica_facts *facts) {
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
-    struct kw_replica_facts facts;
-    kw_replica_facts(api->replica, &facts);
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(api->raft_node, &facts);
     /* clang-format off */
     const struct kw_metric rows[] = {
         {"keyway_meta_is_leader", KW_GAUGE, facts.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},

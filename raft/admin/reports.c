@@ -84,7 +84,7 @@ static void on_fetched(void *ctx, const struct redisReply *reply) {
 static void fetch(struct kw_api *api) {
     struct kw_api_reports *all = api->reports;
     const char *argv[] = {"KEYWAY", "PROXY", "REPORTS"};
-    if (!all->leader) all->leader = kw_reporter_new(api->loop, api->replica, api->options.settings->secret);
+    if (!all->leader) all->leader = kw_reporter_new(api->loop, api->raft_node, api->options.settings->secret);
     kw_reporter_follow(all->leader);
     if (!all->fetching) all->fetching = kw_reporter_ask(all->leader, on_fetched, api, KW_ARRAY_LEN(argv), argv) == 0;
 }

@@ -17,17 +17,17 @@ static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const
 
 static const char *unready(void *ctx) {
     struct kw_api *api = ctx;
-    struct kw_replica_facts facts;
-    if (api->shut || !api->replica) return "stopping";
-    kw_replica_facts(api->replica, &facts);
+    struct kw_raft_node_facts facts;
+    if (api->shut || !api->raft_node) return "stopping";
+    kw_raft_node_facts(api->raft_node, &facts);
     if (facts.leader_id == 0) return "no leader";
     return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up" : NULL;
 }
 
 static void gather(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg) {
     struct kw_api *api = ctx;
-    if (api->replica && content == KW_SITE_PAGE) kw_api_reports_refresh(api);
-    done(arg, api->replica != NULL);
+    if (api->raft_node && content == KW_SITE_PAGE) kw_api_reports_refresh(api);
+    done(arg, api->raft_node != NULL);
 }
 
 static void write_metrics(void *ctx, struct kw_exposition *e) {

@@ -35,7 +35,7 @@ static void on_prepare(uv_prepare_t *handle) {
 
 static void watch_leader(const struct kw_api *api) {
     static const char service[] = "metadata service";
-    if (kw_replica_leader(api->replica, NULL) == 0) {
+    if (kw_raft_node_leader(api->raft_node, NULL) == 0) {
         kw_trouble_lasts(
             service, LEADERLESS_MS,
             "No leader has been elected. Failover, slot migration, locks and configuration changes are unavailable. "
@@ -53,7 +53,7 @@ static void on_tick(uv_timer_t *timer) {
     kw_trouble_tick();
     kw_log_tick();
     kw_api_unslow(api);
-    if (!api->replica) return;
+    if (!api->raft_node) return;
     watch_leader(api);
     kw_api_proxies_tick(api);
     kw_api_recipe_tick(api);
@@ -65,7 +65,7 @@ static void on_tick(uv_timer_t *timer) {
 
 static void on_heartbeat(uv_timer_t *timer) {
     struct kw_api *api = timer->data;
-    if (api->replica && api->watchers) kw_api_watch_alive(api);
+    if (api->raft_node && api->watchers) kw_api_watch_alive(api);
 }
 
 static void take_connection(uv_stream_t *listener, int status, bool tls) {
@@ -89,14 +89,14 @@ static void on_tls_connection(uv_stream_t *listener, int status) {
 }
 
 void kw_api_applied(struct kw_api *api) {
-    if (api->replica) kw_api_watch_applied(api);
+    if (api->raft_node) kw_api_watch_applied(api);
 }
 
 void kw_api_role(struct kw_api *api) {
-    if (!api->replica) return;
+    if (!api->raft_node) return;
     kw_api_proxies_role(api);
     kw_api_recipe_role(api);
-    if (kw_replica_leader(api->replica, NULL) != api->alive_leader) kw_api_watch_alive(api);
+    if (kw_raft_node_leader(api->raft_node, NULL) != api->alive_leader) kw_api_watch_alive(api);
 }
 
 /* ---- opening */
@@ -158,9 +158,9 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
 }
 
-void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_observer *observer,
+void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
                   struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves) {
-    api->replica = replica;
+    api->raft_node = raft_node;
     api->observer = observer;
     api->failover = failover;
     api->leases = leases;
@@ -217,7 +217,7 @@ void kw_api_stop_accepting(struct kw_api *api) {
 
 void kw_api_stop_serving(struct kw_api *api) {
     api->hushed = true;
-    api->replica = NULL;
+    api->raft_node = NULL;
     api->observer = NULL;
     api->failover = NULL;
     api->leases = NULL;

@@ -33,7 +33,7 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
 /* Opens `metrics-port`, which is closed with the API. Returns as kw_site_open does. */
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 /* Begins to accept clients. All are borrowed until kw_api_stop_serving. */
-void kw_api_start(struct kw_api *api, struct kw_replica *replica, struct kw_observer *observer,
+void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
                   struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves);
 
 /* Whether every proxy that may live has stopped sending requests to the primary that the failover of that version

@@ -179,11 +179,11 @@ struct kw_api {
     uv_idle_t awake; /* active: the loop must not block, something is to be written */
     uv_timer_t tick, heartbeat;
     struct kw_api_options options;
-    struct kw_replica *replica;   /* borrowed; NULL: not yet, or not any more */
-    struct kw_observer *observer; /* borrowed */
-    struct kw_failover *failover; /* borrowed */
-    struct kw_leases *leases;     /* borrowed */
-    struct kw_moves *moves;       /* borrowed */
+    struct kw_raft_node *raft_node; /* borrowed; NULL: not yet, or not any more */
+    struct kw_observer *observer;   /* borrowed */
+    struct kw_failover *failover;   /* borrowed */
+    struct kw_leases *leases;       /* borrowed */
+    struct kw_moves *moves;         /* borrowed */
     struct kw_pool *pool;
     char *read_buffer;
     struct kw_arg *argv; /* scratch */
@@ -326,7 +326,7 @@ struct kw_api_pending *kw_api_later(struct kw_api_call *call);
  */
 void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_answer *answer);
 /* The same for a reply that is pending already; `record` has its own id. Counts pending->waiting. */
-void kw_api_submit_more(struct kw_api_pending *pending, const struct kw_record *record, kw_replica_done *done);
+void kw_api_submit_more(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done);
 /* Writes the error for a code of the replica: the write did not happen, or may not have happened. */
 void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code);
 /* Writes the error for a result of the state machine that is not success. */
@@ -463,7 +463,7 @@ kw_api_handler kw_api_rebalance, kw_api_reshard, kw_api_cancel, kw_api_halt, kw_
 
 /* ---- commands/status.c, commands/map.c, tables.c, members.c, commands/attach.c, commands/failover.c,
  * backup.c */
-void kw_api_members(struct kw_api *api, const struct kw_replica_facts *facts, struct kw_str *out, int resp);
+void kw_api_members(struct kw_api *api, const struct kw_raft_node_facts *facts, struct kw_str *out, int resp);
 kw_api_handler kw_api_status, kw_api_ops;
 
 /* ---- warnings.c: what will hurt when the next node dies, and what to do about it */

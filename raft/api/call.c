@@ -16,14 +16,14 @@
 #include "raft/state/hash.h"
 
 const struct kw_meta_state *kw_api_state(const struct kw_api *api) {
-    return kw_replica_state(api->replica);
+    return kw_raft_node_state(api->raft_node);
 }
 
 /* ---- words */
 
 static void say_not_leader(struct kw_api *api, struct kw_str *out) {
     struct kw_meta_address address;
-    uint64_t leader = api->replica ? kw_replica_leader(api->replica, &address) : 0;
+    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, &address) : 0;
     if (leader == 0 || leader == (uint64_t)api->options.settings->id) {
         kw_str_resp_error(out, "NOLEADER this metadata node has no leader. Retry here or on another metadata node");
         return;
@@ -101,7 +101,7 @@ static void on_read(void *ctx, int code, const struct kw_meta_result *result) {
 }
 
 void kw_api_read_due(struct kw_api_pending *pending) {
-    int code = pending->api->replica ? pending->code : KW_ECLOSED;
+    int code = pending->api->raft_node ? pending->code : KW_ECLOSED;
     bool local = !pending->insist && code != KW_ECLOSED && code != KW_ELIMIT;
     pending->read_due = false;
     if (code == 0 || local) {
@@ -116,7 +116,7 @@ void kw_api_read_due(struct kw_api_pending *pending) {
 void kw_api_call_read(struct kw_api_call *call, bool insist) {
     struct kw_api *api = call->api;
     insist = insist || (call->row->flags & KW_API_INSIST);
-    if (!insist && kw_replica_role(api->replica) != KW_ROLE_LEADER) {
+    if (!insist && kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
         call->row->run(call);
         return;
     }
@@ -125,7 +125,7 @@ void kw_api_call_read(struct kw_api_call *call, bool insist) {
     pending->user = call->user;
     pending->insist = insist;
     call->pending = pending;
-    int err = kw_replica_read(api->replica, on_read, pending);
+    int err = kw_raft_node_read(api->raft_node, on_read, pending);
     if (err) on_read(pending, err, NULL);
 }
 
@@ -163,13 +163,13 @@ void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_an
     struct kw_api_pending *pending = kw_api_later(call);
     pending->answer = answer;
     kw_api_request_id(record->request_id, call, 0);
-    int err = kw_replica_submit(call->api->replica, record, on_submitted, pending);
+    int err = kw_raft_node_submit(call->api->raft_node, record, on_submitted, pending);
     if (err) on_submitted(pending, err, NULL);
 }
 
-void kw_api_submit_more(struct kw_api_pending *pending, const struct kw_record *record, kw_replica_done *done) {
+void kw_api_submit_more(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {
     pending->waiting++;
-    int err = kw_replica_submit(pending->api->replica, record, done, pending);
+    int err = kw_raft_node_submit(pending->api->raft_node, record, done, pending);
     if (err) done(pending, err, NULL);
 }
 

@@ -115,7 +115,7 @@ static void keep_older(struct kw_api *api, struct kw_map *map) {
  */
 static void tell_followers(struct kw_api *api) {
     struct kw_record nothing = {.type = KW_RECORD_NOP};
-    if (kw_replica_role(api->replica) == KW_ROLE_LEADER) kw_replica_submit(api->replica, &nothing, NULL, NULL);
+    if (kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER) kw_raft_node_submit(api->raft_node, &nothing, NULL, NULL);
 }
 
 /* Says only that something has another version now: the watcher then asks for it. */
@@ -277,7 +277,7 @@ void kw_api_watch_applied(struct kw_api *api) {
 }
 
 void kw_api_watch_resume(struct kw_api_session *session) {
-    if (!session->api->replica) return;
+    if (!session->api->raft_node) return;
     push_map(session);
     if (session->watch.config_due && !session->closing) push_config(session);
     if (session->watch.fence_due && !session->closing) push_fence(session);
@@ -291,12 +291,12 @@ void kw_api_watch_resume(struct kw_api_session *session) {
 
 static struct kw_chunk *alive_frame(struct kw_api *api) {
     struct kw_meta_address address;
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     char leader[KW_API_ADDRESS_SIZE] = "";
     struct kw_str frame = {0};
-    api->alive_leader = kw_replica_leader(api->replica, &address);
+    api->alive_leader = kw_raft_node_leader(api->raft_node, &address);
     if (api->alive_leader) kw_api_host_port(leader, address.host, address.port);
-    kw_replica_facts(api->replica, &facts);
+    kw_raft_node_facts(api->raft_node, &facts);
     kw_str_append_text(&frame, "6\r\n");
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_text(&frame, "alive");

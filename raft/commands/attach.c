@@ -71,7 +71,7 @@ static void on_detached(void *ctx, int code, const struct kw_meta_result *result
 static void on_released(void *ctx, const struct kw_str *failures) {
     struct detach *detach = ctx;
     struct kw_api *api = detach->pending->api;
-    if (!failures || !api->replica) {
+    if (!failures || !api->raft_node) {
         kw_str_resp_error(&detach->pending->reply,
                           "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
         finish_detach(detach);
@@ -82,8 +82,8 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         kw_str_append(&detach->failures, failures->data, failures->len);
         detach->record.expect = kw_meta_state_map(kw_api_state(api))->version;
         kw_api_node_config_clear(api);
-        kw_cross_slot_reset(api->replica);
-        int err = kw_replica_submit(api->replica, &detach->record, on_detached, detach);
+        kw_cross_slot_reset(api->raft_node);
+        int err = kw_raft_node_submit(api->raft_node, &detach->record, on_detached, detach);
         if (err) on_detached(detach, err, NULL);
     }
 }
@@ -105,7 +105,7 @@ void kw_api_attach(struct kw_api_call *call) {
         kw_api_syntax(call);
         return;
     }
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }
@@ -136,7 +136,7 @@ void kw_api_detach(struct kw_api_call *call) {
         kw_api_syntax(call);
         return;
     }
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }

@@ -13,7 +13,7 @@
 
 void kw_api_backup(struct kw_api_call *call) {
     /* A backup is always a confirmed read, so its reply is a pending one. */
-    call->pending->image = kw_replica_backup(call->api->replica);
+    call->pending->image = kw_raft_node_backup(call->api->raft_node);
     if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
     kw_meta_image_free(call->pending->image);
     call->pending->image = NULL;
@@ -51,7 +51,7 @@ static bool submit_part(struct kw_api_pending *pending) {
     memcpy(ids.request_id, restore->id, sizeof(ids.request_id));
     kw_api_request_id(record.request_id, &ids, restore->next);
     restore->next++;
-    int err = kw_replica_submit(pending->api->replica, &record, on_part, pending);
+    int err = kw_raft_node_submit(pending->api->raft_node, &record, on_part, pending);
     if (err) on_part(pending, err, NULL);
     return true;
 }
@@ -75,8 +75,8 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
 
 /* Returns true unless a connected member is too old for `level`. A new service reaches it once all have connected. */
 static bool may_reach_level(const struct kw_api *api, unsigned level) {
-    struct kw_replica_facts facts;
-    kw_replica_facts(api->replica, &facts);
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(api->raft_node, &facts);
     for (unsigned i = 0; i < facts.member_count; i++) {
         if (facts.members[i].level != 0 && facts.members[i].level < level) return false;
     }
@@ -106,7 +106,7 @@ static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
 
 void kw_api_restore(struct kw_api_call *call) {
     const struct kw_arg *bytes = &call->args[0];
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }

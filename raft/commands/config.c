@@ -50,6 +50,6 @@ void kw_api_config_rewrite(struct kw_api_call *call) {
 
 /* Measuring the longest turn of the loop begins anew. */
 void kw_api_config_resetstat(struct kw_api_call *call) {
-    kw_replica_turn_reset(call->api->replica);
+    kw_raft_node_turn_reset(call->api->raft_node);
     kw_str_resp_simple(call->out, "OK");
 }

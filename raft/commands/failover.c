@@ -10,7 +10,7 @@ void kw_api_vote(struct kw_api_call *call) {
     uint64_t voter;
     if (!kw_api_u64(&call->args[0], &voter)) {
         kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    } else if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    } else if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else {
         kw_failover_vote(call->api->failover, voter, call->args[1].data, call->args[1].len);
@@ -60,7 +60,7 @@ void kw_api_failover(struct kw_api_call *call) {
     const struct kw_map *map = kw_meta_state_map(kw_api_state(call->api));
     int to = -1;
     bool force = false;
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }

@@ -51,7 +51,7 @@ void kw_api_families_lost(struct kw_api *api, const struct kw_ptable_item *proxy
     struct kw_record record = record_of(KW_RECORD_PUT, key.data, key.len, KW_EXPECT_ANY);
     record.value = address.data;
     record.value_len = address.len;
-    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
     kw_str_deinit(&key);
 }
 
@@ -77,7 +77,7 @@ void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const st
     while (next_silent(api, &cursor, &item, &other)) {
         if (!is_same(id, other.data, other.len) && !(address && is_same(address, item.value, item.value_len))) continue;
         struct kw_record record = record_of(KW_RECORD_DELETE, item.key, item.key_len, item.version);
-        kw_replica_submit(api->replica, &record, NULL, NULL);
+        kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
     }
 }
 
@@ -144,5 +144,5 @@ void kw_api_families_tick(struct kw_api *api) {
     }
     if (now - api->family_asked_ms < ABANDONED_MS) return;
     struct kw_record record = record_of(KW_RECORD_DELETE, change, sizeof(change) - 1, item.version);
-    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }

@@ -64,7 +64,7 @@ static bool is_wanted(const struct kw_api *api, const struct kw_api_counts *one,
 void kw_api_family_counts(struct kw_api_call *call) {
     const struct kw_api *api = call->api;
     size_t words = 0;
-    if (kw_replica_role(api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }

@@ -55,10 +55,10 @@ static void print_memory(struct kw_api *api, struct kw_str *out) {
                   kw_pool_bytes(api->pool));
 }
 
-static void print_members(const struct kw_replica_facts *facts, struct kw_str *out) {
+static void print_members(const struct kw_raft_node_facts *facts, struct kw_str *out) {
     kw_str_printf(out, "members:%u\r\n", facts->member_count);
     for (unsigned i = 0; i < facts->member_count; i++) {
-        const struct kw_replica_member *member = &facts->members[i];
+        const struct kw_raft_node_member *member = &facts->members[i];
         char address[KW_API_ADDRESS_SIZE];
         kw_api_host_port(address, member->peer.address.host, member->peer.address.port);
         kw_str_printf(out, "member%u:id=%llu,address=%s,raft_port=%u,voter=%d,match_index=%llu\r\n", i,
@@ -69,9 +69,9 @@ static void print_members(const struct kw_replica_facts *facts, struct kw_str *o
 
 static void print_raft(struct kw_api *api, struct kw_str *out) {
     static const char *const roles[] = {"follower", "candidate", "leader", "stopped"};
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     char leader[KW_API_ADDRESS_SIZE] = "";
-    kw_replica_facts(api->replica, &facts);
+    kw_raft_node_facts(api->raft_node, &facts);
     if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
     const struct {
         const char *name;

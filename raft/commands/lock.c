@@ -49,7 +49,7 @@ static void read_back(const struct lock_call *lock, struct kw_lock_request *requ
 /* ---- words ---- */
 
 void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
-    uint64_t leader = api->replica ? kw_replica_leader(api->replica, NULL) : 0;
+    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, NULL) : 0;
     bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
     if (code == KW_ENOTLEADER && leaderless) {
         kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
@@ -105,7 +105,7 @@ static void abandon(struct kw_api_pending *pending) {
     const struct lock_call *lock = pending->own;
     struct kw_api *api = pending->api;
     struct kw_claim claim;
-    if (!api->replica || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
+    if (!api->raft_node || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
     /* A proxy that only lost its connection resends the attempt, and may already have passed the grant on. */
     bool attempt_over = !lock->tagged || pending->client_left;
     if (claim.token && (!attempt_over || claim.attempt != lock->attempt)) return;
@@ -154,7 +154,7 @@ static void on_wait_over(void *ctx, int code) {
 static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
     const struct lock_call *lock = pending->own;
     struct kw_claim claim;
-    return pending->api->replica && kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) &&
+    return pending->api->raft_node && kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) &&
            claim.token == token;
 }
 
@@ -203,7 +203,7 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
 
 /* ---- on the way ---- */
 
-static kw_replica_done on_confirmed;
+static kw_raft_node_done on_confirmed;
 
 static bool tracks_attempts(const struct kw_api *api) {
     return kw_meta_state_level(kw_api_state(api)) >= KW_LOCK_ATTEMPT_LEVEL;
@@ -230,7 +230,7 @@ static void submit(struct kw_api_pending *pending) {
     /* Older format levels have no CHECK record. A NOP orders the read after the connection's earlier writes. */
     bool barrier = lock->op == KW_LOCK_CHECK && !tracks_attempts(pending->api);
     if (barrier) record.type = KW_RECORD_NOP;
-    int err = kw_replica_submit(pending->api->replica, &record, barrier ? on_confirmed : on_submitted, pending);
+    int err = kw_raft_node_submit(pending->api->raft_node, &record, barrier ? on_confirmed : on_submitted, pending);
     if (err) on_submitted(pending, err, NULL);
 }
 
@@ -249,7 +249,7 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
     struct kw_lock_request request;
     (void)result;
     read_back(lock, &request);
-    if (code || !pending->api->replica) {
+    if (code || !pending->api->raft_node) {
         kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
     } else if (!kw_api_pending_is_abandoned(pending) && !is_idle(pending->api, lock, &request)) {
         submit(pending);
@@ -305,7 +305,7 @@ static void run(struct kw_api_call *call, enum kw_lock_op op) {
         submit(pending);
         return;
     }
-    int err = kw_replica_read(call->api->replica, on_confirmed, pending);
+    int err = kw_raft_node_read(call->api->raft_node, on_confirmed, pending);
     if (err) on_confirmed(pending, err, NULL);
 }
 

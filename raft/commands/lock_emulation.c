@@ -66,12 +66,12 @@ static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigne
     if (id) memcpy(request.id, id, sizeof(request.id));
     kw_recipe_request_write(&value, &request);
     struct kw_record record = {.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
-    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
     kw_str_deinit(&value);
 }
 
 void kw_api_recipe_tick(struct kw_api *api) {
-    if (kw_replica_role(api->replica) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
+    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
     submit_alone(api, KW_RECIPE_TICK, NULL);
 }
 
@@ -116,7 +116,7 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
         kw_api_lock_outcome(api, &pending->reply, code);
     } else if (result->code) {
         kw_api_refusal(&pending->reply, result);
-    } else if (!api->replica || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
+    } else if (!api->raft_node || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
         kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
     } else {
         publish(api, &answer);
@@ -134,15 +134,15 @@ static void submit(struct kw_api_pending *pending) {
     struct recipe_call *call = pending->own;
     struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
     if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
-    struct kw_replica *replica = pending->api->replica;
-    int err = replica ? kw_replica_submit(replica, &record, on_submitted, pending) : KW_ENOTLEADER;
+    struct kw_raft_node *raft_node = pending->api->raft_node;
+    int err = raft_node ? kw_raft_node_submit(raft_node, &record, on_submitted, pending) : KW_ENOTLEADER;
     if (err) on_submitted(pending, err, NULL);
 }
 
 /* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
 static bool is_idle(struct kw_api *api, struct recipe_call *call, struct kw_str *out) {
     uint64_t work;
-    if (!api->replica || kw_replica_role(api->replica) != KW_ROLE_LEADER) return false;
+    if (!api->raft_node || kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) return false;
     const struct kw_meta_state *state = kw_api_state(api);
     if (call->has_id && kw_meta_state_knows(state, call->id)) return false;
     bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
@@ -191,7 +191,7 @@ static void run_first(void *ctx) {
         submit(pending);
         return;
     }
-    int err = kw_replica_read(pending->api->replica, on_confirmed, pending);
+    int err = kw_raft_node_read(pending->api->raft_node, on_confirmed, pending);
     if (err) on_confirmed(pending, err, NULL);
 }
 
@@ -208,7 +208,7 @@ static struct kw_arg take_user(struct kw_api_call *call) {
 
 static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
     const struct kw_meta_settings *settings = api->options.settings;
-    if (kw_replica_level(api->replica) < KW_RECIPE_LIMITS_LEVEL) return;
+    if (kw_raft_node_level(api->raft_node) < KW_RECIPE_LIMITS_LEVEL) return;
     request.user = *user;
     request.quota = (struct kw_recipe_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
 }

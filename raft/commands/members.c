@@ -6,12 +6,12 @@
 #include "base/error.h"
 #include "raft/api/api_internal.h"
 
-void kw_api_members(struct kw_api *api, const struct kw_replica_facts *facts, struct kw_str *out, int resp) {
+void kw_api_members(struct kw_api *api, const struct kw_raft_node_facts *facts, struct kw_str *out, int resp) {
     (void)api;
     char address[KW_API_ADDRESS_SIZE];
     kw_str_resp_array(out, facts->member_count);
     for (unsigned i = 0; i < facts->member_count; i++) {
-        const struct kw_replica_member *member = &facts->members[i];
+        const struct kw_raft_node_member *member = &facts->members[i];
         kw_api_host_port(address, member->peer.address.host, member->peer.address.port);
         kw_str_resp_map(out, resp, 6);
         kw_api_pair_int(out, "id", (long long)member->peer.id);
@@ -24,8 +24,8 @@ void kw_api_members(struct kw_api *api, const struct kw_replica_facts *facts, st
 }
 
 void kw_api_meta_list(struct kw_api_call *call) {
-    struct kw_replica_facts facts;
-    kw_replica_facts(call->api->replica, &facts);
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(call->api->raft_node, &facts);
     kw_api_members(call->api, &facts, call->out, call->resp);
 }
 
@@ -35,7 +35,7 @@ static bool take_id(struct kw_api_call *call, const struct kw_arg *word, uint64_
     return false;
 }
 
-static bool is_member(const struct kw_replica_facts *facts, uint64_t id) {
+static bool is_member(const struct kw_raft_node_facts *facts, uint64_t id) {
     for (unsigned i = 0; i < facts->member_count; i++) {
         if (facts->members[i].peer.id == id) return true;
     }
@@ -84,15 +84,15 @@ static struct kw_api_pending *change_pending(struct kw_api_call *call, uint64_t 
 }
 
 /* Only the leader's list of members is current. */
-static bool leads(struct kw_api_call *call, struct kw_replica_facts *facts) {
-    kw_replica_facts(call->api->replica, facts);
+static bool leads(struct kw_api_call *call, struct kw_raft_node_facts *facts) {
+    kw_raft_node_facts(call->api->raft_node, facts);
     if (facts->role == KW_ROLE_LEADER) return true;
     kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     return false;
 }
 
 void kw_api_meta_add(struct kw_api_call *call) {
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     struct kw_meta_peer peer = {0};
     char why[256] = "";
     if (!take_id(call, &call->args[0], &peer.id)) return;
@@ -107,12 +107,12 @@ void kw_api_meta_add(struct kw_api_call *call) {
     }
     struct kw_api_pending *pending = change_pending(
         call, peer.id, "this ID or address is already in use, or the ID belonged to a removed metadata node");
-    int err = kw_replica_add(call->api->replica, &peer, on_changed, pending);
+    int err = kw_raft_node_add(call->api->raft_node, &peer, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
 void kw_api_meta_remove(struct kw_api_call *call) {
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     uint64_t id;
     if (!take_id(call, &call->args[0], &id) || !leads(call, &facts)) return;
     if (!is_member(&facts, id)) {
@@ -120,12 +120,12 @@ void kw_api_meta_remove(struct kw_api_call *call) {
         return;
     }
     struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
-    int err = kw_replica_remove(call->api->replica, id, on_changed, pending);
+    int err = kw_raft_node_remove(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
 void kw_api_meta_transfer(struct kw_api_call *call) {
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     uint64_t id = 0;
     if (call->arg_count > 1) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|meta|transfer' command");
@@ -142,6 +142,6 @@ void kw_api_meta_transfer(struct kw_api_call *call) {
     }
     struct kw_api_pending *pending =
         change_pending(call, TRANSFERS, "there is no other voter to transfer leadership to");
-    int err = kw_replica_transfer(call->api->replica, id, on_changed, pending);
+    int err = kw_raft_node_transfer(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }

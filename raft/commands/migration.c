@@ -170,7 +170,7 @@ static void answer(struct kw_api_call *call, const struct plan *plan) {
 
 /* Whether this node leads, and the request was not done before. False after a reply was written. */
 static bool is_new(struct kw_api_call *call) {
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else if (call->has_id && kw_meta_state_knows(kw_api_state(call->api), call->request_id)) {
         kw_str_resp_simple(call->out, "OK");

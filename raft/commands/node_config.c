@@ -89,7 +89,7 @@ void kw_api_node_config_set(struct kw_api_call *call) {
                           kw_api_shown(&call->args[i]), call->args[i].data);
         return;
     }
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else if (map->node_count == 0 || map->standalone ||
                kw_meta_state_level(state) < kw_meta_tables[KW_META_NODE_CONFIG].level) {
@@ -107,7 +107,7 @@ void kw_api_node_config_clear(struct kw_api *api) {
     struct kw_ptable_item item;
     for (uint64_t cursor = 0; kw_ptable_next(stored_settings(api), &cursor, &item);) {
         struct kw_record record = make_record(KW_RECORD_DELETE, item.key, item.key_len);
-        (void)kw_replica_submit(api->replica, &record, NULL, NULL);
+        (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
     }
 }
 

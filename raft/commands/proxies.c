@@ -94,7 +94,7 @@ static void delete_silent(struct kw_api *api, const struct kw_ptable_item *item)
     };
     if (!successor(api, item)) kw_api_families_lost(api, item);
     /* Should the proxy register meanwhile, the version differs from `expect` and the record stays. */
-    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }
 
 void kw_api_proxies_tick(struct kw_api *api) {
@@ -115,7 +115,7 @@ void kw_api_proxies_tick(struct kw_api *api) {
 }
 
 void kw_api_proxies_role(struct kw_api *api) {
-    bool leads = kw_replica_role(api->replica) == KW_ROLE_LEADER;
+    bool leads = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER;
     if (leads == api->leading) return;
     api->leading = leads;
     forget(api, NULL);
@@ -198,7 +198,7 @@ static bool acknowledge(struct kw_api_call *call, size_t member) {
     uint64_t version;
     if (!kw_api_u64(&call->args[1], &version)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
-    } else if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    } else if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
     } else {
         struct heard *one = heard_get(call->api, call->args[0].data, call->args[0].len);
@@ -286,7 +286,7 @@ void kw_api_proxy_register(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
         return;
     }
-    if (kw_replica_role(api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(api, call->out, KW_ENOTLEADER);
         return;
     }

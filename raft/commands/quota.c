@@ -45,7 +45,7 @@ static size_t lock_growth(const struct kw_api *api, const struct kw_lock_request
 bool kw_quota_reserve_locks(struct kw_api *api, const struct kw_lock_request *request, size_t *reserved,
                             struct kw_str *out) {
     long long quota = api->options.settings->lock_quota;
-    size_t growth = kw_replica_role(api->replica) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
+    size_t growth = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
     if (growth > 0 && lock_bytes(api) + api->lock_bytes_reserved + growth > (uint64_t)quota) {
         kw_str_resp_error(out,
                           "OOM the quota of %lld bytes for locks and sessions is used up. No changes were made. "

@@ -120,7 +120,7 @@ static void on_flushed(void *ctx, int code, const struct kw_meta_result *result)
     one->due_ms = uv_now(api->loop) + FLUSH_MS;
     one->next = api->flushes;
     api->flushes = one;
-    if (api->replica) settle(api, false);
+    if (api->raft_node) settle(api, false);
 }
 
 void kw_api_scripts_flush(struct kw_api_call *call) {
@@ -157,7 +157,7 @@ void kw_api_scripts_used(struct kw_api_call *call) {
     struct kw_ptable_item item;
     struct kw_str missing = {0};
     size_t count = 0;
-    if (kw_replica_role(call->api->replica) != KW_ROLE_LEADER) {
+    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
         kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
         return;
     }
@@ -199,7 +199,7 @@ static void delete_text(struct kw_api *api, const struct text *text) {
         .key_len = SHA1_HEX,
     };
     forget_use(api, text->sha1);
-    kw_replica_submit(api->replica, &record, NULL, NULL);
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }
 
 static int by_use(const void *a, const void *b) {

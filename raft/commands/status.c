@@ -6,7 +6,7 @@
 #include "raft/commands/health.h"
 #include "raft/failover/cross_slot.h"
 
-static const char *role_name(enum kw_replica_role role) {
+static const char *role_name(enum kw_raft_node_role role) {
     switch (role) {
     case KW_ROLE_LEADER: return "leader";
     case KW_ROLE_CANDIDATE: return "candidate";
@@ -47,9 +47,9 @@ static void status_cross_slot(struct kw_api_call *call) {
 }
 
 void kw_api_status(struct kw_api_call *call) {
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     char leader[KW_API_ADDRESS_SIZE] = "";
-    kw_replica_facts(call->api->replica, &facts);
+    kw_raft_node_facts(call->api->raft_node, &facts);
     if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
     kw_str_resp_map(call->out, call->resp, 23);
     kw_api_pair_int(call->out, "id", (long long)facts.id);

@@ -341,7 +341,7 @@ bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_
         /* Clients that are not authenticated do not learn which commands exist. */
         kw_str_clear(&out);
         kw_str_resp_error(&out, "NOAUTH Authentication required.");
-    } else if (!api->replica) {
+    } else if (!api->raft_node) {
         kw_str_clear(&out);
         kw_str_resp_error(&out, "LOADING keyway-meta is starting or stopping");
     } else if (known) {

@@ -73,7 +73,7 @@ void kw_failover_restrict(const struct kw_failover *failover, unsigned index, st
     bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
-    node->needs_module = kw_cross_slot_is_enabled(kw_replica_state(failover->options.replica)) &&
+    node->needs_module = kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node)) &&
                          !(manual && reason == KW_FAILOVER_FORCED);
     node->restricted = manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->memories[index].delegated;
 }
@@ -202,7 +202,7 @@ void kw_failover_log_access(const struct kw_failover *failover) {
 }
 
 /* Appends what the leader knows to be wrong with a follower. A follower that is down is reported elsewhere. */
-static void describe_follower(const struct kw_failover *failover, const struct kw_replica_member *member,
+static void describe_follower(const struct kw_failover *failover, const struct kw_raft_node_member *member,
                               struct kw_str *out) {
     const struct kw_vote *vote = kw_votes_find(&failover->votes, member->peer.id);
     uint64_t heard_ms = vote && vote->at_ms > failover->leads_since_ms ? vote->at_ms : failover->leads_since_ms;
@@ -216,10 +216,10 @@ static void describe_follower(const struct kw_failover *failover, const struct k
 }
 
 unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out) {
-    struct kw_replica_facts facts;
+    struct kw_raft_node_facts facts;
     unsigned count = 0;
     if (!failover || !failover->prober) return 0;
-    kw_replica_facts(failover->options.replica, &facts);
+    kw_raft_node_facts(failover->options.raft_node, &facts);
     for (unsigned i = 0; i < facts.member_count; i++) {
         struct kw_str text = {0};
         kw_str_printf(&text, "Metadata node %llu ", (unsigned long long)facts.members[i].peer.id);

@@ -42,7 +42,7 @@ static bool lacks_module(const struct kw_probe *probe) {
 
 bool kw_cross_slot_excludes(const struct kw_failover *failover, const char *id) {
     return lacks_module(kw_failover_probe(failover, id)) &&
-           kw_cross_slot_is_enabled(kw_replica_state(failover->options.replica));
+           kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node));
 }
 
 unsigned kw_cross_slot_count_missing(const struct kw_failover *failover) {
@@ -55,7 +55,7 @@ unsigned kw_cross_slot_count_missing(const struct kw_failover *failover) {
 /* Sets `*node` to the node that the obstacle concerns, if any. A node that is down counts as it was last seen. */
 static enum obstacle find_obstacle(const struct kw_failover *failover, const struct kw_map_node **node) {
     if (!failover || !failover->prober) return NO_CLUSTER;
-    const struct kw_meta_state *state = kw_replica_state(failover->options.replica);
+    const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
     enum obstacle found = kw_meta_state_level(state) < FORMAT_LEVEL ? OLD_SERVICE : NO_OBSTACLE;
     if (is_turned_off(state)) return TURNED_OFF;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
@@ -78,7 +78,7 @@ static bool all_primaries_lack_module(const struct kw_failover *failover) {
 
 void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *out) {
     const struct kw_map_node *node = NULL;
-    if (failover && kw_cross_slot_is_enabled(kw_replica_state(failover->options.replica))) return;
+    if (failover && kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node))) return;
     switch (find_obstacle(failover, &node)) {
     case NO_OBSTACLE: kw_str_append_text(out, "The metadata leader is about to enable them."); break;
     case NO_CLUSTER: kw_str_append_text(out, "No Redis Cluster is attached."); break;
@@ -104,12 +104,12 @@ static struct kw_record make_record(const char *value, uint64_t expect) {
                               .value_len = value ? strlen(value) : 0};
 }
 
-void kw_cross_slot_reset(struct kw_replica *replica) {
+void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
     struct kw_ptable_item item;
     struct kw_record record = make_record(NULL, KW_EXPECT_ANY);
     /* If this fails, so does the map that follows it. */
-    if (find(kw_replica_state(replica), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item))
-        (void)kw_replica_submit(replica, &record, NULL, NULL);
+    if (find(kw_raft_node_state(raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item))
+        (void)kw_raft_node_submit(raft_node, &record, NULL, NULL);
 }
 
 static void on_saved(void *ctx, int code, const struct kw_meta_result *result) {
@@ -133,7 +133,7 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
     if (obstacle == NO_CLUSTER) return NULL;
     if (obstacle == NO_OBSTACLE) return KW_CROSS_SLOT_ENABLED;
     if (obstacle == TURNED_OFF) return KW_CROSS_SLOT_DISABLED;
-    if (kw_cross_slot_is_enabled(kw_replica_state(failover->options.replica)))
+    if (kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node)))
         return all_primaries_lack_module(failover) ? KW_CROSS_SLOT_DISABLED : KW_CROSS_SLOT_ENABLED;
     if (recorded || obstacle == NO_MODULE) return KW_CROSS_SLOT_DISABLED;
     if (!failover->cross_slot_undecided_ms) failover->cross_slot_undecided_ms = kw_clock_ms();
@@ -142,12 +142,12 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
 
 void kw_cross_slot_review(struct kw_failover *failover) {
     struct kw_ptable_item item;
-    bool recorded = find(kw_replica_state(failover->options.replica), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
+    bool recorded = find(kw_raft_node_state(failover->options.raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
     const char *value = wanted_value(failover, recorded);
     bool current = value ? recorded && has_value(&item, value) : !recorded;
     if (current || failover->saving_cross_slot) return;
     struct kw_record record = make_record(value, recorded ? item.version : KW_EXPECT_ABSENT);
-    if (kw_replica_submit(failover->options.replica, &record, on_saved, failover))
+    if (kw_raft_node_submit(failover->options.raft_node, &record, on_saved, failover))
         return; /* retried on the next call */
     failover->saving_cross_slot = true;
     failover->open++;

@@ -36,6 +36,6 @@ void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *ou
 void kw_cross_slot_review(struct kw_failover *failover);
 
 /* Submits the deletion of the record. Call it just before submitting a map that attaches or detaches a cluster. */
-void kw_cross_slot_reset(struct kw_replica *replica);
+void kw_cross_slot_reset(struct kw_raft_node *raft_node);
 
 #endif

@@ -67,8 +67,8 @@ static const char *name_of(const struct kw_map_node *node) {
 static struct kw_vote_count *count_votes(const struct kw_failover *failover, uint64_t now, unsigned *voters) {
     const struct kw_map *map = failover->map;
     struct kw_vote_count *counts = kw_calloc(map->node_count + 1, sizeof(*counts));
-    struct kw_replica_facts facts;
-    kw_replica_facts(failover->options.replica, &facts);
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(failover->options.raft_node, &facts);
     *voters = 0;
     for (unsigned i = 0; i < facts.member_count; i++) {
         if (!facts.members[i].voter) continue;
@@ -131,7 +131,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
 }
 
 static unsigned weakest_durable(const struct kw_failover *failover) {
-    return kw_durability_weakest(kw_replica_state(failover->options.replica));
+    return kw_durability_weakest(kw_raft_node_state(failover->options.raft_node));
 }
 
 /*
@@ -230,8 +230,8 @@ static void look(struct kw_failover *failover) {
         .count = failover->map->node_count,
         .durable = weakest_durable(failover),
         .op = failover->op_version ? &failover->op : NULL,
-        .move_first =
-            failover->op_version && kw_handover_comes_first(kw_replica_state(failover->options.replica), &failover->op),
+        .move_first = failover->op_version &&
+                      kw_handover_comes_first(kw_raft_node_state(failover->options.raft_node), &failover->op),
         .progress = failover->progress,
     };
     kw_failover_plan(&next, &world);
@@ -304,7 +304,7 @@ static uint64_t still_fenced(const struct kw_failover *failover, const struct kw
 
 void kw_failover_take_op(struct kw_failover *failover) {
     const struct kw_ptable *table =
-        kw_meta_state_table(kw_replica_state(failover->options.replica), KW_META_OPERATIONS);
+        kw_meta_state_table(kw_raft_node_state(failover->options.raft_node), KW_META_OPERATIONS);
     struct kw_ptable_item item;
     struct kw_failover_op before = failover->op;
     bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
@@ -351,7 +351,7 @@ static void compare_sight(struct kw_failover *failover) {
         down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
     }
     if (kw_failover_enabled(failover)) {
-        kw_sight_compare(&failover->sight, failover->options.replica, &failover->votes, down, kw_clock_ms());
+        kw_sight_compare(&failover->sight, failover->options.raft_node, &failover->votes, down, kw_clock_ms());
     }
 }
 
@@ -406,7 +406,7 @@ static void on_tick(uv_timer_t *timer) {
 
 void kw_failover_update(struct kw_failover *failover) {
     if (!failover) return;
-    bool leads = kw_replica_role(failover->options.replica) == KW_ROLE_LEADER;
+    bool leads = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
     kw_failover_take_map(failover);
     if (leads != failover->leads) {
         failover->leads = leads;
@@ -459,7 +459,7 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
     failover->loop = loop;
     failover->options = *options;
-    failover->reporter = kw_reporter_new(loop, options->replica, options->secret);
+    failover->reporter = kw_reporter_new(loop, options->raft_node, options->secret);
     failover->lost = kw_lost_new(loop, options->auth, options->keep_lost);
     failover->tender = kw_tender_new(loop, failover, &failover->options);
     failover->map = kw_map_empty();

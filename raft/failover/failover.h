@@ -18,10 +18,10 @@
 #include "cluster/topology/prober.h"
 
 struct kw_failover;
-struct kw_replica;
+struct kw_raft_node;
 
 struct kw_failover_options {
-    struct kw_replica *replica;              /* borrowed */
+    struct kw_raft_node *raft_node;          /* borrowed */
     const char *secret;                      /* of the metadata service; borrowed */
     const struct kw_control_link_auth *auth; /* towards the Redis nodes; borrowed */
     const bool *enabled;                     /* borrowed, as the next: settings that may change */

@@ -176,7 +176,7 @@ bool kw_tender_has_problem(const struct kw_tender *tender, const char *id, enum 
 /* ---- progress records */
 
 static const struct kw_ptable *stored_settings(const struct kw_tender *tender) {
-    return kw_meta_state_table(kw_replica_state(tender->options->replica), KW_META_NODE_CONFIG);
+    return kw_meta_state_table(kw_raft_node_state(tender->options->raft_node), KW_META_NODE_CONFIG);
 }
 
 static size_t progress_key(char key[PROGRESS_KEY_SIZE], const char *id) {
@@ -234,7 +234,7 @@ static void save_progress(struct node *node) {
                  item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0;
     if (!saved) {
         node->save_retry_ms = kw_clock_ms() + SAVE_RETRY_MS;
-        (void)kw_replica_submit(node->tender->options->replica, &record, NULL, NULL);
+        (void)kw_raft_node_submit(node->tender->options->raft_node, &record, NULL, NULL);
     }
     kw_str_deinit(&value);
 }
@@ -253,7 +253,7 @@ static void sweep_progress(struct kw_tender *tender) {
                                    .expect = item.version,
                                    .key = item.key,
                                    .key_len = item.key_len};
-        (void)kw_replica_submit(tender->options->replica, &record, NULL, NULL);
+        (void)kw_raft_node_submit(tender->options->raft_node, &record, NULL, NULL);
     }
 }
 
@@ -270,7 +270,7 @@ static void on_state_current(void *ctx, int code, const struct kw_meta_result *r
 /* A new leader may not have applied the latest progress records yet. Returns true once it has. */
 static bool await_state(struct kw_tender *tender) {
     if (tender->state == STATE_STALE && next_node(tender, NULL) &&
-        kw_replica_read(tender->options->replica, on_state_current, tender) == 0) {
+        kw_raft_node_read(tender->options->raft_node, on_state_current, tender) == 0) {
         tender->state = STATE_AWAITED;
     }
     return tender->state == STATE_CURRENT;

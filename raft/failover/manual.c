@@ -85,7 +85,7 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     if (!force || !blocked) record.expect = KW_EXPECT_ABSENT;
     record.value = text.data;
     record.value_len = text.len;
-    int err = kw_replica_submit(failover->options.replica, &record, on_asked, waiter);
+    int err = kw_raft_node_submit(failover->options.raft_node, &record, on_asked, waiter);
     kw_str_deinit(&text);
     if (err) {
         answer(waiter, kw_error_text(err));

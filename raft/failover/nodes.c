@@ -38,7 +38,7 @@ static void follow_nodes(struct kw_failover *failover) {
 }
 
 void kw_failover_take_map(struct kw_failover *failover) {
-    struct kw_map *map = kw_meta_state_map(kw_replica_state(failover->options.replica));
+    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(failover->options.raft_node));
     if (map == failover->map) return;
     keep_memories(failover, map);
     kw_lost_keep(failover->lost, map);

@@ -12,7 +12,7 @@
 
 struct kw_reporter {
     uv_loop_t *loop;
-    struct kw_replica *replica;
+    struct kw_raft_node *raft_node;
     struct kw_control_link_auth auth;
     struct kw_control_link *link; /* own; NULL: this node leads, or there is no leader */
     struct kw_meta_address to;
@@ -50,8 +50,8 @@ static void drop(struct kw_reporter *reporter) {
 
 void kw_reporter_follow(struct kw_reporter *reporter) {
     struct kw_meta_address leader;
-    uint64_t id = kw_replica_leader(reporter->replica, &leader);
-    bool wanted = id && kw_replica_role(reporter->replica) != KW_ROLE_LEADER;
+    uint64_t id = kw_raft_node_leader(reporter->raft_node, &leader);
+    bool wanted = id && kw_raft_node_role(reporter->raft_node) != KW_ROLE_LEADER;
     bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;
     if (wanted && same) return;
     drop(reporter);
@@ -95,12 +95,12 @@ void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessibl
     (void)kw_reporter_ask(reporter, on_reply, reporter, KW_ARRAY_LEN(argv), argv);
 }
 
-struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret) {
+struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
     struct kw_reporter *reporter = kw_calloc(1, sizeof(*reporter));
-    struct kw_replica_facts facts;
-    kw_replica_facts(replica, &facts);
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(raft_node, &facts);
     reporter->loop = loop;
-    reporter->replica = replica;
+    reporter->raft_node = raft_node;
     reporter->own_id = facts.id;
     reporter->auth = (struct kw_control_link_auth){.password = secret};
     kw_reporter_follow(reporter);

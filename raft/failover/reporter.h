@@ -11,10 +11,10 @@
 #include "cluster/topology/control_link.h"
 
 struct kw_reporter;
-struct kw_replica;
+struct kw_raft_node;
 
 /* `replica` and `secret` are borrowed until the reporter is closed. */
-struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret);
+struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
 /* Connects to the present leader, if that is another node. To be called when the leader has changed. */
 void kw_reporter_follow(struct kw_reporter *reporter);
 /* Sends the vote (votes.h). It is lost where no leader can be reached. */

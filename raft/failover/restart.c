@@ -42,7 +42,7 @@ static void save_process(struct kw_failover *failover, struct kw_failover_proces
                                .value = len ? value : NULL,
                                .value_len = len};
     process->save_ms = kw_clock_ms();
-    (void)kw_replica_submit(failover->options.replica, &record, NULL, NULL); /* repeated until the record matches */
+    (void)kw_raft_node_submit(failover->options.raft_node, &record, NULL, NULL); /* repeated until the record matches */
 }
 
 static void observe_process(struct kw_failover_process *process, const struct kw_probe *probe) {
@@ -61,7 +61,7 @@ static void observe_process(struct kw_failover_process *process, const struct kw
 }
 
 void kw_failover_track_processes(struct kw_failover *failover) {
-    const struct kw_meta_state *state = kw_replica_state(failover->options.replica);
+    const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
     bool compares = kw_durability_weakest(state) && kw_failover_enabled(failover);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);

@@ -26,7 +26,7 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_result *result
 }
 
 bool kw_failover_submit(struct kw_failover *failover, const struct kw_record *record) {
-    if (kw_replica_submit(failover->options.replica, record, on_recorded, failover)) return false;
+    if (kw_raft_node_submit(failover->options.raft_node, record, on_recorded, failover)) return false;
     failover->open++;
     return true;
 }
@@ -67,7 +67,7 @@ static void demote(struct kw_map *map, const char *id, unsigned to, bool dead) {
  * version is there, the two are submitted in one turn, which makes them one entry of the log.
  */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
-    struct kw_replica *replica = failover->options.replica;
+    struct kw_raft_node *raft_node = failover->options.raft_node;
     bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
     struct kw_map *fresh = kw_map_promote(failover->map, to, failover->progress.epoch, dead);
     struct kw_str bytes = {0}, both = {0};
@@ -76,12 +76,12 @@ bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
     struct kw_record map = {
         .type = KW_RECORD_MAP, .expect = failover->map->version, .value = bytes.data, .value_len = bytes.len};
     struct kw_record forget = kw_failover_record(failover, KW_RECORD_DELETE);
-    kw_record_encode(&both, &map, kw_replica_level(replica));
-    kw_record_encode(&both, &forget, kw_replica_level(replica));
+    kw_record_encode(&both, &map, kw_raft_node_level(raft_node));
+    kw_record_encode(&both, &forget, kw_raft_node_level(raft_node));
     struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    bool sent = kw_record_allowed(&group, kw_replica_level(replica))
+    bool sent = kw_record_allowed(&group, kw_raft_node_level(raft_node))
                     ? kw_failover_submit(failover, &group)
-                    : kw_replica_submit(replica, &map, NULL, NULL) == 0 && kw_failover_submit(failover, &forget);
+                    : kw_raft_node_submit(raft_node, &map, NULL, NULL) == 0 && kw_failover_submit(failover, &forget);
     kw_str_deinit(&bytes);
     kw_str_deinit(&both);
     kw_map_unref(fresh);
@@ -160,7 +160,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
     if (action == KW_DO_TAKEOVER) {
-        const struct kw_meta_state *state = kw_replica_state(failover->options.replica);
+        const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
         return kw_takeover_send(failover->prober, id, state, on_answer, failover) == 0;
     }
     const char *argv[KW_ARRAY_LEN(commands[0].argv)];
@@ -189,7 +189,7 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
  */
 bool kw_failover_take_over(struct kw_failover *failover) {
     failover->doing_ms = kw_clock_ms();
-    if (kw_replica_read(failover->options.replica, on_confirmed, failover)) return false;
+    if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
     failover->open++;
     return true;
 }

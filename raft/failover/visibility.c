@@ -13,8 +13,8 @@ enum {
 static void on_moved(void *ctx KW_UNUSED, int code KW_UNUSED, const struct kw_meta_result *result KW_UNUSED) {
 }
 
-void kw_sight_compare(struct kw_sight *sight, struct kw_replica *replica, const struct kw_votes *votes, unsigned down,
-                      uint64_t now_ms) {
+void kw_sight_compare(struct kw_sight *sight, struct kw_raft_node *raft_node, const struct kw_votes *votes,
+                      unsigned down, uint64_t now_ms) {
     unsigned fewer;
     uint64_t other = kw_votes_best(votes, now_ms, &fewer);
     if (!other || fewer >= down) {
@@ -28,5 +28,5 @@ void kw_sight_compare(struct kw_sight *sight, struct kw_replica *replica, const 
            "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
            "metadata node %llu. Check the network between this host and the Redis nodes.",
            down, fewer, (unsigned long long)other);
-    (void)kw_replica_transfer(replica, other, on_moved, NULL);
+    (void)kw_raft_node_transfer(raft_node, other, on_moved, NULL);
 }

@@ -9,7 +9,7 @@
 
 #include "raft/failover/votes.h"
 
-struct kw_replica;
+struct kw_raft_node;
 
 /* All 0 for a new leader. */
 struct kw_sight {
@@ -18,7 +18,7 @@ struct kw_sight {
 };
 
 /* `down`: how many Redis nodes the leader itself does not reach. Gives the leadership away where that is better. */
-void kw_sight_compare(struct kw_sight *sight, struct kw_replica *replica, const struct kw_votes *votes, unsigned down,
-                      uint64_t now_ms);
+void kw_sight_compare(struct kw_sight *sight, struct kw_raft_node *raft_node, const struct kw_votes *votes,
+                      unsigned down, uint64_t now_ms);
 
 #endif

@@ -68,8 +68,8 @@ struct news {
 
 struct kw_leases {
     uv_timer_t timer;
-    struct kw_replica *replica; /* borrowed */
-    struct deadline *heap;      /* own */
+    struct kw_raft_node *raft_node; /* borrowed */
+    struct deadline *heap;          /* own */
     size_t count, cap;
     struct news *news; /* own; since the last turn's end */
     size_t news_count, news_cap;
@@ -150,13 +150,13 @@ static void on_event(void *ctx, const struct kw_lock_event *event) {
     if (leases->listener) leases->listener(leases->listener_ctx, event);
     if (event->waiter && leases->leads) {
         bool joined = event->kind == KW_CLAIM_WAITS;
-        bool inherited = !kw_replica_applies_own(leases->replica);
+        bool inherited = !kw_raft_node_applies_own(leases->raft_node);
         add_news(leases, (struct news){event->waiter, event->id, event->version, joined, inherited});
     }
 }
 
 static void note_all(struct kw_leases *leases) {
-    const struct kw_meta_state *state = kw_replica_state(leases->replica);
+    const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     struct kw_lock_session session;
     struct kw_claim claim;
     uint64_t id;
@@ -175,7 +175,7 @@ static void note_all(struct kw_leases *leases) {
 
 /* Whether nothing was heard since; `ms` is how long the lease is. */
 static bool is_last_sign(const struct kw_leases *leases, const struct deadline *row, uint64_t *ms) {
-    const struct kw_meta_state *state = kw_replica_state(leases->replica);
+    const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     struct kw_lock_session session;
     struct kw_claim claim;
     if (row->kind == SESSION) {
@@ -189,7 +189,7 @@ static bool is_last_sign(const struct kw_leases *leases, const struct deadline *
 }
 
 static void tidy(struct kw_leases *leases) {
-    const struct kw_meta_state *state = kw_replica_state(leases->replica);
+    const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     size_t live = kw_ptable_count(kw_meta_state_table(state, KW_META_CLAIMS)) +
                   kw_ptable_count(kw_meta_state_table(state, KW_META_SESSIONS));
     size_t kept = 0;
@@ -209,7 +209,7 @@ static void end_all(struct kw_leases *leases, struct kw_lock_request *request) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_replica_submit(leases->replica, &record, NULL, NULL); /* if it fails the rows come again */
+    kw_raft_node_submit(leases->raft_node, &record, NULL, NULL); /* if it fails the rows come again */
     kw_str_deinit(&value);
     request->end_count = 0;
 }
@@ -223,7 +223,7 @@ struct expiries {
 static uint64_t expiry_cost(const struct kw_leases *leases, const struct deadline *row) {
     struct kw_lock_session session;
     bool is_session =
-        row->kind == SESSION && kw_lock_session_read(kw_replica_state(leases->replica), row->id, &session);
+        row->kind == SESSION && kw_lock_session_read(kw_raft_node_state(leases->raft_node), row->id, &session);
     return is_session ? 1 + session.claims : 1;
 }
 
@@ -232,7 +232,7 @@ static struct wait *wait_find(const struct kw_leases *leases, uint64_t id);
 /* Returns the record that gives up an abandoned claim, or NULL if a client may still rely on the claim. */
 static struct kw_lock_request *record_for_abandoned(const struct kw_leases *leases, uint64_t id, struct expiries *due) {
     struct kw_claim claim;
-    if (!kw_claim_read(kw_replica_state(leases->replica), id, &claim)) return NULL;
+    if (!kw_claim_read(kw_raft_node_state(leases->raft_node), id, &claim)) return NULL;
     if (claim.token) return claim.attempt ? &due->withdrawals : NULL;
     return wait_find(leases, claim.lead ? claim.lead : id) ? NULL : &due->ends;
 }
@@ -349,13 +349,13 @@ void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done
     wait->done = done;
     wait->ctx = ctx;
     kw_table_add(&leases->waits, &wait->node, &wait->id, sizeof(wait->id));
-    bool waits = kw_claim_read(kw_replica_state(leases->replica), id, &claim) && claim.token == 0;
+    bool waits = kw_claim_read(kw_raft_node_state(leases->raft_node), id, &claim) && claim.token == 0;
     if (!waits) add_news(leases, (struct news){.waiter = id});
 }
 
 void kw_leases_abandon(struct kw_leases *leases, uint64_t id, uint64_t ms) {
     struct kw_claim claim;
-    if (!kw_claim_read(kw_replica_state(leases->replica), id, &claim)) return;
+    if (!kw_claim_read(kw_raft_node_state(leases->raft_node), id, &claim)) return;
     note(leases, LEFT, id, claim.version, ms ? ms : 1);
     arm(leases);
 }
@@ -405,13 +405,13 @@ size_t kw_leases_count(const struct kw_leases *leases) {
     return leases->count;
 }
 
-struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_replica *replica) {
+struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node) {
     struct kw_leases *leases = kw_calloc(1, sizeof(*leases));
-    leases->replica = replica;
+    leases->raft_node = raft_node;
     leases->replaced = true;
     uv_timer_init(loop, &leases->timer);
     leases->timer.data = leases;
-    kw_replica_listen(replica, on_event, leases);
+    kw_raft_node_listen(raft_node, on_event, leases);
     return leases;
 }
 
@@ -429,7 +429,7 @@ static void on_closed(uv_handle_t *handle) {
 void kw_leases_close(struct kw_leases *leases, void (*closed)(void *ctx), void *ctx) {
     leases->closed = closed;
     leases->closed_ctx = ctx;
-    kw_replica_listen(leases->replica, NULL, NULL);
+    kw_raft_node_listen(leases->raft_node, NULL, NULL);
     end_waits(leases, KW_ECLOSED);
     uv_close((uv_handle_t *)&leases->timer, on_closed);
 }

@@ -21,12 +21,12 @@
 #include "raft/state/lock.h"
 
 struct kw_leases;
-struct kw_replica;
+struct kw_raft_node;
 
 enum { KW_LEASES_RETURN_MS = 2000 };
 
 /* `replica` is borrowed; its listener is taken. */
-struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_replica *replica);
+struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node);
 
 /* To be called after entries were applied or the role changed. */
 void kw_leases_update(struct kw_leases *leases, bool leader);

@@ -23,7 +23,7 @@
 
 struct kw_observer {
     uv_loop_t *loop;
-    struct kw_replica *replica;     /* borrowed */
+    struct kw_raft_node *raft_node; /* borrowed */
     struct kw_discovery *discovery; /* own; NULL: not observing */
     char *user, *password;          /* own */
     bool leader;
@@ -158,7 +158,7 @@ static void submit(struct kw_observer *observer, const struct kw_map *map, const
     kw_map_encode(&bytes, fresh);
     struct kw_record record = {
         .type = KW_RECORD_MAP, .expect = map->version, .value = bytes.data, .value_len = bytes.len};
-    observer->submitting = kw_replica_submit(observer->replica, &record, on_written, observer) == 0;
+    observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
     if (observer->submitting) {
         kw_topology_unref(observer->written);
         observer->written = kw_topology_ref(observer->seen);
@@ -171,7 +171,7 @@ static void submit(struct kw_observer *observer, const struct kw_map *map, const
 static void look(struct kw_observer *observer) {
     struct kw_topology *seen = observer->seen;
     if (!observer->discovery || !seen || observer->submitting) return;
-    struct kw_map *map = kw_meta_state_map(kw_replica_state(observer->replica));
+    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
     KW_ASSERT(map); /* an empty one where no cluster is attached */
     if (map == observer->judged_map && seen == observer->judged_seen) return;
     remember(observer, map, seen);
@@ -281,7 +281,7 @@ static void note_change(struct kw_observer *observer, struct kw_map *map) {
 }
 
 void kw_observer_update(struct kw_observer *observer, bool leader) {
-    struct kw_map *map = kw_meta_state_map(kw_replica_state(observer->replica));
+    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
     bool wanted = leader && map->node_count > 0;
     observer->leader = leader;
     if (!wanted || watches_another(observer, map)) stop(observer);
@@ -300,11 +300,11 @@ static void set_auth(struct kw_observer *observer, const char *user, const char 
     kw_free(old_password);
 }
 
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_replica *replica, const char *user,
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
                                     const char *password) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
     observer->loop = loop;
-    observer->replica = replica;
+    observer->raft_node = raft_node;
     set_auth(observer, user, password);
     return observer;
 }

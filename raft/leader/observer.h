@@ -18,10 +18,10 @@
 #include "raft/state/map.h"
 
 struct kw_observer;
-struct kw_replica;
+struct kw_raft_node;
 
 /* `replica` is borrowed. User and password: "" for none; copied. */
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_replica *replica, const char *user,
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
                                     const char *password);
 
 /* To be called after entries were applied or the role changed: starts, stops, or compares anew. */

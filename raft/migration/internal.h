@@ -73,7 +73,7 @@ struct kw_moves {
 };
 
 static inline struct kw_map *kw_moves_map(const struct kw_moves *moves) {
-    return kw_meta_state_map(kw_replica_state(moves->options.replica));
+    return kw_meta_state_map(kw_raft_node_state(moves->options.raft_node));
 }
 
 /* Of keys, that a node may be busy with at once: compressed and written twice it copies 25 KB in a millisecond. */

@@ -91,7 +91,7 @@ static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
 static bool fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
     struct kw_failover_op op;
     struct kw_ptable_item item;
-    const struct kw_meta_state *state = kw_replica_state(moves->options.replica);
+    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
     return moves->failover &&
            kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1,
                          &item) &&
@@ -125,14 +125,14 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_result *result
 }
 
 static bool submit(struct kw_moves *moves, const struct kw_record *record) {
-    if (kw_replica_submit(moves->options.replica, record, on_recorded, moves)) return false;
+    if (kw_raft_node_submit(moves->options.raft_node, record, on_recorded, moves)) return false;
     moves->open++;
     return true;
 }
 
 /* `map`, if any, and the operation: both or neither, as in failover.c. */
 static bool record(struct kw_moves *moves, const struct kw_move_op *op, const struct kw_map *map) {
-    struct kw_replica *replica = moves->options.replica;
+    struct kw_raft_node *raft_node = moves->options.raft_node;
     struct kw_str text = {0}, bytes = {0}, both = {0};
     kw_move_op_print(&text, op);
     struct kw_record put = {.type = KW_RECORD_PUT,
@@ -147,12 +147,12 @@ static bool record(struct kw_moves *moves, const struct kw_move_op *op, const st
         kw_map_encode(&bytes, map);
         struct kw_record change = {
             .type = KW_RECORD_MAP, .expect = kw_moves_map(moves)->version, .value = bytes.data, .value_len = bytes.len};
-        kw_record_encode(&both, &change, kw_replica_level(replica));
-        kw_record_encode(&both, &put, kw_replica_level(replica));
+        kw_record_encode(&both, &change, kw_raft_node_level(raft_node));
+        kw_record_encode(&both, &put, kw_raft_node_level(raft_node));
         struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-        sent = kw_record_allowed(&group, kw_replica_level(replica))
+        sent = kw_record_allowed(&group, kw_raft_node_level(raft_node))
                    ? submit(moves, &group)
-                   : kw_replica_submit(replica, &change, NULL, NULL) == 0 && submit(moves, &put);
+                   : kw_raft_node_submit(raft_node, &change, NULL, NULL) == 0 && submit(moves, &put);
     } else {
         sent = submit(moves, &put);
     }
@@ -350,7 +350,7 @@ static void log_change(const struct kw_moves *moves, const struct kw_move_op *be
 }
 
 static void take_op(struct kw_moves *moves) {
-    const struct kw_meta_state *state = kw_replica_state(moves->options.replica);
+    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
     struct kw_ptable_item item;
     struct kw_move_op before = moves->op;
     bool there =
@@ -384,7 +384,7 @@ static void take_op(struct kw_moves *moves) {
 
 /* Before and after a failover the nodes are asked anew. */
 static void take_failover(struct kw_moves *moves) {
-    const struct kw_meta_state *state = kw_replica_state(moves->options.replica);
+    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
     struct kw_ptable_item item;
     bool there = kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_FAILOVER_KEY,
                                sizeof(KW_FAILOVER_KEY) - 1, &item);
@@ -397,7 +397,7 @@ static void take_failover(struct kw_moves *moves) {
 
 void kw_moves_update(struct kw_moves *moves) {
     if (!moves) return;
-    bool leads = kw_replica_role(moves->options.replica) == KW_ROLE_LEADER;
+    bool leads = kw_raft_node_role(moves->options.raft_node) == KW_ROLE_LEADER;
     if (leads != moves->leads) {
         moves->leads = leads;
         moves->together.count = 0;

@@ -16,10 +16,10 @@
 
 struct kw_failover;
 struct kw_moves;
-struct kw_replica;
+struct kw_raft_node;
 
 struct kw_moves_options {
-    struct kw_replica *replica;              /* borrowed, as all others */
+    struct kw_raft_node *raft_node;          /* borrowed, as all others */
     struct kw_failover *failover;            /* it watches the nodes; closed after the moves, or in the same turn */
     const struct kw_control_link_auth *auth; /* towards the Redis nodes */
     const long long *together_s;             /* the setting move-together-for; read each time */

@@ -385,7 +385,7 @@ static void on_target_confirmed(void *ctx, const redisReply *reply) {
 
 /* A failover assumes that durable keys are on as many replicas as promised, so migrated keys must be too. */
 static long long replicas_to_confirm(const struct kw_moves *moves, long long connected) {
-    long long durable = kw_durability_weakest(kw_replica_state(moves->options.replica));
+    long long durable = kw_durability_weakest(kw_raft_node_state(moves->options.raft_node));
     if (durable == 0) return 1;
     return durable < connected ? durable : connected;
 }

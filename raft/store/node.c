@@ -33,40 +33,40 @@ enum {
     QUEUE_BYTES_MAX = 64 * 1024 * 1024,
 };
 
-void kw_replica_fail(struct kw_replica *replica, unsigned delay_ms, const char *fmt, ...) {
-    if (replica->failed) return;
+void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char *fmt, ...) {
+    if (node->failed) return;
     va_list args;
     va_start(args, fmt);
-    vsnprintf(replica->fatal, sizeof(replica->fatal), fmt, args);
+    vsnprintf(node->fatal, sizeof(node->fatal), fmt, args);
     va_end(args);
-    replica->failed = true;
-    replica->fatal_due = true;
-    replica->fatal_code = KW_EIO;
-    replica->fatal_at_ms = kw_clock_ms() + delay_ms;
-    kw_log(KW_LOG_WARNING, "raft: Node %llu is stopping. %s", (unsigned long long)replica->options.id, replica->fatal);
-    if (replica->handles_up) kw_replica_wake(replica);
+    node->failed = true;
+    node->fatal_due = true;
+    node->fatal_code = KW_EIO;
+    node->fatal_at_ms = kw_clock_ms() + delay_ms;
+    kw_log(KW_LOG_WARNING, "raft: Node %llu is stopping. %s", (unsigned long long)node->options.id, node->fatal);
+    if (node->handles_up) kw_raft_node_wake(node);
 }
 
 /* Nothing may be acknowledged after a write that failed, and libraft would go on. */
 static void on_disk_error(void *ctx, const char *operation, int code) {
-    struct kw_replica *replica = ctx;
+    struct kw_raft_node *node = ctx;
     kw_log(KW_LOG_WARNING, "raft: Disk error while %s in %s: %s. Exiting. Fix the disk, then restart this node.",
-           operation, replica->options.dir, raft_strerror(code));
-    _exit(KW_REPLICA_EXIT_DISK);
+           operation, node->options.dir, raft_strerror(code));
+    _exit(KW_RAFT_NODE_EXIT_DISK);
 }
 
 /* How long the disk takes is smoothed over the last ten or so. Appends overlap: an end is counted from the last start.
  */
 static void on_append(void *ctx, bool started) {
-    struct kw_replica *replica = ctx;
+    struct kw_raft_node *node = ctx;
     uint64_t now = kw_clock_us();
-    kw_disk_append(replica->disk, started);
-    if (!started || replica->appends_open == 0) replica->append_since_us = now;
-    replica->appends_open = started ? replica->appends_open + 1 : replica->appends_open - 1;
+    kw_disk_append(node->disk, started);
+    if (!started || node->appends_open == 0) node->append_since_us = now;
+    node->appends_open = started ? node->appends_open + 1 : node->appends_open - 1;
     if (started)
-        replica->append_start_us = now;
+        node->append_start_us = now;
     else
-        replica->append_us += ((int64_t)(now - replica->append_start_us) - replica->append_us) / 8;
+        node->append_us += ((int64_t)(now - node->append_start_us) - node->append_us) / 8;
 }
 
 /*
@@ -75,53 +75,54 @@ static void on_append(void *ctx, bool started) {
  * does not come back (disk_timeout_ms): a disk that all nodes share may stand still for all of them at once.
  */
 static bool is_silent(void *ctx) {
-    const struct kw_replica *replica = ctx;
-    if (replica->appends_open == 0) return false;
-    return kw_clock_us() - replica->append_since_us > (uint64_t)replica->options.election_ms * 1000;
+    const struct kw_raft_node *node = ctx;
+    if (node->appends_open == 0) return false;
+    return kw_clock_us() - node->append_since_us > (uint64_t)node->options.election_ms * 1000;
 }
 
 static void on_peer(void *ctx, uint64_t id, bool up) {
-    kw_replica_warm_peer(ctx, id);
-    kw_replica_round_retry(ctx);
+    kw_raft_node_warm_peer(ctx, id);
+    kw_raft_node_round_retry(ctx);
     if (up) {
-        kw_replica_level_peer(ctx, id);
+        kw_raft_node_level_peer(ctx, id);
         return;
     }
-    kw_replica_hint_peer(ctx, id);
-    kw_replica_change_peer_gone(ctx, id);
+    kw_raft_node_hint_peer(ctx, id);
+    kw_raft_node_change_peer_gone(ctx, id);
 }
 
 static uint64_t own_term(void *ctx) {
-    const struct kw_replica *replica = ctx;
-    return replica->failed ? 0 : replica->raft.current_term;
+    const struct kw_raft_node *node = ctx;
+    return node->failed ? 0 : node->raft.current_term;
 }
 
 static void on_term(void *ctx, uint64_t id, uint64_t number, uint64_t term) {
-    kw_replica_round_answer(ctx, id, number, term);
+    kw_raft_node_round_answer(ctx, id, number, term);
 }
 
 static enum kw_handshake_reason judge_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
-    struct kw_replica *replica = ctx;
+    struct kw_raft_node *node = ctx;
     int code =
-        proved ? kw_disk_peer_note(replica->disk, id, incarnation) : kw_disk_peer_check(replica->disk, id, incarnation);
+        proved ? kw_disk_peer_note(node->disk, id, incarnation) : kw_disk_peer_check(node->disk, id, incarnation);
     if (code == 0 || code == KW_EUNKNOWN) return KW_REASON_NONE;
     return code == KW_EINVALID ? KW_REASON_INCARNATION : KW_REASON_RECORD;
 }
 
 /* The answer of one peer is enough: it has recorded another incarnation, so this node has lost its votes. */
 static void on_disowned(void *ctx, uint64_t by) {
-    struct kw_replica *replica = ctx;
-    if (replica->failed || replica->closing) return;
-    unsigned long long id = (unsigned long long)replica->options.id;
-    kw_replica_fail(replica, 0,
-                    "Node %llu previously used a different data directory, according to node %llu. Start with an empty "
-                    "data directory, a new 'id' and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli "
-                    "meta add NEW HOST:PORT`. Data directory: %s",
-                    id, (unsigned long long)by, id, replica->options.dir);
-    replica->fatal_code = KW_EINVALID;
+    struct kw_raft_node *node = ctx;
+    if (node->failed || node->closing) return;
+    unsigned long long id = (unsigned long long)node->options.id;
+    kw_raft_node_fail(
+        node, 0,
+        "Node %llu previously used a different data directory, according to node %llu. Start with an empty "
+        "data directory, a new 'id' and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli "
+        "meta add NEW HOST:PORT`. Data directory: %s",
+        id, (unsigned long long)by, id, node->options.dir);
+    node->fatal_code = KW_EINVALID;
 }
 
-static void options_copy(struct kw_replica_options *out, const struct kw_replica_options *in) {
+static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_node_options *in) {
     *out = *in;
     out->bind = kw_strdup(in->bind);
     out->dir = kw_strdup(in->dir);
@@ -136,7 +137,7 @@ static void options_copy(struct kw_replica_options *out, const struct kw_replica
     if (!out->queue_bytes_max) out->queue_bytes_max = QUEUE_BYTES_MAX;
 }
 
-static void options_deinit(struct kw_replica_options *options) {
+static void options_deinit(struct kw_raft_node_options *options) {
     kw_free((void *)(uintptr_t)options->bind);
     kw_free((void *)(uintptr_t)options->dir);
     kw_free((void *)(uintptr_t)options->secret);
@@ -144,33 +145,33 @@ static void options_deinit(struct kw_replica_options *options) {
 }
 
 /* All that needs no loop; what is not there yet is NULL. */
-static void replica_free(struct kw_replica *replica) {
-    if (replica->uv_up) raft_uv_close(replica->io);
-    if (replica->guard) kw_guard_free(replica->guard);
-    kw_meta_transport_free(replica->transport);
-    kw_disk_close(replica->disk);
-    if (replica->image) kw_meta_image_free(replica->image);
-    kw_meta_state_free(replica->state);
-    options_deinit(&replica->options);
-    kw_free(replica);
+static void node_free(struct kw_raft_node *node) {
+    if (node->uv_up) raft_uv_close(node->io);
+    if (node->guard) kw_guard_free(node->guard);
+    kw_meta_transport_free(node->transport);
+    kw_disk_close(node->disk);
+    if (node->image) kw_meta_image_free(node->image);
+    kw_meta_state_free(node->state);
+    options_deinit(&node->options);
+    kw_free(node);
 }
 
-static int transport_open(struct kw_replica *replica, char *why, size_t why_size) {
+static int transport_open(struct kw_raft_node *node, char *why, size_t why_size) {
     struct kw_meta_transport_options options = {
-        .bind = replica->options.bind,
-        .raft_port = replica->options.address.raft_port,
-        .secret = replica->options.secret,
-        .secret_also = replica->options.secret_also,
-        .cluster = replica->options.cluster,
+        .bind = node->options.bind,
+        .raft_port = node->options.address.raft_port,
+        .secret = node->options.secret,
+        .secret_also = node->options.secret_also,
+        .cluster = node->options.cluster,
         .on_peer = on_peer,
         .term = own_term,
         .on_term = on_term,
-        .incarnation = kw_disk_incarnation(replica->disk),
+        .incarnation = kw_disk_incarnation(node->disk),
         .judge = judge_peer,
         .on_disowned = on_disowned,
-        .ctx = replica,
+        .ctx = node,
     };
-    int code = kw_meta_transport_new(&replica->transport, replica->loop, &options);
+    int code = kw_meta_transport_new(&node->transport, node->loop, &options);
     if (code) {
         snprintf(why, why_size,
                  "Cannot create the Raft transport on '%s' port %u. The cluster name must be 1 to %d bytes long, the "
@@ -180,73 +181,73 @@ static int transport_open(struct kw_replica *replica, char *why, size_t why_size
     return code;
 }
 
-static int refuse_raft(struct kw_replica *replica, const char *what, int code, char *why, size_t why_size) {
-    const char *detail = replica->raft_up ? raft_errmsg(&replica->raft) : replica->io->errmsg;
-    if (!detail[0]) detail = kw_meta_transport_raft(replica->transport)->errmsg;
-    if (replica->failed)
-        snprintf(why, why_size, "%s", replica->fatal);
+static int refuse_raft(struct kw_raft_node *node, const char *what, int code, char *why, size_t why_size) {
+    const char *detail = node->raft_up ? raft_errmsg(&node->raft) : node->io->errmsg;
+    if (!detail[0]) detail = kw_meta_transport_raft(node->transport)->errmsg;
+    if (node->failed)
+        snprintf(why, why_size, "%s", node->fatal);
     else
         snprintf(why, why_size, "%s: %s%s%s.", what, raft_strerror(code), detail[0] ? ": " : "", detail);
-    return replica->failed ? KW_EPROTOCOL : KW_EIO;
+    return node->failed ? KW_EPROTOCOL : KW_EIO;
 }
 
 /* libraft's disk and network part, behind the guard. */
-static int io_open(struct kw_replica *replica, char *why, size_t why_size) {
+static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
     struct kw_guard_options options = {
-        .raft = &replica->raft,
+        .raft = &node->raft,
         .rules = KW_GUARD_ALL,
         .on_disk_error = on_disk_error,
         .silent = is_silent,
         .on_append = on_append,
-        .ctx = replica,
+        .ctx = node,
     };
-    replica->guard = kw_guard_new(&options);
-    replica->io = kw_guard_io(replica->guard);
-    int code =
-        raft_uv_init(replica->io, replica->loop, replica->options.dir, kw_meta_transport_raft(replica->transport));
-    if (code) return refuse_raft(replica, "Cannot open the data directory", code, why, why_size);
-    replica->uv_up = true;
-    raft_uv_set_segment_size(replica->io, SEGMENT_BYTES);
-    raft_uv_set_connect_retry_delay(replica->io, CONNECT_RETRY_MS);
-    raft_uv_set_disk_retry(replica->io, DISK_RETRY_MS);
-    raft_uv_set_auto_recovery(replica->io, false); /* it forgets acknowledged entries */
-    kw_guard_wrap(replica->guard);
+    node->guard = kw_guard_new(&options);
+    node->io = kw_guard_io(node->guard);
+    int code = raft_uv_init(node->io, node->loop, node->options.dir, kw_meta_transport_raft(node->transport));
+    if (code) return refuse_raft(node, "Cannot open the data directory", code, why, why_size);
+    node->uv_up = true;
+    raft_uv_set_segment_size(node->io, SEGMENT_BYTES);
+    raft_uv_set_connect_retry_delay(node->io, CONNECT_RETRY_MS);
+    raft_uv_set_disk_retry(node->io, DISK_RETRY_MS);
+    raft_uv_set_auto_recovery(node->io, false); /* it forgets acknowledged entries */
+    kw_guard_wrap(node->guard);
     return 0;
 }
 
-static void raft_settings(struct kw_replica *replica) {
-    struct raft *raft = &replica->raft;
-    unsigned trailing = replica->options.snapshot_entries / 4;
+static void raft_settings(struct kw_raft_node *node) {
+    struct raft *raft = &node->raft;
+    unsigned trailing = node->options.snapshot_entries / 4;
     if (trailing > TRAILING_MAX) trailing = TRAILING_MAX;
-    raft_set_election_timeout(raft, replica->options.election_ms);
-    raft_set_heartbeat_timeout(raft, replica->options.heartbeat_ms);
+    raft_set_election_timeout(raft, node->options.election_ms);
+    raft_set_heartbeat_timeout(raft, node->options.heartbeat_ms);
     raft_set_install_snapshot_timeout(raft, INSTALL_TIMEOUT_MS);
     raft_set_max_catch_up_round_duration(raft, CATCH_UP_MS);
     /* All nodes apply the same entries, but their disks should not write snapshots at the same moment, least of all one
      * that they share: the first comes later, by the node's id, and so do all that follow. */
-    unsigned later = (unsigned)(replica->options.id % 3) * (replica->options.snapshot_entries / 3);
-    raft_set_snapshot_threshold(raft, replica->options.snapshot_entries + later);
+    unsigned later = (unsigned)(node->options.id % 3) * (node->options.snapshot_entries / 3);
+    raft_set_snapshot_threshold(raft, node->options.snapshot_entries + later);
     raft_set_snapshot_trailing(raft, trailing ? trailing : 1); /* 0 would drop what followers still need */
     raft_set_pre_vote(raft, false);                            /* it can leave all without a leader for ever */
 }
 
-static int raft_open(struct kw_replica *replica, char *why, size_t why_size) {
+static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {
     char address[KW_META_ADDRESS_SIZE];
-    kw_replica_fsm_init(replica);
-    kw_meta_address_print(&replica->options.address, address);
-    replica->raft.data = replica;
-    int code = raft_init(&replica->raft, replica->io, &replica->fsm, replica->options.id, address);
-    if (code) return refuse_raft(replica, "Cannot open the data directory", code, why, why_size);
-    replica->raft_up = true;
+    kw_raft_node_fsm_init(node);
+    kw_meta_address_print(&node->options.address, address);
+    node->raft.data = node;
+    int code = raft_init(&node->raft, node->io, &node->fsm, node->options.id, address);
+    if (code) return refuse_raft(node, "Cannot open the data directory", code, why, why_size);
+    node->raft_up = true;
     /* libraft's own seed is the time in ms: nodes that were started together would stand for election together. */
-    uint64_t seed = (kw_clock_wall_us() + replica->options.id) * 0x9e3779b97f4a7c15U;
-    raft_seed(&replica->raft, (unsigned)(seed >> 32));
-    raft_settings(replica);
+    uint64_t seed = (kw_clock_wall_us() + node->options.id) * 0x9e3779b97f4a7c15U;
+    raft_seed(&node->raft, (unsigned)(seed >> 32));
+    raft_settings(node);
     return 0;
 }
 
 /* The peers in the order of their ids: every first member must write the same first entry. */
-static int bootstrap(struct kw_replica *replica, const struct kw_replica_options *options, char *why, size_t why_size) {
+static int bootstrap(struct kw_raft_node *node, const struct kw_raft_node_options *options, char *why,
+                     size_t why_size) {
     struct raft_configuration conf;
     char address[KW_META_ADDRESS_SIZE];
     int code = 0;
@@ -262,66 +263,66 @@ static int bootstrap(struct kw_replica *replica, const struct kw_replica_options
         code = raft_configuration_add(&conf, next->id, address, RAFT_VOTER);
         last = next->id;
     }
-    if (code == 0) code = raft_bootstrap(&replica->raft, &conf);
+    if (code == 0) code = raft_bootstrap(&node->raft, &conf);
     raft_configuration_close(&conf);
-    return code ? refuse_raft(replica, "Cannot write the first log entry", code, why, why_size) : 0;
+    return code ? refuse_raft(node, "Cannot write the first log entry", code, why, why_size) : 0;
 }
 
-static void handles_open(struct kw_replica *replica) {
-    uv_loop_t *loop = replica->loop;
-    uv_prepare_init(loop, &replica->prepare);
-    uv_check_init(loop, &replica->check);
-    uv_idle_init(loop, &replica->idle);
-    uv_timer_init(loop, &replica->second);
-    uv_timer_init(loop, &replica->warm_again);
-    uv_timer_init(loop, &replica->hint.timer);
-    uv_timer_init(loop, &replica->change.timer);
-    replica->prepare.data = replica->check.data = replica->idle.data = replica;
-    replica->second.data = replica->warm_again.data = replica->hint.timer.data = replica->change.timer.data = replica;
-    replica->handles_up = true;
+static void handles_open(struct kw_raft_node *node) {
+    uv_loop_t *loop = node->loop;
+    uv_prepare_init(loop, &node->prepare);
+    uv_check_init(loop, &node->check);
+    uv_idle_init(loop, &node->idle);
+    uv_timer_init(loop, &node->second);
+    uv_timer_init(loop, &node->warm_again);
+    uv_timer_init(loop, &node->hint.timer);
+    uv_timer_init(loop, &node->change.timer);
+    node->prepare.data = node->check.data = node->idle.data = node;
+    node->second.data = node->warm_again.data = node->hint.timer.data = node->change.timer.data = node;
+    node->handles_up = true;
 }
 
-void kw_replica_maybe_closed(struct kw_replica *replica) {
-    if (!replica->closing || replica->handles > 0 || replica->raft_up) return;
-    void (*closed)(void *ctx) = replica->closed;
-    void *ctx = replica->closed_ctx;
-    replica_free(replica);
+void kw_raft_node_maybe_closed(struct kw_raft_node *node) {
+    if (!node->closing || node->handles > 0 || node->raft_up) return;
+    void (*closed)(void *ctx) = node->closed;
+    void *ctx = node->closed_ctx;
+    node_free(node);
     if (closed) closed(ctx);
 }
 
 static void on_handle_closed(uv_handle_t *handle) {
-    struct kw_replica *replica = handle->data;
-    replica->handles--;
-    kw_replica_maybe_closed(replica);
+    struct kw_raft_node *node = handle->data;
+    node->handles--;
+    kw_raft_node_maybe_closed(node);
 }
 
 static void on_raft_closed(struct raft *raft) {
-    struct kw_replica *replica = raft->data;
-    replica->raft_up = false;
-    kw_replica_maybe_closed(replica);
+    struct kw_raft_node *node = raft->data;
+    node->raft_up = false;
+    kw_raft_node_maybe_closed(node);
 }
 
-static void handles_close(struct kw_replica *replica) {
+static void handles_close(struct kw_raft_node *node) {
     uv_handle_t *const handles[] = {
-        (uv_handle_t *)&replica->prepare,      (uv_handle_t *)&replica->check,      (uv_handle_t *)&replica->idle,
-        (uv_handle_t *)&replica->second,       (uv_handle_t *)&replica->warm_again, (uv_handle_t *)&replica->hint.timer,
-        (uv_handle_t *)&replica->change.timer,
+        (uv_handle_t *)&node->prepare,      (uv_handle_t *)&node->check,      (uv_handle_t *)&node->idle,
+        (uv_handle_t *)&node->second,       (uv_handle_t *)&node->warm_again, (uv_handle_t *)&node->hint.timer,
+        (uv_handle_t *)&node->change.timer,
     };
-    if (!replica->handles_up) return;
-    replica->handles_up = false;
-    replica->handles += KW_ARRAY_LEN(handles);
+    if (!node->handles_up) return;
+    node->handles_up = false;
+    node->handles += KW_ARRAY_LEN(handles);
     for (unsigned i = 0; i < KW_ARRAY_LEN(handles); i++) uv_close(handles[i], on_handle_closed);
 }
 
-void kw_replica_close(struct kw_replica *replica, void (*closed)(void *ctx), void *ctx) {
-    KW_ASSERT(!replica->closing);
-    replica->closing = true;
-    replica->closed = closed;
-    replica->closed_ctx = ctx;
-    kw_replica_submit_fail(replica, KW_ECLOSED);
-    kw_replica_read_fail(replica, KW_ECLOSED);
-    handles_close(replica);
-    raft_close(&replica->raft, on_raft_closed); /* answers what was sent */
+void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), void *ctx) {
+    KW_ASSERT(!node->closing);
+    node->closing = true;
+    node->closed = closed;
+    node->closed_ctx = ctx;
+    kw_raft_node_submit_fail(node, KW_ECLOSED);
+    kw_raft_node_read_fail(node, KW_ECLOSED);
+    handles_close(node);
+    raft_close(&node->raft, on_raft_closed); /* answers what was sent */
 }
 
 static void on_undone(void *ctx) {
@@ -329,65 +330,65 @@ static void on_undone(void *ctx) {
 }
 
 /* A start that failed. */
-static void undo(struct kw_replica *replica) {
+static void undo(struct kw_raft_node *node) {
     bool undone = false;
-    uv_loop_t *loop = replica->loop;
-    if (!replica->raft_up) {
-        replica_free(replica);
+    uv_loop_t *loop = node->loop;
+    if (!node->raft_up) {
+        node_free(node);
         return;
     }
-    kw_replica_close(replica, on_undone, &undone);
+    kw_raft_node_close(node, on_undone, &undone);
     while (!undone) uv_run(loop, UV_RUN_ONCE);
 }
 
-static int start(struct kw_replica *replica, char *why, size_t why_size) {
-    handles_open(replica);
+static int start(struct kw_raft_node *node, char *why, size_t why_size) {
+    handles_open(node);
     /* Before libraft's own, which run first for that: the last handle started is the first to run. */
-    kw_replica_turn_start(replica);
-    int code = raft_start(&replica->raft);
-    if (code) return refuse_raft(replica, "Cannot start Raft", code, why, why_size);
-    if (kw_disk_watch(replica->disk, replica->options.disk_timeout_ms)) {
+    kw_raft_node_turn_start(node);
+    int code = raft_start(&node->raft);
+    if (code) return refuse_raft(node, "Cannot start Raft", code, why, why_size);
+    if (kw_disk_watch(node->disk, node->options.disk_timeout_ms)) {
         snprintf(why, why_size, "Cannot start the disk watchdog thread.");
         return KW_EIO;
     }
-    kw_replica_space_check(replica);
+    kw_raft_node_space_check(node);
     return 0;
 }
 
-static int open_all(struct kw_replica *replica, const struct kw_replica_options *options, char *why, size_t why_size) {
+static int open_all(struct kw_raft_node *node, const struct kw_raft_node_options *options, char *why, size_t why_size) {
     enum kw_disk_found found = KW_DISK_EMPTY;
-    int code = kw_disk_open(&replica->disk, options->dir, options->id, options->cluster, &found, why, why_size);
+    int code = kw_disk_open(&node->disk, options->dir, options->id, options->cluster, &found, why, why_size);
     if (code) return code;
-    if (kw_disk_reserve_make(replica->disk) != 0) {
+    if (kw_disk_reserve_make(node->disk) != 0) {
         kw_log(KW_LOG_WARNING,
                "Cannot reserve %d MiB of disk space in %s. This node will exit if the disk fills up. Free some space.",
                KW_DISK_RESERVE_BYTES / (1024 * 1024), options->dir);
-        replica->short_of_space = true;
+        node->short_of_space = true;
     }
-    replica->state = kw_meta_state_new();
-    code = transport_open(replica, why, why_size);
-    if (!code) code = io_open(replica, why, why_size);
-    if (!code) code = raft_open(replica, why, why_size);
+    node->state = kw_meta_state_new();
+    code = transport_open(node, why, why_size);
+    if (!code) code = io_open(node, why, why_size);
+    if (!code) code = raft_open(node, why, why_size);
     if (!code && found == KW_DISK_EMPTY && options->peer_count > 0 && !options->join) {
-        code = bootstrap(replica, options, why, why_size);
+        code = bootstrap(node, options, why, why_size);
     }
-    return code ? code : start(replica, why, why_size);
+    return code ? code : start(node, why, why_size);
 }
 
-int kw_replica_new(struct kw_replica **out, uv_loop_t *loop, const struct kw_replica_options *options, char *why,
-                   size_t why_size) {
+int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw_raft_node_options *options, char *why,
+                     size_t why_size) {
     KW_ASSERT(options->id != 0 && why_size > 0);
-    struct kw_replica *replica = kw_calloc(1, sizeof(*replica));
-    options_copy(&replica->options, options);
-    replica->loop = loop;
+    struct kw_raft_node *node = kw_calloc(1, sizeof(*node));
+    options_copy(&node->options, options);
+    node->loop = loop;
     kw_aio_offload();
-    replica->seen_state = RAFT_FOLLOWER;
+    node->seen_state = RAFT_FOLLOWER;
     why[0] = '\0';
-    int code = open_all(replica, options, why, why_size);
+    int code = open_all(node, options, why, why_size);
     if (code) {
-        undo(replica);
+        undo(node);
         return code;
     }
-    *out = replica;
+    *out = node;
     return 0;
 }

@@ -24,14 +24,14 @@
 #include "raft/state/state.h"
 #include "raft/store/address.h"
 
-struct kw_replica;
+struct kw_raft_node;
 
 /* Encoded; larger ones are refused. Well below the 8 MB of a log segment. */
-enum { KW_REPLICA_RECORD_MAX = 6 * 1024 * 1024, KW_REPLICA_GUARD_RULES = 11 };
+enum { KW_RAFT_NODE_RECORD_MAX = 6 * 1024 * 1024, KW_RAFT_NODE_GUARD_RULES = 11 };
 
-enum kw_replica_role { KW_ROLE_FOLLOWER, KW_ROLE_CANDIDATE, KW_ROLE_LEADER, KW_ROLE_STOPPED };
+enum kw_raft_node_role { KW_ROLE_FOLLOWER, KW_ROLE_CANDIDATE, KW_ROLE_LEADER, KW_ROLE_STOPPED };
 
-struct kw_replica_options {
+struct kw_raft_node_options {
     uint64_t id;                    /* never 0, never reused for another data folder */
     struct kw_meta_address address; /* as the others reach it */
     const char *bind;               /* addresses to listen on, blank separated */
@@ -55,7 +55,7 @@ struct kw_replica_options {
     /* Role, term or leader changed. */
     void (*on_role)(void *ctx);
     /* Cannot go on; `why` is for people. The process must end. KW_EINVALID: this folder must not be used again, as from
-     * kw_replica_new; any other error: something failed. */
+     * kw_raft_node_new; any other error: something failed. */
     void (*on_fatal)(void *ctx, int code, const char *why);
     void *ctx;
 };
@@ -65,71 +65,71 @@ struct kw_replica_options {
  * do in `why`: KW_EINVALID, KW_EPROTOCOL and KW_ELIMIT of kw_disk_open (the folder is refused), KW_EIO (nothing to
  * listen on, libraft will not start). Options are copied. A start that fails late runs the loop until all is closed.
  */
-int kw_replica_new(struct kw_replica **out, uv_loop_t *loop, const struct kw_replica_options *options, char *why,
-                   size_t why_size);
+int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw_raft_node_options *options, char *why,
+                     size_t why_size);
 /* Answers everything that waits with KW_ECLOSED before it returns, then closes; `closed` runs from the loop, `replica`
  * is gone then. */
-void kw_replica_close(struct kw_replica *replica, void (*closed)(void *ctx), void *ctx);
+void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), void *ctx);
 
 /*
- * The outcome of a submission: 0 and the state machine's result; KW_ENOTLEADER (nothing happened, kw_replica_leader may
- * know who is), KW_ELIMIT (no room on the disks of a majority, nothing happened), KW_EINDOUBT (leadership was lost
+ * The outcome of a submission: 0 and the state machine's result; KW_ENOTLEADER (nothing happened, kw_raft_node_leader
+ * may know who is), KW_ELIMIT (no room on the disks of a majority, nothing happened), KW_EINDOUBT (leadership was lost
  * meanwhile: it may or may not come to pass; the same request id makes a retry safe), KW_ECLOSED. `result` is NULL
  * unless the code is 0 and it was a submission; borrowed for the call.
  */
-typedef void kw_replica_done(void *ctx, int code, const struct kw_meta_result *result);
+typedef void kw_raft_node_done(void *ctx, int code, const struct kw_meta_result *result);
 
 /* `record` is copied; `done` may be NULL. 0: `done` runs once, later. Otherwise it never runs: KW_ENOTLEADER, KW_ELIMIT
- * (queue full), KW_EINVALID (larger than KW_REPLICA_RECORD_MAX), KW_EOLDMEMBER (it needs a higher format level than the
- * one in force: not all members can read it). */
-int kw_replica_submit(struct kw_replica *replica, const struct kw_record *record, kw_replica_done *done, void *ctx);
+ * (queue full), KW_EINVALID (larger than KW_RAFT_NODE_RECORD_MAX), KW_EOLDMEMBER (it needs a higher format level than
+ * the one in force: not all members can read it). */
+int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx);
 
 /* Runs `done` once the state holds everything that was acknowledged anywhere before this call. Errors as for submit,
  * but never KW_EINDOUBT. */
-int kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx);
+int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx);
 
 /* The state as this node has it: on a leader between turns everything applied. Borrowed. */
-const struct kw_meta_state *kw_replica_state(const struct kw_replica *replica);
+const struct kw_meta_state *kw_raft_node_state(const struct kw_raft_node *node);
 
 /* Who is told what happens to locks (raft/state/lock.h): from within this replica's work, so it notes the event and
  * acts later, in on_applied at the earliest. One listener; NULL: none. */
-void kw_replica_listen(struct kw_replica *replica, kw_lock_event_fn *fn, void *ctx);
+void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *ctx);
 /* For that listener: whether the entry that is being applied was submitted here. Otherwise another leader may have
  * answered its requests. */
-bool kw_replica_applies_own(const struct kw_replica *replica);
+bool kw_raft_node_applies_own(const struct kw_raft_node *node);
 
 /* The format level in force, as this node knows it (raft/state/level.h). */
-unsigned kw_replica_level(const struct kw_replica *replica);
+unsigned kw_raft_node_level(const struct kw_raft_node *node);
 
 /* The leader that this node knows: its id, with its address in `out` (may be NULL); 0: none is known. Cheap. */
-uint64_t kw_replica_leader(const struct kw_replica *replica, struct kw_meta_address *out);
-enum kw_replica_role kw_replica_role(const struct kw_replica *replica);
+uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out);
+enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node);
 
-struct kw_replica_member {
+struct kw_raft_node_member {
     struct kw_meta_peer peer;
     bool voter;
     uint64_t match_index; /* as leader; 0 unknown */
     unsigned level;       /* format level that it reads; 0: not connected with this node */
 };
 
-struct kw_replica_facts {
+struct kw_raft_node_facts {
     uint64_t id, leader_id; /* 0: no leader known */
     struct kw_meta_address leader;
-    enum kw_replica_role role;
+    enum kw_raft_node_role role;
     uint64_t term, commit_index, applied_index, last_index, snapshot_index;
     uint64_t submitted, rejected, entries, reads, barriers, rounds, snapshots, elections;
     uint64_t queue_records, queue_bytes;
     uint64_t disk_free_bytes;
-    uint64_t guard[KW_REPLICA_GUARD_RULES]; /* how often each rule of the guard acted */
+    uint64_t guard[KW_RAFT_NODE_GUARD_RULES]; /* how often each rule of the guard acted */
     uint64_t refused_peers;
     struct kw_histogram commit_times; /* of the entries that this node has made */
-    uint64_t longest_turn_us;         /* longest stall of the loop since kw_replica_turn_reset */
+    uint64_t longest_turn_us;         /* longest stall of the loop since kw_raft_node_turn_reset */
     uint64_t longest_turn_cpu_us;     /* the same in processor time: without what the machine did meanwhile */
     unsigned member_count;
-    struct kw_replica_member members[KW_META_PEERS_MAX];
+    struct kw_raft_node_member members[KW_META_PEERS_MAX];
 };
-void kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out);
-void kw_replica_turn_reset(struct kw_replica *replica);
+void kw_raft_node_facts(struct kw_raft_node *node, struct kw_raft_node_facts *out);
+void kw_raft_node_turn_reset(struct kw_raft_node *node);
 
 /*
  * Membership, one change at a time (KW_ELIMIT while one is under way). Add: a new id; it gets the log as a spare first,
@@ -138,11 +138,11 @@ void kw_replica_turn_reset(struct kw_replica *replica);
  * KW_EINVALID (id or address known, unknown id), KW_ETIMEOUT (did not catch up: taken out again; leadership stayed),
  * KW_EINDOUBT. A call that returns an error never runs `done`.
  */
-int kw_replica_add(struct kw_replica *replica, const struct kw_meta_peer *peer, kw_replica_done *done, void *ctx);
-int kw_replica_remove(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
-int kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
+int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
 
 /* An image of the state now, to be written out as a backup; own. */
-struct kw_meta_image *kw_replica_backup(struct kw_replica *replica);
+struct kw_meta_image *kw_raft_node_backup(struct kw_raft_node *node);
 
 #endif

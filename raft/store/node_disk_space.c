@@ -16,28 +16,28 @@ enum {
     AGAIN_MIB = 128, /* the reserve fits, and then some */
 };
 
-static void hand_on(struct kw_replica *replica) {
-    if (kw_replica_leads(replica)) kw_replica_transfer(replica, 0, NULL, NULL);
+static void hand_on(struct kw_raft_node *node) {
+    if (kw_raft_node_leads(node)) kw_raft_node_transfer(node, 0, NULL, NULL);
 }
 
-void kw_replica_space_check(struct kw_replica *replica) {
+void kw_raft_node_space_check(struct kw_raft_node *node) {
     static struct kw_log_limit limit;
-    uint64_t free_bytes = kw_disk_free_bytes(replica->disk);
-    replica->disk_free = free_bytes;
-    if (replica->failed) return;
-    if (free_bytes >= AGAIN_MIB * MIB && replica->short_of_space) {
-        replica->short_of_space = kw_disk_reserve_make(replica->disk) != 0;
-    } else if (free_bytes < SHORT_MIB * MIB && !replica->short_of_space) {
-        replica->short_of_space = true;
-        bool had = kw_disk_reserve_drop(replica->disk);
+    uint64_t free_bytes = kw_disk_free_bytes(node->disk);
+    node->disk_free = free_bytes;
+    if (node->failed) return;
+    if (free_bytes >= AGAIN_MIB * MIB && node->short_of_space) {
+        node->short_of_space = kw_disk_reserve_make(node->disk) != 0;
+    } else if (free_bytes < SHORT_MIB * MIB && !node->short_of_space) {
+        node->short_of_space = true;
+        bool had = kw_disk_reserve_drop(node->disk);
         kw_log_limited(&limit, KW_LOG_WARNING,
                        "The disk is nearly full at %s (%llu MiB free).%s This node will exit if the disk fills up. "
                        "Free some space.",
-                       replica->options.dir, (unsigned long long)(free_bytes / MIB),
+                       node->options.dir, (unsigned long long)(free_bytes / MIB),
                        had ? " Released the reserved space." : "");
-        hand_on(replica);
-    } else if (free_bytes < END_MIB * MIB && replica->short_of_space) {
-        kw_replica_fail(replica, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
-                        replica->options.dir, (unsigned long long)(free_bytes / MIB));
+        hand_on(node);
+    } else if (free_bytes < END_MIB * MIB && node->short_of_space) {
+        kw_raft_node_fail(node, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
+                          node->options.dir, (unsigned long long)(free_bytes / MIB));
     }
 }

@@ -22,52 +22,52 @@ enum { ADVICE_SIZE = 128, REPLAY_MAX_US = 2000000 };
 
 static const char damaged[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
 
-static void stop_at(struct kw_replica *replica, uint64_t index, int code, const struct raft_buffer *buffer) {
+static void stop_at(struct kw_raft_node *node, uint64_t index, int code, const struct raft_buffer *buffer) {
     char advice[ADVICE_SIZE];
     if (code == KW_EUNKNOWN)
         kw_format_advice(advice, sizeof(advice), kw_entry_since(buffer->base, buffer->len));
     else
         snprintf(advice, sizeof(advice), "%s", damaged);
-    kw_replica_fail(replica, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index, kw_error_text(code),
-                    advice);
+    kw_raft_node_fail(node, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index, kw_error_text(code),
+                      advice);
 }
 
 /* A restart applies all entries since the last snapshot at once. If they were expensive, take the next one early. */
-static void limit_replay(struct kw_replica *replica, uint64_t apply_us) {
-    replica->replay_us += apply_us;
-    if (replica->replay_us > REPLAY_MAX_US) raft_set_snapshot_threshold(&replica->raft, 1);
+static void limit_replay(struct kw_raft_node *node, uint64_t apply_us) {
+    node->replay_us += apply_us;
+    if (node->replay_us > REPLAY_MAX_US) raft_set_snapshot_threshold(&node->raft, 1);
 }
 
 /* libraft advances last_applied when this has returned. A failure is not told to libraft, which would go on all the
  * same: from then on nothing is applied. */
 static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, void **result) {
-    struct kw_replica *replica = fsm->data;
+    struct kw_raft_node *node = fsm->data;
     *result = NULL;
-    if (replica->failed) return 0;
-    uint64_t index = replica->raft.last_applied + 1;
-    struct kw_batch *batch = kw_replica_batch_at(replica, index);
-    replica->own = batch != NULL;
+    if (node->failed) return 0;
+    uint64_t index = node->raft.last_applied + 1;
+    struct kw_batch *batch = kw_raft_node_batch_at(node, index);
+    node->own = batch != NULL;
     uint64_t start_us = kw_clock_us();
-    int code = kw_meta_state_apply(replica->state, index, buffer->base, buffer->len, on_result, batch);
-    limit_replay(replica, kw_clock_us() - start_us);
+    int code = kw_meta_state_apply(node->state, index, buffer->base, buffer->len, on_result, batch);
+    limit_replay(node, kw_clock_us() - start_us);
     if (code) {
-        stop_at(replica, index, code, buffer);
+        stop_at(node, index, code, buffer);
         return 0;
     }
     *result = batch;
-    replica->applied = true;
+    node->applied = true;
     return 0;
 }
 
 /* The pieces and their list are borrowed from the image until fsm_snapshot_done. */
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
-    struct kw_replica *replica = fsm->data;
-    if (replica->failed || replica->image) return RAFT_BUSY;
-    replica->image = kw_meta_state_freeze(replica->state);
-    raft_set_snapshot_threshold(&replica->raft, replica->options.snapshot_entries);
-    replica->replay_us = 0;
+    struct kw_raft_node *node = fsm->data;
+    if (node->failed || node->image) return RAFT_BUSY;
+    node->image = kw_meta_state_freeze(node->state);
+    raft_set_snapshot_threshold(&node->raft, node->options.snapshot_entries);
+    node->replay_us = 0;
     size_t count = 0;
-    const struct kw_piece *pieces = kw_meta_image_pieces(replica->image, &count);
+    const struct kw_piece *pieces = kw_meta_image_pieces(node->image, &count);
     _Static_assert(sizeof(struct kw_piece) == sizeof(struct raft_buffer) &&
                        offsetof(struct kw_piece, base) == offsetof(struct raft_buffer, base) &&
                        offsetof(struct kw_piece, len) == offsetof(struct raft_buffer, len),
@@ -79,7 +79,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 
 struct release {
     uv_work_t work;
-    struct kw_replica *replica;
+    struct kw_raft_node *node;
     struct kw_meta_image *image;
 };
 
@@ -89,55 +89,55 @@ static void release_run(uv_work_t *work) {
 
 static void release_done(uv_work_t *work, int status) {
     struct release *release = KW_CONTAINER_OF(work, struct release, work);
-    struct kw_replica *replica = release->replica;
+    struct kw_raft_node *node = release->node;
     (void)status;
     kw_free(release);
-    replica->handles--;
-    kw_replica_maybe_closed(replica);
+    node->handles--;
+    kw_raft_node_maybe_closed(node);
 }
 
 /* Pages that only the image had are freed one by one, which takes tens of milliseconds after many changes: elsewhere.
  */
-static void release_image(struct kw_replica *replica) {
+static void release_image(struct kw_raft_node *node) {
     struct release *release = kw_calloc(1, sizeof(*release));
-    release->replica = replica;
-    release->image = replica->image;
-    replica->image = NULL;
-    replica->handles++;
-    int err = uv_queue_work(replica->loop, &release->work, release_run, release_done);
+    release->node = node;
+    release->image = node->image;
+    node->image = NULL;
+    node->handles++;
+    int err = uv_queue_work(node->loop, &release->work, release_run, release_done);
     KW_ASSERT(err == 0);
 }
 
 /* Runs after each fsm_snapshot that succeeded, whether it was written or not. */
 static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
-    struct kw_replica *replica = fsm->data;
+    struct kw_raft_node *node = fsm->data;
     *bufs = NULL;
     *n_bufs = 0;
-    release_image(replica);
-    if (!replica->closing) replica->snapshots++;
+    release_image(node);
+    if (!node->closing) node->snapshots++;
     return 0;
 }
 
 /* On success the bytes are ours to free, on failure libraft's. */
 static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
-    struct kw_replica *replica = fsm->data;
+    struct kw_raft_node *node = fsm->data;
     char why[KW_DISK_WHY_SIZE / 2] = "";
-    int code = kw_meta_state_load(replica->state, buffer->base, buffer->len, why, sizeof(why));
+    int code = kw_meta_state_load(node->state, buffer->base, buffer->len, why, sizeof(why));
     if (code) {
         bool newer = code == KW_EUNKNOWN; /* then `why` says what to do, too */
-        kw_replica_fail(replica, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,
-                        newer ? "" : "; ", newer ? "" : damaged);
+        kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,
+                          newer ? "" : "; ", newer ? "" : damaged);
         return RAFT_MALFORMED;
     }
     raft_free(buffer->base);
-    replica->applied = true;
+    node->applied = true;
     return 0;
 }
 
-void kw_replica_fsm_init(struct kw_replica *replica) {
-    replica->fsm = (struct raft_fsm){
+void kw_raft_node_fsm_init(struct kw_raft_node *node) {
+    node->fsm = (struct raft_fsm){
         .version = 2, /* with snapshot_finalize */
-        .data = replica,
+        .data = node,
         .apply = fsm_apply,
         .snapshot = fsm_snapshot,
         .snapshot_finalize = fsm_snapshot_done,

@@ -28,24 +28,24 @@
 #include "raft/store/transport.h"
 
 enum {
-    KW_REPLICA_BATCH_MAX = 256,  /* records of one entry: what is applied at a time, while the loop waits */
-    KW_REPLICA_ENTRIES_MAX = 4,  /* entries under way at once */
-    KW_REPLICA_BARRIERS_MAX = 2, /* barriers under way at once */
-    KW_REPLICA_ROUNDS_MAX = 4,   /* rounds of questions under way at once */
-    KW_REPLICA_EXIT_DISK = 70,   /* exit code: the disk failed */
+    KW_RAFT_NODE_BATCH_MAX = 256,  /* records of one entry: what is applied at a time, while the loop waits */
+    KW_RAFT_NODE_ENTRIES_MAX = 4,  /* entries under way at once */
+    KW_RAFT_NODE_BARRIERS_MAX = 2, /* barriers under way at once */
+    KW_RAFT_NODE_ROUNDS_MAX = 4,   /* rounds of questions under way at once */
+    KW_RAFT_NODE_EXIT_DISK = 70,   /* exit code: the disk failed */
 };
 
 /* Reads that wait together. */
 struct kw_reads {
     struct kw_read {
-        kw_replica_done *done;
+        kw_raft_node_done *done;
         void *ctx;
     } * list; /* own */
     size_t count, cap;
 };
 
 struct kw_batch_waiter {
-    kw_replica_done *done; /* may be NULL */
+    kw_raft_node_done *done; /* may be NULL */
     void *ctx;
     struct kw_meta_result result;
 };
@@ -53,7 +53,7 @@ struct kw_batch_waiter {
 /* Records that travel as one entry. Filled at the end of the queue, sent from its head. */
 struct kw_batch {
     struct kw_batch *next;
-    struct kw_replica *replica;
+    struct kw_raft_node *node;
     struct raft_apply apply; /* apply.index: 0 until it is sent */
     struct kw_str entry;     /* empty once it is sent */
     size_t bytes;            /* of the entry, as counted against the queue's limit */
@@ -71,7 +71,7 @@ struct kw_batch_list {
 
 struct kw_barrier {
     struct raft_barrier request;
-    struct kw_replica *replica;
+    struct kw_raft_node *node;
     struct kw_reads reads;
 };
 
@@ -86,7 +86,7 @@ struct kw_round {
 };
 
 /* The crash hint that is being followed. */
-struct kw_replica_hint {
+struct kw_raft_node_hint {
     uv_timer_t timer;
     uint64_t leader, term; /* the leader that has gone, and the term at that time; 0: none */
     unsigned tries;
@@ -116,12 +116,12 @@ struct kw_change {
     struct raft_change request;
     struct raft_transfer transfer;
     uv_timer_t timer;
-    kw_replica_done *done;
+    kw_raft_node_done *done;
     void *ctx;
 };
 
-struct kw_replica {
-    struct kw_replica_options options; /* the texts are own; peers are not kept */
+struct kw_raft_node {
+    struct kw_raft_node_options options; /* the texts are own; peers are not kept */
     uv_loop_t *loop;
 
     struct raft raft;
@@ -148,13 +148,13 @@ struct kw_replica {
     struct kw_reads reads; /* came since the last turn's end */
     uint64_t reads_open;   /* waiting or under way */
     unsigned barriers_open;
-    struct kw_round rounds[KW_REPLICA_ROUNDS_MAX]; /* the oldest first */
+    struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* the oldest first */
     unsigned round_count;
     uint64_t round_number;
     uint64_t settled_term; /* the last term in which an entry of ours was committed */
     uint64_t no_space_ms;  /* since when libraft refuses entries for want of room; 0: it does not */
 
-    struct kw_replica_hint hint;
+    struct kw_raft_node_hint hint;
     struct kw_change change;
 
     /* As seen at the last turn's end. */
@@ -195,90 +195,90 @@ struct kw_replica {
 /* store/node.c */
 /* Ends the work with a reason for people; on_fatal runs at the turn's end, `delay_ms` later at the earliest. The first
  * reason stays. */
-void kw_replica_fail(struct kw_replica *replica, unsigned delay_ms, const char *fmt, ...) KW_PRINTF(3, 4);
+void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char *fmt, ...) KW_PRINTF(3, 4);
 
 /* Frees the replica when all of it is closed. */
-void kw_replica_maybe_closed(struct kw_replica *replica);
+void kw_raft_node_maybe_closed(struct kw_raft_node *node);
 
 /* node_loop.c */
-void kw_replica_turn_start(struct kw_replica *replica);
+void kw_raft_node_turn_start(struct kw_raft_node *node);
 /* There is something for a turn's end to do: the loop must not block before it was there. */
-void kw_replica_wake(struct kw_replica *replica);
+void kw_raft_node_wake(struct kw_raft_node *node);
 /* Runs `done`, if there is one, and remembers that a callback ran. */
-void kw_replica_call(struct kw_replica *replica, kw_replica_done *done, void *ctx, int code,
-                     const struct kw_meta_result *result);
+void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
+                       const struct kw_meta_result *result);
 
 /* node_fsm.c */
-void kw_replica_fsm_init(struct kw_replica *replica);
+void kw_raft_node_fsm_init(struct kw_raft_node *node);
 
 /* node_submit.c */
 /* True while this node may submit entries. */
-bool kw_replica_leads(const struct kw_replica *replica);
+bool kw_raft_node_leads(const struct kw_raft_node *node);
 /* True while leadership is being handed on: libraft takes no entries then. */
-bool kw_replica_hands_on(const struct kw_replica *replica);
-/* kw_replica_submit without a look at the level in force; encoded as `level` has it. */
-int kw_replica_submit_at(struct kw_replica *replica, const struct kw_record *record, unsigned level,
-                         kw_replica_done *done, void *ctx);
-void kw_replica_submit_flush(struct kw_replica *replica);
+bool kw_raft_node_hands_on(const struct kw_raft_node *node);
+/* kw_raft_node_submit without a look at the level in force; encoded as `level` has it. */
+int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *record, unsigned level,
+                           kw_raft_node_done *done, void *ctx);
+void kw_raft_node_submit_flush(struct kw_raft_node *node);
 /* Answers what was not sent yet. */
-void kw_replica_submit_fail(struct kw_replica *replica, int code);
+void kw_raft_node_submit_fail(struct kw_raft_node *node, int code);
 /* The batch that was sent as the entry at `index`, or NULL. */
-struct kw_batch *kw_replica_batch_at(const struct kw_replica *replica, uint64_t index);
+struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index);
 /* What libraft's code for a submission that it refused means; KW_OK: try again in the next turn. */
-int kw_replica_refusal(struct kw_replica *replica, int code);
+int kw_raft_node_refusal(struct kw_raft_node *node, int code);
 
 /* node_read.c */
-void kw_replica_read_flush(struct kw_replica *replica);
-void kw_replica_read_fail(struct kw_replica *replica, int code);
+void kw_raft_node_read_flush(struct kw_raft_node *node);
+void kw_raft_node_read_fail(struct kw_raft_node *node, int code);
 /* Moves all that wait to `to`, which is empty. */
-void kw_replica_read_take(struct kw_replica *replica, struct kw_reads *to);
-void kw_replica_read_give(struct kw_replica *replica, struct kw_reads *reads, int code);
+void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to);
+void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, int code);
 /* Puts reads back into the queue. */
-void kw_replica_read_return(struct kw_replica *replica, struct kw_reads *reads);
+void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads);
 
 /* node_read_index.c */
 /* True while a round may confirm reads. */
-bool kw_replica_round_possible(const struct kw_replica *replica);
+bool kw_raft_node_round_possible(const struct kw_raft_node *node);
 /* Takes the reads that wait into a round; false: the log must confirm them. */
-bool kw_replica_round_begin(struct kw_replica *replica);
+bool kw_raft_node_round_begin(struct kw_raft_node *node);
 /* Answers the reads that have been confirmed. */
-void kw_replica_round_settle(struct kw_replica *replica);
-void kw_replica_round_answer(struct kw_replica *replica, uint64_t id, uint64_t number, uint64_t term);
+void kw_raft_node_round_settle(struct kw_raft_node *node);
+void kw_raft_node_round_answer(struct kw_raft_node *node, uint64_t id, uint64_t number, uint64_t term);
 /* A connection was lost or made: rounds that wait for it ask again. */
-void kw_replica_round_retry(struct kw_replica *replica);
+void kw_raft_node_round_retry(struct kw_raft_node *node);
 /* Once a second: rounds that have waited long ask again. */
-void kw_replica_round_check(struct kw_replica *replica);
-void kw_replica_round_fail(struct kw_replica *replica, int code);
+void kw_raft_node_round_check(struct kw_raft_node *node);
+void kw_raft_node_round_fail(struct kw_raft_node *node, int code);
 
 /* node_role.c */
-void kw_replica_role_poll(struct kw_replica *replica);
-const struct raft_server *kw_replica_server(const struct raft_configuration *conf, uint64_t id);
+void kw_raft_node_role_poll(struct kw_raft_node *node);
+const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
 
 /* node_level.c */
 /* The level that a member reads; 0: not connected. */
-unsigned kw_replica_level_of(const struct kw_replica *replica, uint64_t id);
+unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id);
 /* Once a second, and when leadership begins: raises the level where all members read more. */
-void kw_replica_level_check(struct kw_replica *replica);
+void kw_raft_node_level_check(struct kw_raft_node *node);
 /* A peer is connected. */
-void kw_replica_level_peer(struct kw_replica *replica, uint64_t id);
+void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_hint.c */
-void kw_replica_hint_peer(struct kw_replica *replica, uint64_t id);
+void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id);
 /* In the check phase. */
-void kw_replica_hint_poll(struct kw_replica *replica);
+void kw_raft_node_hint_poll(struct kw_raft_node *node);
 
 /* node_members.c */
 /* The peer's process ended: it need not be waited for. */
-void kw_replica_change_peer_gone(struct kw_replica *replica, uint64_t id);
+void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
 /* Once a second: ends a change that libraft lost. */
-void kw_replica_change_check(struct kw_replica *replica);
+void kw_raft_node_change_check(struct kw_raft_node *node);
 
 /* node_keepalive.c */
-void kw_replica_warm_all(struct kw_replica *replica);
+void kw_raft_node_warm_all(struct kw_raft_node *node);
 /* The peer's process has ended, or come. */
-void kw_replica_warm_peer(struct kw_replica *replica, uint64_t id);
+void kw_raft_node_warm_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_disk_space.c */
-void kw_replica_space_check(struct kw_replica *replica);
+void kw_raft_node_space_check(struct kw_raft_node *node);
 
 #endif

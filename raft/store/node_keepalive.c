@@ -16,7 +16,7 @@ static void on_sent(struct raft_io_send *send, int status KW_UNUSED) {
     kw_free(send);
 }
 
-static void warm(struct kw_replica *replica, const struct raft_server *server) {
+static void warm(struct kw_raft_node *node, const struct raft_server *server) {
     struct raft_message message = {
         .type = RAFT_REQUEST_VOTE_RESULT,
         .server_id = server->id,
@@ -24,24 +24,24 @@ static void warm(struct kw_replica *replica, const struct raft_server *server) {
     };
     message.request_vote_result.version = VOTE_RESULT_VERSION;
     struct raft_io_send *send = kw_calloc(1, sizeof(*send));
-    if (replica->io->send(replica->io, send, &message, on_sent) != 0) kw_free(send);
+    if (node->io->send(node->io, send, &message, on_sent) != 0) kw_free(send);
 }
 
-void kw_replica_warm_all(struct kw_replica *replica) {
-    const struct raft_configuration *conf = &replica->raft.configuration;
-    if (replica->closing || replica->failed) return;
+void kw_raft_node_warm_all(struct kw_raft_node *node) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    if (node->closing || node->failed) return;
     for (unsigned i = 0; i < conf->n; i++) {
-        if (conf->servers[i].id != replica->options.id) warm(replica, &conf->servers[i]);
+        if (conf->servers[i].id != node->options.id) warm(node, &conf->servers[i]);
     }
 }
 
 static void on_again(uv_timer_t *timer) {
-    kw_replica_warm_all(timer->data);
+    kw_raft_node_warm_all(timer->data);
 }
 
-void kw_replica_warm_peer(struct kw_replica *replica, uint64_t id) {
-    const struct raft_server *server = kw_replica_server(&replica->raft.configuration, id);
-    if (replica->closing || replica->failed || !server) return;
-    warm(replica, server);
-    uv_timer_start(&replica->warm_again, on_again, AGAIN_MS, 0);
+void kw_raft_node_warm_peer(struct kw_raft_node *node, uint64_t id) {
+    const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, id);
+    if (node->closing || node->failed || !server) return;
+    warm(node, server);
+    uv_timer_start(&node->warm_again, on_again, AGAIN_MS, 0);
 }

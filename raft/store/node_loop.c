@@ -19,92 +19,92 @@ static void on_idle(uv_idle_t *idle) {
     uv_idle_stop(idle);
 }
 
-void kw_replica_wake(struct kw_replica *replica) {
-    if (!replica->closing) uv_idle_start(&replica->idle, on_idle);
+void kw_raft_node_wake(struct kw_raft_node *node) {
+    if (!node->closing) uv_idle_start(&node->idle, on_idle);
 }
 
-void kw_replica_call(struct kw_replica *replica, kw_replica_done *done, void *ctx, int code,
-                     const struct kw_meta_result *result) {
-    replica->called_out = true;
+void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
+                       const struct kw_meta_result *result) {
+    node->called_out = true;
     if (done) done(ctx, code, result);
 }
 
-static void tell_applied(struct kw_replica *replica) {
-    if (!replica->applied || replica->failed || replica->closing) return;
-    replica->applied = false;
-    replica->called_out = true;
-    if (replica->options.on_applied) replica->options.on_applied(replica->options.ctx);
+static void tell_applied(struct kw_raft_node *node) {
+    if (!node->applied || node->failed || node->closing) return;
+    node->applied = false;
+    node->called_out = true;
+    if (node->options.on_applied) node->options.on_applied(node->options.ctx);
 }
 
-static void tell_fatal(struct kw_replica *replica) {
-    if (!replica->fatal_due || replica->closing || kw_clock_ms() < replica->fatal_at_ms) return;
-    replica->fatal_due = false;
-    replica->called_out = true;
-    if (replica->options.on_fatal) replica->options.on_fatal(replica->options.ctx, replica->fatal_code, replica->fatal);
+static void tell_fatal(struct kw_raft_node *node) {
+    if (!node->fatal_due || node->closing || kw_clock_ms() < node->fatal_at_ms) return;
+    node->fatal_due = false;
+    node->called_out = true;
+    if (node->options.on_fatal) node->options.on_fatal(node->options.ctx, node->fatal_code, node->fatal);
 }
 
-static void turn_end(struct kw_replica *replica) {
-    if (replica->closing) return;
-    uv_idle_stop(&replica->idle);
-    kw_replica_role_poll(replica);
-    tell_applied(replica);
-    if (!replica->closing && !kw_replica_leads(replica)) {
-        kw_replica_submit_fail(replica, KW_ENOTLEADER);
-        kw_replica_read_fail(replica, KW_ENOTLEADER);
+static void turn_end(struct kw_raft_node *node) {
+    if (node->closing) return;
+    uv_idle_stop(&node->idle);
+    kw_raft_node_role_poll(node);
+    tell_applied(node);
+    if (!node->closing && !kw_raft_node_leads(node)) {
+        kw_raft_node_submit_fail(node, KW_ENOTLEADER);
+        kw_raft_node_read_fail(node, KW_ENOTLEADER);
     }
-    kw_replica_submit_flush(replica);
-    kw_replica_read_flush(replica);
-    tell_fatal(replica);
+    kw_raft_node_submit_flush(node);
+    kw_raft_node_read_flush(node);
+    tell_fatal(node);
 }
 
-static void measure(struct kw_replica *replica) {
+static void measure(struct kw_raft_node *node) {
     uint64_t now = kw_clock_us();
     uint64_t cpu = kw_clock_thread_us();
-    uint64_t blocked = uv_metrics_idle_time(replica->loop) / 1000;
-    if (replica->turn_start_us) {
-        uint64_t whole = now - replica->turn_start_us, idle = blocked - replica->turn_idle_us;
+    uint64_t blocked = uv_metrics_idle_time(node->loop) / 1000;
+    if (node->turn_start_us) {
+        uint64_t whole = now - node->turn_start_us, idle = blocked - node->turn_idle_us;
         uint64_t busy = whole > idle ? whole - idle : 0;
-        if (busy > replica->turn_longest_us) replica->turn_longest_us = busy;
-        if (cpu - replica->turn_cpu_us > replica->turn_longest_cpu_us) {
-            replica->turn_longest_cpu_us = cpu - replica->turn_cpu_us;
+        if (busy > node->turn_longest_us) node->turn_longest_us = busy;
+        if (cpu - node->turn_cpu_us > node->turn_longest_cpu_us) {
+            node->turn_longest_cpu_us = cpu - node->turn_cpu_us;
         }
     }
-    replica->turn_cpu_us = cpu;
-    replica->turn_start_us = now;
-    replica->turn_idle_us = blocked;
+    node->turn_cpu_us = cpu;
+    node->turn_start_us = now;
+    node->turn_idle_us = blocked;
 }
 
 static void on_check(uv_check_t *check) {
-    struct kw_replica *replica = check->data;
-    kw_replica_hint_poll(replica);
-    turn_end(replica);
-    replica->called_out = false; /* there is a prepare phase to come */
+    struct kw_raft_node *node = check->data;
+    kw_raft_node_hint_poll(node);
+    turn_end(node);
+    node->called_out = false; /* there is a prepare phase to come */
 }
 
 static void on_prepare(uv_prepare_t *prepare) {
-    struct kw_replica *replica = prepare->data;
-    turn_end(replica);
-    if (replica->called_out || replica->hint.due) kw_replica_wake(replica);
-    replica->called_out = false;
-    measure(replica);
+    struct kw_raft_node *node = prepare->data;
+    turn_end(node);
+    if (node->called_out || node->hint.due) kw_raft_node_wake(node);
+    node->called_out = false;
+    measure(node);
 }
 
 static void on_second(uv_timer_t *timer) {
-    struct kw_replica *replica = timer->data;
-    kw_replica_space_check(replica);
-    kw_replica_change_check(replica);
-    kw_replica_level_check(replica);
-    kw_replica_round_check(replica);
-    kw_replica_warm_all(replica);
+    struct kw_raft_node *node = timer->data;
+    kw_raft_node_space_check(node);
+    kw_raft_node_change_check(node);
+    kw_raft_node_level_check(node);
+    kw_raft_node_round_check(node);
+    kw_raft_node_warm_all(node);
 }
 
-void kw_replica_turn_start(struct kw_replica *replica) {
-    uv_loop_configure(replica->loop, UV_METRICS_IDLE_TIME);
-    uv_prepare_start(&replica->prepare, on_prepare);
-    uv_check_start(&replica->check, on_check);
-    uv_timer_start(&replica->second, on_second, SECOND_MS, SECOND_MS);
+void kw_raft_node_turn_start(struct kw_raft_node *node) {
+    uv_loop_configure(node->loop, UV_METRICS_IDLE_TIME);
+    uv_prepare_start(&node->prepare, on_prepare);
+    uv_check_start(&node->check, on_check);
+    uv_timer_start(&node->second, on_second, SECOND_MS, SECOND_MS);
 }
 
-void kw_replica_turn_reset(struct kw_replica *replica) {
-    replica->turn_longest_us = replica->turn_longest_cpu_us = 0;
+void kw_raft_node_turn_reset(struct kw_raft_node *node) {
+    node->turn_longest_us = node->turn_longest_cpu_us = 0;
 }

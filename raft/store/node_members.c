@@ -21,15 +21,15 @@ enum { PARTING_POLL_MS = 20, PARTING_MAX_MS = 2000, PARTING_HEARTBEATS = 4 };
 
 static void on_change(struct raft_change *request, int status);
 
-static void finish(struct kw_replica *replica, int code) {
-    struct kw_change *change = &replica->change;
-    kw_replica_done *done = change->done;
+static void finish(struct kw_raft_node *node, int code) {
+    struct kw_change *change = &node->change;
+    kw_raft_node_done *done = change->done;
     uv_timer_stop(&change->timer);
     change->step = KW_CHANGE_NONE;
     change->done = NULL;
     kw_log(KW_LOG_NOTICE, "raft: Membership change for node %llu finished: %s.", (unsigned long long)change->id,
            code ? kw_error_text(code) : "success");
-    kw_replica_call(replica, done, change->ctx, code, NULL);
+    kw_raft_node_call(node, done, change->ctx, code, NULL);
 }
 
 static int code_of(int raft_code) {
@@ -49,109 +49,109 @@ static int code_of(int raft_code) {
 }
 
 /* libraft keeps the request of a step that it refused. */
-static void forget_request(struct kw_replica *replica) {
-    if (replica->raft.legacy.change == &replica->change.request) replica->raft.legacy.change = NULL;
+static void forget_request(struct kw_raft_node *node) {
+    if (node->raft.legacy.change == &node->change.request) node->raft.legacy.change = NULL;
 }
 
-static int assign(struct kw_replica *replica, enum kw_change_step step, int role) {
-    struct kw_change *change = &replica->change;
+static int assign(struct kw_raft_node *node, enum kw_change_step step, int role) {
+    struct kw_change *change = &node->change;
     change->step = step;
-    int code = raft_assign(&replica->raft, &change->request, change->id, role, on_change);
-    if (code) forget_request(replica);
+    int code = raft_assign(&node->raft, &change->request, change->id, role, on_change);
+    if (code) forget_request(node);
     return code_of(code);
 }
 
-static int take_out(struct kw_replica *replica, enum kw_change_step step) {
-    struct kw_change *change = &replica->change;
+static int take_out(struct kw_raft_node *node, enum kw_change_step step) {
+    struct kw_change *change = &node->change;
     change->step = step;
-    return code_of(raft_remove(&replica->raft, &change->request, change->id, on_change));
+    return code_of(raft_remove(&node->raft, &change->request, change->id, on_change));
 }
 
 static void on_parting(uv_timer_t *timer) {
-    struct kw_replica *replica = timer->data;
-    struct kw_change *change = &replica->change;
+    struct kw_raft_node *node = timer->data;
+    struct kw_change *change = &node->change;
     raft_index match = 0;
     uint64_t now = kw_clock_ms();
-    if (change->step != KW_CHANGE_PARTING || replica->closing) return;
-    if (!kw_replica_leads(replica)) {
-        finish(replica, KW_EINDOUBT);
+    if (change->step != KW_CHANGE_PARTING || node->closing) return;
+    if (!kw_raft_node_leads(node)) {
+        finish(node, KW_EINDOUBT);
         return;
     }
-    raft_match_index(&replica->raft, change->id, &match);
+    raft_match_index(&node->raft, change->id, &match);
     if (match < change->index && now < change->until_ms) return;
     if (match >= change->index && change->index > 0) {
-        uint64_t told_ms = now + (uint64_t)PARTING_HEARTBEATS * replica->options.heartbeat_ms;
+        uint64_t told_ms = now + (uint64_t)PARTING_HEARTBEATS * node->options.heartbeat_ms;
         change->index = 0;
         if (told_ms < change->until_ms) change->until_ms = told_ms;
     }
     if (now < change->until_ms) return;
     uv_timer_stop(timer);
-    int code = take_out(replica, KW_CHANGE_REMOVING);
-    if (code) finish(replica, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
+    int code = take_out(node, KW_CHANGE_REMOVING);
+    if (code) finish(node, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
 }
 
-static void part(struct kw_replica *replica) {
-    struct kw_change *change = &replica->change;
+static void part(struct kw_raft_node *node) {
+    struct kw_change *change = &node->change;
     change->step = KW_CHANGE_PARTING;
-    change->index = replica->raft.configuration_committed_index;
+    change->index = node->raft.configuration_committed_index;
     change->until_ms = kw_clock_ms() + PARTING_MAX_MS;
     uv_timer_start(&change->timer, on_parting, PARTING_POLL_MS, PARTING_POLL_MS);
 }
 
-void kw_replica_change_peer_gone(struct kw_replica *replica, uint64_t id) {
-    if (replica->change.step == KW_CHANGE_PARTING && replica->change.id == id) replica->change.until_ms = 0;
+void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id) {
+    if (node->change.step == KW_CHANGE_PARTING && node->change.id == id) node->change.until_ms = 0;
 }
 
 /* A step has ended well: the next one. */
-static int step_on(struct kw_replica *replica) {
-    switch (replica->change.step) {
-    case KW_CHANGE_ADDING: return assign(replica, KW_CHANGE_PROMOTING, RAFT_VOTER);
-    case KW_CHANGE_DEMOTING: part(replica); return 0;
-    case KW_CHANGE_UNDOING: finish(replica, KW_ETIMEOUT); return 0;
-    default: finish(replica, 0); return 0;
+static int step_on(struct kw_raft_node *node) {
+    switch (node->change.step) {
+    case KW_CHANGE_ADDING: return assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER);
+    case KW_CHANGE_DEMOTING: part(node); return 0;
+    case KW_CHANGE_UNDOING: finish(node, KW_ETIMEOUT); return 0;
+    default: finish(node, 0); return 0;
     }
 }
 
 static void on_change(struct raft_change *request, int status) {
     struct kw_change *change = KW_CONTAINER_OF(request, struct kw_change, request);
-    struct kw_replica *replica = KW_CONTAINER_OF(change, struct kw_replica, change);
+    struct kw_raft_node *node = KW_CONTAINER_OF(change, struct kw_raft_node, change);
     if (change->step == KW_CHANGE_NONE) return; /* given up meanwhile */
-    int code = replica->closing ? KW_ECLOSED : code_of(status);
+    int code = node->closing ? KW_ECLOSED : code_of(status);
     if (code == 0)
-        code = step_on(replica);
+        code = step_on(node);
     else if (code == KW_ETIMEOUT && change->step == KW_CHANGE_PROMOTING)
-        code = take_out(replica, KW_CHANGE_UNDOING);
+        code = take_out(node, KW_CHANGE_UNDOING);
     /* An earlier step may have come to pass. */
-    if (code) finish(replica, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
+    if (code) finish(node, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
 }
 
 /* A promotion whose entry libraft could not submit is never answered. */
-void kw_replica_change_check(struct kw_replica *replica) {
-    struct kw_change *change = &replica->change;
-    struct raft *raft = &replica->raft;
-    if (change->step != KW_CHANGE_PROMOTING || raft->legacy.change != &change->request || !kw_replica_leads(replica))
+void kw_raft_node_change_check(struct kw_raft_node *node) {
+    struct kw_change *change = &node->change;
+    struct raft *raft = &node->raft;
+    if (change->step != KW_CHANGE_PROMOTING || raft->legacy.change != &change->request || !kw_raft_node_leads(node))
         return;
     if (raft->leader_state.promotee_id != 0 || raft->configuration_uncommitted_index != 0) return;
-    forget_request(replica);
-    int code = take_out(replica, KW_CHANGE_UNDOING);
-    if (code) finish(replica, code);
+    forget_request(node);
+    int code = take_out(node, KW_CHANGE_UNDOING);
+    if (code) finish(node, code);
 }
 
-static int begin(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    if (!kw_replica_leads(replica)) return KW_ENOTLEADER;
-    if (replica->change.step != KW_CHANGE_NONE || kw_replica_hands_on(replica)) return KW_ELIMIT;
-    if (replica->raft.configuration_uncommitted_index != 0) return KW_ELIMIT;
-    replica->change.id = id;
-    replica->change.done = done;
-    replica->change.ctx = ctx;
+static int begin(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    if (!kw_raft_node_leads(node)) return KW_ENOTLEADER;
+    if (node->change.step != KW_CHANGE_NONE || kw_raft_node_hands_on(node)) return KW_ELIMIT;
+    if (node->raft.configuration_uncommitted_index != 0) return KW_ELIMIT;
+    node->change.id = id;
+    node->change.done = done;
+    node->change.ctx = ctx;
     return 0;
 }
 
 /* What `begin` opened, if the first step was refused. */
-static int begun(struct kw_replica *replica, int code) {
+static int begun(struct kw_raft_node *node, int code) {
     if (code) {
-        replica->change.step = KW_CHANGE_NONE;
-        replica->change.done = NULL;
+        node->change.step = KW_CHANGE_NONE;
+        node->change.done = NULL;
     }
     return code;
 }
@@ -162,46 +162,46 @@ static unsigned voters(const struct raft_configuration *conf) {
     return count;
 }
 
-int kw_replica_add(struct kw_replica *replica, const struct kw_meta_peer *peer, kw_replica_done *done, void *ctx) {
+int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx) {
     char address[KW_META_ADDRESS_SIZE];
-    const struct raft_configuration *conf = &replica->raft.configuration;
-    int code = begin(replica, peer->id, done, ctx);
+    const struct raft_configuration *conf = &node->raft.configuration;
+    int code = begin(node, peer->id, done, ctx);
     if (code) return code;
     kw_meta_address_print(&peer->address, address);
-    const struct raft_server *known = kw_replica_server(conf, peer->id);
+    const struct raft_server *known = kw_raft_node_server(conf, peer->id);
     /* A spare was left by an addition that was cut off. */
     if (known && known->role == RAFT_SPARE && strcmp(known->address, address) == 0) {
-        return begun(replica, assign(replica, KW_CHANGE_PROMOTING, RAFT_VOTER));
+        return begun(node, assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER));
     }
-    if (known || conf->n >= KW_META_PEERS_MAX || peer->id == 0) return begun(replica, KW_EINVALID);
-    replica->change.step = KW_CHANGE_ADDING;
-    return begun(replica, code_of(raft_add(&replica->raft, &replica->change.request, peer->id, address, on_change)));
+    if (known || conf->n >= KW_META_PEERS_MAX || peer->id == 0) return begun(node, KW_EINVALID);
+    node->change.step = KW_CHANGE_ADDING;
+    return begun(node, code_of(raft_add(&node->raft, &node->change.request, peer->id, address, on_change)));
 }
 
-int kw_replica_remove(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    const struct raft_configuration *conf = &replica->raft.configuration;
-    int code = begin(replica, id, done, ctx);
+int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    int code = begin(node, id, done, ctx);
     if (code) return code;
-    const struct raft_server *server = kw_replica_server(conf, id);
-    if (!server) return begun(replica, KW_EINVALID);
+    const struct raft_server *server = kw_raft_node_server(conf, id);
+    if (!server) return begun(node, KW_EINVALID);
     bool voter = server->role == RAFT_VOTER;
-    if (voter && voters(conf) == 1) return begun(replica, KW_EINVALID);
-    if (voter && id != replica->options.id) return begun(replica, assign(replica, KW_CHANGE_DEMOTING, RAFT_STANDBY));
-    return begun(replica, take_out(replica, KW_CHANGE_REMOVING));
+    if (voter && voters(conf) == 1) return begun(node, KW_EINVALID);
+    if (voter && id != node->options.id) return begun(node, assign(node, KW_CHANGE_DEMOTING, RAFT_STANDBY));
+    return begun(node, take_out(node, KW_CHANGE_REMOVING));
 }
 
 static void on_transfer(struct raft_transfer *transfer) {
     struct kw_change *change = KW_CONTAINER_OF(transfer, struct kw_change, transfer);
-    struct kw_replica *replica = KW_CONTAINER_OF(change, struct kw_replica, change);
-    if (replica->closing)
-        finish(replica, KW_ECLOSED);
+    struct kw_raft_node *node = KW_CONTAINER_OF(change, struct kw_raft_node, change);
+    if (node->closing)
+        finish(node, KW_ECLOSED);
     else
-        finish(replica, replica->raft.state == RAFT_LEADER ? KW_ETIMEOUT : 0);
+        finish(node, node->raft.state == RAFT_LEADER ? KW_ETIMEOUT : 0);
 }
 
-int kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    int code = begin(replica, id, done, ctx);
+int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    int code = begin(node, id, done, ctx);
     if (code) return code;
-    replica->change.step = KW_CHANGE_TRANSFERRING;
-    return begun(replica, code_of(raft_transfer(&replica->raft, &replica->change.transfer, id, on_transfer)));
+    node->change.step = KW_CHANGE_TRANSFERRING;
+    return begun(node, code_of(raft_transfer(&node->raft, &node->change.transfer, id, on_transfer)));
 }

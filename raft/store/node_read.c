@@ -1,14 +1,14 @@
 /*
  * Linearizable reads where a majority cannot be asked (node_read_index.c). A read waits for an entry that was submitted
  * after it came: what this turn sends anyway, else a barrier of its own, shared by all reads that wait then. While
- * KW_REPLICA_BARRIERS_MAX are under way the reads gather for the next one. A read never uses an entry or barrier that
+ * KW_RAFT_NODE_BARRIERS_MAX are under way the reads gather for the next one. A read never uses an entry or barrier that
  * was sent before it came: writes may have been acknowledged in between.
  */
 #include "base/alloc.h"
 #include "base/error.h"
 #include "raft/store/node_internal.h"
 
-static void reads_add(struct kw_reads *reads, kw_replica_done *done, void *ctx) {
+static void reads_add(struct kw_reads *reads, kw_raft_node_done *done, void *ctx) {
     if (reads->count == reads->cap) {
         reads->cap = reads->cap ? reads->cap * 2 : 16;
         reads->list = kw_realloc(reads->list, reads->cap * sizeof(*reads->list));
@@ -16,73 +16,71 @@ static void reads_add(struct kw_reads *reads, kw_replica_done *done, void *ctx) 
     reads->list[reads->count++] = (struct kw_read){done, ctx};
 }
 
-void kw_replica_read_take(struct kw_replica *replica, struct kw_reads *to) {
-    *to = replica->reads;
-    replica->reads = (struct kw_reads){0};
+void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to) {
+    *to = node->reads;
+    node->reads = (struct kw_reads){0};
 }
 
-void kw_replica_read_give(struct kw_replica *replica, struct kw_reads *reads, int code) {
+void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, int code) {
     struct kw_reads given = *reads;
     *reads = (struct kw_reads){0};
-    replica->reads_open -= given.count;
+    node->reads_open -= given.count;
     for (size_t i = 0; i < given.count; i++) {
-        kw_replica_call(replica, given.list[i].done, given.list[i].ctx, code, NULL);
+        kw_raft_node_call(node, given.list[i].done, given.list[i].ctx, code, NULL);
     }
     kw_free(given.list);
 }
 
-void kw_replica_read_return(struct kw_replica *replica, struct kw_reads *reads) {
-    for (size_t i = 0; i < reads->count; i++) reads_add(&replica->reads, reads->list[i].done, reads->list[i].ctx);
+void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads) {
+    for (size_t i = 0; i < reads->count; i++) reads_add(&node->reads, reads->list[i].done, reads->list[i].ctx);
     kw_free(reads->list);
     *reads = (struct kw_reads){0};
-    kw_replica_wake(replica);
+    kw_raft_node_wake(node);
 }
 
-void kw_replica_read_fail(struct kw_replica *replica, int code) {
-    kw_replica_round_fail(replica, code);
-    kw_replica_read_give(replica, &replica->reads, code);
+void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
+    kw_raft_node_round_fail(node, code);
+    kw_raft_node_read_give(node, &node->reads, code);
 }
 
 static void on_barrier(struct raft_barrier *request, int status) {
     struct kw_barrier *barrier = KW_CONTAINER_OF(request, struct kw_barrier, request);
-    struct kw_replica *replica = barrier->replica;
-    replica->barriers_open--;
-    int code = replica->closing ? KW_ECLOSED : KW_ENOTLEADER;
-    kw_replica_read_give(replica, &barrier->reads, status == 0 && !replica->failed ? 0 : code);
+    struct kw_raft_node *node = barrier->node;
+    node->barriers_open--;
+    int code = node->closing ? KW_ECLOSED : KW_ENOTLEADER;
+    kw_raft_node_read_give(node, &barrier->reads, status == 0 && !node->failed ? 0 : code);
     kw_free(barrier);
 }
 
-void kw_replica_read_flush(struct kw_replica *replica) {
-    kw_replica_round_settle(replica);
-    if (replica->reads.count == 0) return;
-    if (!kw_replica_leads(replica) || kw_replica_hands_on(replica)) return;
-    if (kw_replica_round_begin(replica) || replica->barriers_open == KW_REPLICA_BARRIERS_MAX) return;
+void kw_raft_node_read_flush(struct kw_raft_node *node) {
+    kw_raft_node_round_settle(node);
+    if (node->reads.count == 0) return;
+    if (!kw_raft_node_leads(node) || kw_raft_node_hands_on(node)) return;
+    if (kw_raft_node_round_begin(node) || node->barriers_open == KW_RAFT_NODE_BARRIERS_MAX) return;
     struct kw_barrier *barrier = kw_calloc(1, sizeof(*barrier));
-    barrier->replica = replica;
-    int code = raft_barrier(&replica->raft, &barrier->request, on_barrier);
+    barrier->node = node;
+    int code = raft_barrier(&node->raft, &barrier->request, on_barrier);
     if (code) {
         kw_free(barrier);
-        int refusal = kw_replica_refusal(replica, code);
-        if (refusal) kw_replica_read_fail(replica, refusal);
+        int refusal = kw_raft_node_refusal(node, code);
+        if (refusal) kw_raft_node_read_fail(node, refusal);
         return;
     }
-    replica->no_space_ms = 0;
-    replica->barriers++;
-    replica->barriers_open++;
-    kw_replica_read_take(replica, &barrier->reads);
+    node->no_space_ms = 0;
+    node->barriers++;
+    node->barriers_open++;
+    kw_raft_node_read_take(node, &barrier->reads);
 }
 
-int kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx) {
-    int code = !kw_replica_leads(replica)                          ? KW_ENOTLEADER
-               : replica->reads_open >= replica->options.queue_max ? KW_ELIMIT
-                                                                   : 0;
+int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
+    int code = !kw_raft_node_leads(node) ? KW_ENOTLEADER : node->reads_open >= node->options.queue_max ? KW_ELIMIT : 0;
     if (code) {
-        replica->rejected++;
+        node->rejected++;
         return code;
     }
-    reads_add(&replica->reads, done, ctx);
-    replica->reads_open++;
-    replica->reads_total++;
-    kw_replica_wake(replica);
+    reads_add(&node->reads, done, ctx);
+    node->reads_open++;
+    node->reads_total++;
+    kw_raft_node_wake(node);
     return 0;
 }

@@ -15,66 +15,63 @@
 
 enum { PATIENCE_MS = 100 };
 
-static unsigned voters(const struct kw_replica *replica, bool *self) {
-    const struct raft_configuration *conf = &replica->raft.configuration;
+static unsigned voters(const struct kw_raft_node *node, bool *self) {
+    const struct raft_configuration *conf = &node->raft.configuration;
     unsigned count = 0;
     *self = false;
     for (unsigned i = 0; i < conf->n; i++) {
         if (conf->servers[i].role != RAFT_VOTER) continue;
         count++;
-        if (conf->servers[i].id == replica->options.id) *self = true;
+        if (conf->servers[i].id == node->options.id) *self = true;
     }
     return count;
 }
 
-bool kw_replica_round_possible(const struct kw_replica *replica) {
-    return kw_replica_leads(replica) && !kw_replica_hands_on(replica) &&
-           replica->settled_term == replica->raft.current_term;
+bool kw_raft_node_round_possible(const struct kw_raft_node *node) {
+    return kw_raft_node_leads(node) && !kw_raft_node_hands_on(node) && node->settled_term == node->raft.current_term;
 }
 
-static bool round_is_won(const struct kw_replica *replica, const struct kw_round *round) {
+static bool round_is_won(const struct kw_raft_node *node, const struct kw_round *round) {
     bool self;
-    unsigned all = voters(replica, &self), ours = self ? 1 : 0;
+    unsigned all = voters(node, &self), ours = self ? 1 : 0;
     for (unsigned i = 0; i < round->heard_count; i++) {
-        const struct raft_server *server = kw_replica_server(&replica->raft.configuration, round->heard[i]);
+        const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, round->heard[i]);
         if (server && server->role == RAFT_VOTER) ours++;
     }
     return ours > all / 2;
 }
 
-static struct kw_reads round_pop(struct kw_replica *replica) {
-    struct kw_reads reads = replica->rounds[0].reads;
-    replica->round_count--;
-    for (unsigned i = 0; i < replica->round_count; i++) replica->rounds[i] = replica->rounds[i + 1];
-    replica->rounds[replica->round_count] = (struct kw_round){0};
+static struct kw_reads round_pop(struct kw_raft_node *node) {
+    struct kw_reads reads = node->rounds[0].reads;
+    node->round_count--;
+    for (unsigned i = 0; i < node->round_count; i++) node->rounds[i] = node->rounds[i + 1];
+    node->rounds[node->round_count] = (struct kw_round){0};
     return reads;
 }
 
 /* Answers to a later question count for the earlier ones, so rounds are won in order. */
-void kw_replica_round_settle(struct kw_replica *replica) {
-    while (replica->round_count > 0 && round_is_won(replica, &replica->rounds[0])) {
-        if (replica->raft.last_applied < replica->rounds[0].index) return;
-        bool holds = kw_replica_round_possible(replica) && replica->rounds[0].term == replica->raft.current_term;
-        struct kw_reads reads = round_pop(replica);
-        kw_replica_read_give(replica, &reads, holds ? 0 : KW_ENOTLEADER);
+void kw_raft_node_round_settle(struct kw_raft_node *node) {
+    while (node->round_count > 0 && round_is_won(node, &node->rounds[0])) {
+        if (node->raft.last_applied < node->rounds[0].index) return;
+        bool holds = kw_raft_node_round_possible(node) && node->rounds[0].term == node->raft.current_term;
+        struct kw_reads reads = round_pop(node);
+        kw_raft_node_read_give(node, &reads, holds ? 0 : KW_ENOTLEADER);
     }
 }
 
-bool kw_replica_round_begin(struct kw_replica *replica) {
+bool kw_raft_node_round_begin(struct kw_raft_node *node) {
     bool self;
-    if (!kw_replica_round_possible(replica)) return false;
-    if (replica->round_count == KW_REPLICA_ROUNDS_MAX) return true; /* they gather for the next one */
-    uint64_t number = ++replica->round_number;
-    unsigned all = voters(replica, &self);
-    if (kw_meta_transport_ask(replica->transport, number) + (self ? 1 : 0) <= all / 2) return false;
-    struct kw_round *round = &replica->rounds[replica->round_count++];
-    *round = (struct kw_round){.number = number,
-                               .term = replica->raft.current_term,
-                               .index = replica->raft.commit_index,
-                               .began_ms = kw_clock_ms()};
-    kw_replica_read_take(replica, &round->reads);
-    replica->rounds_total++;
-    kw_replica_round_settle(replica); /* alone, this node is the majority */
+    if (!kw_raft_node_round_possible(node)) return false;
+    if (node->round_count == KW_RAFT_NODE_ROUNDS_MAX) return true; /* they gather for the next one */
+    uint64_t number = ++node->round_number;
+    unsigned all = voters(node, &self);
+    if (kw_meta_transport_ask(node->transport, number) + (self ? 1 : 0) <= all / 2) return false;
+    struct kw_round *round = &node->rounds[node->round_count++];
+    *round = (struct kw_round){
+        .number = number, .term = node->raft.current_term, .index = node->raft.commit_index, .began_ms = kw_clock_ms()};
+    kw_raft_node_read_take(node, &round->reads);
+    node->rounds_total++;
+    kw_raft_node_round_settle(node); /* alone, this node is the majority */
     return true;
 }
 
@@ -85,33 +82,33 @@ static bool round_has(const struct kw_round *round, uint64_t id) {
     return false;
 }
 
-void kw_replica_round_answer(struct kw_replica *replica, uint64_t id, uint64_t number, uint64_t term) {
-    if (replica->closing) return;
-    for (unsigned i = 0; i < replica->round_count; i++) {
-        struct kw_round *round = &replica->rounds[i];
+void kw_raft_node_round_answer(struct kw_raft_node *node, uint64_t id, uint64_t number, uint64_t term) {
+    if (node->closing) return;
+    for (unsigned i = 0; i < node->round_count; i++) {
+        struct kw_round *round = &node->rounds[i];
         if (round->number > number || round->term != term || round_has(round, id)) continue;
         if (round->heard_count < KW_META_PEERS_MAX) round->heard[round->heard_count++] = id;
     }
-    kw_replica_round_settle(replica);
-    if (replica->reads.count > 0) kw_replica_wake(replica);
+    kw_raft_node_round_settle(node);
+    if (node->reads.count > 0) kw_raft_node_wake(node);
 }
 
-void kw_replica_round_retry(struct kw_replica *replica) {
-    if (replica->closing) return;
-    while (replica->round_count > 0) {
-        struct kw_reads reads = round_pop(replica);
-        kw_replica_read_return(replica, &reads);
+void kw_raft_node_round_retry(struct kw_raft_node *node) {
+    if (node->closing) return;
+    while (node->round_count > 0) {
+        struct kw_reads reads = round_pop(node);
+        kw_raft_node_read_return(node, &reads);
     }
 }
 
-void kw_replica_round_check(struct kw_replica *replica) {
-    if (replica->round_count == 0 || kw_clock_ms() - replica->rounds[0].began_ms < PATIENCE_MS) return;
-    kw_replica_round_retry(replica);
+void kw_raft_node_round_check(struct kw_raft_node *node) {
+    if (node->round_count == 0 || kw_clock_ms() - node->rounds[0].began_ms < PATIENCE_MS) return;
+    kw_raft_node_round_retry(node);
 }
 
-void kw_replica_round_fail(struct kw_replica *replica, int code) {
-    while (replica->round_count > 0) {
-        struct kw_reads reads = round_pop(replica);
-        kw_replica_read_give(replica, &reads, code);
+void kw_raft_node_round_fail(struct kw_raft_node *node, int code) {
+    while (node->round_count > 0) {
+        struct kw_reads reads = round_pop(node);
+        kw_raft_node_read_give(node, &reads, code);
     }
 }

@@ -13,33 +13,33 @@
 /* Time for the reply to the client that had the node removed. */
 enum { PARTING_MS = 200 };
 
-const struct raft_server *kw_replica_server(const struct raft_configuration *conf, uint64_t id) {
+const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id) {
     for (unsigned i = 0; i < conf->n; i++) {
         if (conf->servers[i].id == id) return &conf->servers[i];
     }
     return NULL;
 }
 
-enum kw_replica_role kw_replica_role(const struct kw_replica *replica) {
-    if (replica->closing || replica->failed) return KW_ROLE_STOPPED;
-    switch (replica->raft.state) {
+enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node) {
+    if (node->closing || node->failed) return KW_ROLE_STOPPED;
+    switch (node->raft.state) {
     case RAFT_LEADER: return KW_ROLE_LEADER;
     case RAFT_CANDIDATE: return KW_ROLE_CANDIDATE;
     default: return KW_ROLE_FOLLOWER;
     }
 }
 
-static uint64_t leader_of(const struct kw_replica *replica, const char **address) {
+static uint64_t leader_of(const struct kw_raft_node *node, const char **address) {
     raft_id id = 0;
     *address = NULL;
-    raft_leader((struct raft *)(uintptr_t)&replica->raft, &id, address);
+    raft_leader((struct raft *)(uintptr_t)&node->raft, &id, address);
     return id;
 }
 
-uint64_t kw_replica_leader(const struct kw_replica *replica, struct kw_meta_address *out) {
+uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out) {
     const char *address = NULL;
     char why[128];
-    uint64_t id = kw_replica_role(replica) == KW_ROLE_STOPPED ? 0 : leader_of(replica, &address);
+    uint64_t id = kw_raft_node_role(node) == KW_ROLE_STOPPED ? 0 : leader_of(node, &address);
     if (!out || id == 0) return id;
     if (!address || kw_meta_address_parse(out, address, strlen(address), why, sizeof(why)) != 0) {
         *out = (struct kw_meta_address){0};
@@ -47,74 +47,74 @@ uint64_t kw_replica_leader(const struct kw_replica *replica, struct kw_meta_addr
     return id;
 }
 
-static void leader_begin(struct kw_replica *replica) {
+static void leader_begin(struct kw_raft_node *node) {
     struct kw_record nop = {.type = KW_RECORD_NOP};
-    replica->no_space_ms = 0;
-    kw_replica_submit(replica, &nop, NULL, NULL);
-    kw_replica_level_check(replica);
+    node->no_space_ms = 0;
+    kw_raft_node_submit(node, &nop, NULL, NULL);
+    kw_raft_node_level_check(node);
 }
 
-static void role_changed(struct kw_replica *replica, uint64_t term, uint64_t leader) {
+static void role_changed(struct kw_raft_node *node, uint64_t term, uint64_t leader) {
     static const char *const names[] = {[KW_ROLE_FOLLOWER] = "follower",
                                         [KW_ROLE_CANDIDATE] = "candidate",
                                         [KW_ROLE_LEADER] = "leader",
                                         [KW_ROLE_STOPPED] = "stopped"};
     /* Without a majority a node stands for election again and again: INFO shows that. */
-    bool news = leader != 0 || replica->told_leader != 0;
-    replica->told_leader = leader;
+    bool news = leader != 0 || node->told_leader != 0;
+    node->told_leader = leader;
     kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: Node %llu is %s in term %llu (leader: %llu).",
-           (unsigned long long)replica->options.id, names[kw_replica_role(replica)], (unsigned long long)term,
+           (unsigned long long)node->options.id, names[kw_raft_node_role(node)], (unsigned long long)term,
            (unsigned long long)leader);
-    if (kw_replica_leads(replica)) leader_begin(replica);
-    replica->called_out = true;
-    if (replica->options.on_role) replica->options.on_role(replica->options.ctx);
+    if (kw_raft_node_leads(node)) leader_begin(node);
+    node->called_out = true;
+    if (node->options.on_role) node->options.on_role(node->options.ctx);
 }
 
-static void state_poll(struct kw_replica *replica) {
+static void state_poll(struct kw_raft_node *node) {
     const char *address;
-    int state = replica->raft.state;
-    uint64_t term = replica->raft.current_term, leader = leader_of(replica, &address);
-    if (state != RAFT_FOLLOWER && term != replica->stood_term) {
-        replica->stood_term = term;
-        replica->elections++;
+    int state = node->raft.state;
+    uint64_t term = node->raft.current_term, leader = leader_of(node, &address);
+    if (state != RAFT_FOLLOWER && term != node->stood_term) {
+        node->stood_term = term;
+        node->elections++;
     }
-    if (state == replica->seen_state && term == replica->seen_term && leader == replica->seen_leader) return;
-    replica->seen_state = state;
-    replica->seen_term = term;
-    replica->seen_leader = leader;
-    role_changed(replica, term, leader);
+    if (state == node->seen_state && term == node->seen_term && leader == node->seen_leader) return;
+    node->seen_state = state;
+    node->seen_term = term;
+    node->seen_leader = leader;
+    role_changed(node, term, leader);
 }
 
-static void removed(struct kw_replica *replica) {
-    if (replica->failed) return;
-    int code = kw_disk_retire(replica->disk);
-    kw_replica_fail(replica, PARTING_MS, "Node %llu was removed from the metadata service.%s",
-                    (unsigned long long)replica->options.id,
-                    code ? " The removal could not be recorded on disk. Delete the data directory." : "");
-    replica->fatal_code = KW_EINVALID; /* as a start on this folder is refused from now on */
+static void removed(struct kw_raft_node *node) {
+    if (node->failed) return;
+    int code = kw_disk_retire(node->disk);
+    kw_raft_node_fail(node, PARTING_MS, "Node %llu was removed from the metadata service.%s",
+                      (unsigned long long)node->options.id,
+                      code ? " The removal could not be recorded on disk. Delete the data directory." : "");
+    node->fatal_code = KW_EINVALID; /* as a start on this folder is refused from now on */
 }
 
 /* Of what is committed. A standby is on its way out: members are spares first, then voters. */
-static void membership_check(struct kw_replica *replica) {
-    const struct raft_server *self = kw_replica_server(&replica->raft.configuration_committed, replica->options.id);
-    if ((!self && replica->was_member) || (self && self->role == RAFT_STANDBY)) removed(replica);
+static void membership_check(struct kw_raft_node *node) {
+    const struct raft_server *self = kw_raft_node_server(&node->raft.configuration_committed, node->options.id);
+    if ((!self && node->was_member) || (self && self->role == RAFT_STANDBY)) removed(node);
     /* A spare that did not come in time is taken out again and may be added anew: its log then holds its own removal.
      */
-    if (self && self->role == RAFT_VOTER) replica->was_member = true;
+    if (self && self->role == RAFT_VOTER) node->was_member = true;
 }
 
-static void configuration_poll(struct kw_replica *replica) {
-    uint64_t committed = replica->raft.configuration_committed_index;
-    uint64_t uncommitted = replica->raft.configuration_uncommitted_index;
-    if (committed == replica->seen_committed && uncommitted == replica->seen_uncommitted) return;
-    replica->seen_committed = committed;
-    replica->seen_uncommitted = uncommitted;
-    kw_meta_transport_peers(replica->transport, &replica->raft.configuration);
-    kw_replica_warm_all(replica);
-    membership_check(replica);
+static void configuration_poll(struct kw_raft_node *node) {
+    uint64_t committed = node->raft.configuration_committed_index;
+    uint64_t uncommitted = node->raft.configuration_uncommitted_index;
+    if (committed == node->seen_committed && uncommitted == node->seen_uncommitted) return;
+    node->seen_committed = committed;
+    node->seen_uncommitted = uncommitted;
+    kw_meta_transport_peers(node->transport, &node->raft.configuration);
+    kw_raft_node_warm_all(node);
+    membership_check(node);
 }
 
-void kw_replica_role_poll(struct kw_replica *replica) {
-    configuration_poll(replica);
-    state_poll(replica);
+void kw_raft_node_role_poll(struct kw_raft_node *node) {
+    configuration_poll(node);
+    state_poll(node);
 }

@@ -34,7 +34,7 @@ enum { WITH_SECRET = 1, FOLLOWER = 2 };
 struct job {
     struct job *next;
     struct kw_str entry; /* of a submission */
-    kw_replica_done *done;
+    kw_raft_node_done *done;
     void *ctx;
 };
 
@@ -46,7 +46,7 @@ static struct {
     int accept_fd;
 } world;
 
-static struct job *job_add(kw_replica_done *done, void *ctx) {
+static struct job *job_add(kw_raft_node_done *done, void *ctx) {
     struct job *job = kw_calloc(1, sizeof(*job));
     job->done = done;
     job->ctx = ctx;
@@ -90,8 +90,10 @@ static void raise_level(void) {
     kw_str_deinit(&entry);
 }
 
-int __wrap_kw_replica_submit(struct kw_replica *r, const struct kw_record *record, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_submit(struct kw_replica *r, const struct kw_record *record, kw_replica_done *done, void *ctx) {
+int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx);
+int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx) {
     (void)r;
     if (!world.leads) return KW_ENOTLEADER;
     if (!kw_record_allowed(record, kw_meta_state_level(world.state))) return KW_EOLDMEMBER;
@@ -104,69 +106,71 @@ int __wrap_kw_replica_submit(struct kw_replica *r, const struct kw_record *recor
     return 0;
 }
 
-int __wrap_kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx) {
-    (void)replica;
+int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
+    (void)raft_node;
     if (!world.leads) return KW_ENOTLEADER;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_replica_add(struct kw_replica *r, const struct kw_meta_peer *peer, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_add(struct kw_replica *r, const struct kw_meta_peer *peer, kw_replica_done *done, void *ctx) {
+int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_meta_peer *peer, kw_raft_node_done *done,
+                            void *ctx);
+int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_meta_peer *peer, kw_raft_node_done *done,
+                            void *ctx) {
     (void)r;
     if (peer->id == 1) return KW_EINVALID;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_replica_remove(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_remove(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    (void)replica;
+int __wrap_kw_raft_node_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    (void)raft_node;
     (void)id;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    (void)replica;
+int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    (void)raft_node;
     (void)id;
     (void)done;
     (void)ctx;
     return KW_ELIMIT;
 }
 
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica);
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica) {
-    (void)replica;
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return world.state;
 }
 
-struct kw_meta_image *__wrap_kw_replica_backup(struct kw_replica *replica);
-struct kw_meta_image *__wrap_kw_replica_backup(struct kw_replica *replica) {
-    (void)replica;
+struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node);
+struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return kw_meta_state_freeze(world.state);
 }
 
-uint64_t __wrap_kw_replica_leader(const struct kw_replica *replica, struct kw_meta_address *out);
-uint64_t __wrap_kw_replica_leader(const struct kw_replica *replica, struct kw_meta_address *out) {
-    (void)replica;
+uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out);
+uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out) {
+    (void)raft_node;
     if (out) *out = (struct kw_meta_address){.host = "::1", .port = 7380, .raft_port = 17380};
     return world.leads ? 1 : 2;
 }
 
-enum kw_replica_role __wrap_kw_replica_role(const struct kw_replica *replica);
-enum kw_replica_role __wrap_kw_replica_role(const struct kw_replica *replica) {
-    (void)replica;
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node);
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return world.leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
 }
 
-void __wrap_kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out);
-void __wrap_kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out) {
-    *out = (struct kw_replica_facts){.id = 1, .member_count = 2, .term = 7};
-    out->leader_id = __wrap_kw_replica_leader(replica, &out->leader);
-    out->role = __wrap_kw_replica_role(replica);
+void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out);
+void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out) {
+    *out = (struct kw_raft_node_facts){.id = 1, .member_count = 2, .term = 7};
+    out->leader_id = __wrap_kw_raft_node_leader(raft_node, &out->leader);
+    out->role = __wrap_kw_raft_node_role(raft_node);
     out->members[0].peer = (struct kw_meta_peer){.id = 1, .address = out->leader};
     out->members[1].peer = (struct kw_meta_peer){.id = 2, .address = out->leader};
 }
@@ -272,7 +276,7 @@ static void converse(const uint8_t *bytes, size_t len, unsigned flags, size_t pi
     uv_loop_init(&loop);
     struct kw_api_options options = {.cfg = cfg, .settings = &settings, .on_shutdown = on_shutdown};
     KW_ASSERT(kw_api_open(&api, &loop, &options, why, sizeof(why)) == 0);
-    kw_api_start(api, (struct kw_replica *)&world, NULL, NULL, NULL, NULL); /* never looked into */
+    kw_api_start(api, (struct kw_raft_node *)&world, NULL, NULL, NULL, NULL); /* never looked into */
     on_connection(listener, 0);
     for (size_t at = 0; at < len;) {
         seed = seed * 1664525 + 1013904223;

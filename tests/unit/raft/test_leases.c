@@ -56,26 +56,28 @@ int __wrap_uv_timer_stop(uv_timer_t *timer) {
     return 0;
 }
 
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica);
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica) {
-    (void)replica;
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return world.state;
 }
 
-bool __wrap_kw_replica_applies_own(const struct kw_replica *replica);
-bool __wrap_kw_replica_applies_own(const struct kw_replica *replica) {
-    (void)replica;
+bool __wrap_kw_raft_node_applies_own(const struct kw_raft_node *raft_node);
+bool __wrap_kw_raft_node_applies_own(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return !world.inherits;
 }
 
-void __wrap_kw_replica_listen(struct kw_replica *replica, kw_lock_event_fn *fn, void *ctx);
-void __wrap_kw_replica_listen(struct kw_replica *replica, kw_lock_event_fn *fn, void *ctx) {
-    (void)replica;
+void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx);
+void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx) {
+    (void)raft_node;
     kw_lock_listen(world.state, fn, ctx);
 }
 
-int __wrap_kw_replica_submit(struct kw_replica *r, const struct kw_record *record, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_submit(struct kw_replica *r, const struct kw_record *record, kw_replica_done *done, void *ctx) {
+int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx);
+int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx) {
     (void)r, (void)done, (void)ctx;
     assert_true(world.leads);
     world.submitted++;

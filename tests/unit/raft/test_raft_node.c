@@ -34,7 +34,7 @@ enum {
 };
 
 struct node {
-    struct kw_replica *replica; /* NULL: not running */
+    struct kw_raft_node *raft_node; /* NULL: not running */
     bool closed, fatal;
     int fatal_code;
     char why[KW_DISK_WHY_SIZE];
@@ -48,9 +48,9 @@ static struct {
     char root[64];
     char host[32];
     unsigned first_port;
-    struct node nodes[NODES_MAX + 1];  /* by id, from 1 */
-    struct kw_replica_options options; /* what a test asks for beside the usual */
-    const struct kw_disk *filled;      /* the disk on which so many bytes are free; NULL: none */
+    struct node nodes[NODES_MAX + 1];    /* by id, from 1 */
+    struct kw_raft_node_options options; /* what a test asks for beside the usual */
+    const struct kw_disk *filled;        /* the disk on which so many bytes are free; NULL: none */
     uint64_t free_bytes;
 } t;
 
@@ -99,7 +99,7 @@ static void on_fatal(void *ctx, int code, const char *why) {
 static void on_closed(void *ctx) {
     struct node *node = ctx;
     node->closed = true;
-    node->replica = NULL;
+    node->raft_node = NULL;
 }
 
 /* --- the world --- */
@@ -144,7 +144,7 @@ static bool is_closed(void *ctx) {
 static void stop(uint64_t id) {
     struct node *node = &t.nodes[id];
     node->inside = true;
-    kw_replica_close(node->replica, on_closed, node);
+    kw_raft_node_close(node->raft_node, on_closed, node);
     node->inside = false;
     assert_false(node->closed);
     assert_true(wait_for(is_closed, node));
@@ -152,7 +152,7 @@ static void stop(uint64_t id) {
 
 static int drop_world(void **state KW_UNUSED) {
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
-        if (t.nodes[id].replica) stop(id);
+        if (t.nodes[id].raft_node) stop(id);
     }
     uv_close((uv_handle_t *)&t.beat, NULL);
     uv_run(&t.loop, UV_RUN_DEFAULT);
@@ -177,16 +177,17 @@ static const char *dir_of(uint64_t id) {
 static struct node *leader(void) {
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
         struct node *node = &t.nodes[id];
-        if (node->replica && kw_replica_role(node->replica) == KW_ROLE_LEADER) return node;
+        if (node->raft_node && kw_raft_node_role(node->raft_node) == KW_ROLE_LEADER) return node;
     }
     return NULL;
 }
 
 /* Node `id` of `count` first members; 0: it waits to be added. */
-static int try_open(uint64_t id, unsigned count, const char *dir, struct kw_replica **out, char *why, size_t why_size) {
+static int try_open(uint64_t id, unsigned count, const char *dir, struct kw_raft_node **out, char *why,
+                    size_t why_size) {
     struct kw_meta_peer peers[NODES_MAX];
     for (unsigned i = 0; i < count; i++) peers[i] = peer_of(count - i); /* the order does not matter */
-    struct kw_replica_options options = t.options;
+    struct kw_raft_node_options options = t.options;
     options.id = id;
     options.address = peer_of(id).address;
     options.bind = t.host;
@@ -202,14 +203,14 @@ static int try_open(uint64_t id, unsigned count, const char *dir, struct kw_repl
     options.on_role = on_role;
     options.on_fatal = on_fatal;
     options.ctx = &t.nodes[id];
-    return kw_replica_new(out, &t.loop, &options, why, why_size);
+    return kw_raft_node_new(out, &t.loop, &options, why, why_size);
 }
 
 static void start(uint64_t id, unsigned count) {
     struct node *node = &t.nodes[id];
     char why[KW_DISK_WHY_SIZE] = "";
     memset(node, 0, sizeof(*node));
-    int code = try_open(id, count, dir_of(id), &node->replica, why, sizeof(why));
+    int code = try_open(id, count, dir_of(id), &node->raft_node, why, sizeof(why));
     if (code) fail_msg("node %u does not start: %s", (unsigned)id, why);
 }
 
@@ -220,7 +221,7 @@ static void start_three(void) {
 static struct node *follower(void) {
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
         struct node *node = &t.nodes[id];
-        if (node->replica && kw_replica_role(node->replica) == KW_ROLE_FOLLOWER) return node;
+        if (node->raft_node && kw_raft_node_role(node->raft_node) == KW_ROLE_FOLLOWER) return node;
     }
     return NULL;
 }
@@ -229,21 +230,21 @@ static uint64_t id_of(const struct node *node) {
     return (uint64_t)(node - t.nodes);
 }
 
-static struct kw_replica_facts facts_of(const struct node *node) {
-    struct kw_replica_facts facts;
-    kw_replica_facts(node->replica, &facts);
+static struct kw_raft_node_facts facts_of(const struct node *node) {
+    struct kw_raft_node_facts facts;
+    kw_raft_node_facts(node->raft_node, &facts);
     return facts;
 }
 
 /* The format level is in force that a leader asks for once all members are there: no entry of its own is to come. */
 static bool has_its_level(const struct node *head) {
-    struct kw_replica_facts facts = facts_of(head);
+    struct kw_raft_node_facts facts = facts_of(head);
     bool all = true;
     for (unsigned i = 0; i < facts.member_count; i++) {
         uint64_t id = facts.members[i].peer.id;
-        all = all && id <= NODES_MAX && t.nodes[id].replica;
+        all = all && id <= NODES_MAX && t.nodes[id].raft_node;
     }
-    return !all || kw_replica_level(head->replica) == KW_FORMAT_LEVEL;
+    return !all || kw_raft_node_level(head->raft_node) == KW_FORMAT_LEVEL;
 }
 
 /* All that run know one leader, which has committed in its term. */
@@ -251,17 +252,18 @@ static bool is_settled(void *ctx KW_UNUSED) {
     struct node *head = leader();
     if (!head || !has_its_level(head)) return false;
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
-        if (t.nodes[id].replica && kw_replica_leader(t.nodes[id].replica, NULL) != id_of(head)) return false;
+        if (t.nodes[id].raft_node && kw_raft_node_leader(t.nodes[id].raft_node, NULL) != id_of(head)) return false;
     }
-    struct kw_replica_facts facts = facts_of(head);
+    struct kw_raft_node_facts facts = facts_of(head);
     return facts.queue_records == 0 && facts.commit_index == facts.last_index;
 }
 
 /* Keeps a busy host from causing another election. */
 static void raise_election_timeouts(void) {
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
-        struct kw_replica *replica = t.nodes[id].replica;
-        if (replica && replica->raft.election_timeout != CALM_MS) raft_set_election_timeout(&replica->raft, CALM_MS);
+        struct kw_raft_node *raft_node = t.nodes[id].raft_node;
+        if (raft_node && raft_node->raft.election_timeout != CALM_MS)
+            raft_set_election_timeout(&raft_node->raft, CALM_MS);
     }
 }
 
@@ -276,14 +278,14 @@ static bool is_level(void *ctx KW_UNUSED) {
     if (!is_settled(NULL)) return false;
     uint64_t applied = facts_of(leader()).applied_index;
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
-        if (t.nodes[id].replica && facts_of(&t.nodes[id]).applied_index != applied) return false;
+        if (t.nodes[id].raft_node && facts_of(&t.nodes[id]).applied_index != applied) return false;
     }
     return true;
 }
 
 /* The leader knows that each member has all: a node can be level before its answer to the last message is here. */
 static bool is_matched(void *ctx) {
-    struct kw_replica_facts facts = facts_of(ctx);
+    struct kw_raft_node_facts facts = facts_of(ctx);
     for (unsigned i = 0; i < facts.member_count; i++) {
         if (facts.members[i].match_index != facts.last_index) return false;
     }
@@ -291,7 +293,7 @@ static bool is_matched(void *ctx) {
 }
 
 static void image_of(const struct node *node, struct kw_str *out) {
-    struct kw_meta_image *image = kw_replica_backup(node->replica);
+    struct kw_meta_image *image = kw_raft_node_backup(node->raft_node);
     size_t count = 0;
     const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
@@ -304,7 +306,7 @@ static void assert_level(void) {
     struct kw_str first = {0};
     image_of(leader(), &first);
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
-        if (!t.nodes[id].replica) continue;
+        if (!t.nodes[id].raft_node) continue;
         struct kw_str other = {0};
         image_of(&t.nodes[id], &other);
         assert_int_equal(first.len, other.len);
@@ -326,14 +328,14 @@ static int put(struct node *node, const char *key, const void *value, size_t len
     };
     if (id) snprintf((char *)record.request_id, sizeof(record.request_id), "%s", id);
     node->inside = true;
-    int code = kw_replica_submit(node->replica, &record, on_done, tally);
+    int code = kw_raft_node_submit(node->raft_node, &record, on_done, tally);
     node->inside = false;
     return code;
 }
 
 static bool has(const struct node *node, const char *key, const char *value) {
     struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(node->replica), KW_META_FAMILIES);
+    const struct kw_ptable *table = kw_meta_state_table(kw_raft_node_state(node->raft_node), KW_META_FAMILIES);
     if (!kw_ptable_get(table, key, strlen(key), &item)) return false;
     return item.value_len == strlen(value) && memcmp(item.value, value, item.value_len) == 0;
 }
@@ -387,7 +389,7 @@ static void test_elects_and_commits(void **state KW_UNUSED) {
     assert_true(head->applied_calls > 0 && head->role_calls > 0);
     assert_level();
     if (!wait_for(is_matched, head)) fail_msg("the leader does not hear that all have all");
-    struct kw_replica_facts facts = facts_of(head);
+    struct kw_raft_node_facts facts = facts_of(head);
     assert_int_equal(facts.member_count, 3);
     assert_int_equal(facts.leader_id, id_of(head));
     assert_int_equal(facts.leader.port, peer_of(id_of(head)).address.port);
@@ -401,7 +403,7 @@ static int put_group(struct node *node, struct tally *tally) {
     struct kw_str group = {0};
     kw_record_encode(&group, &part, KW_FORMAT_LEVEL);
     struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
-    int code = kw_replica_submit(node->replica, &record, on_done, tally);
+    int code = kw_raft_node_submit(node->raft_node, &record, on_done, tally);
     kw_str_deinit(&group);
     return code;
 }
@@ -413,11 +415,11 @@ static void test_level_waits_for_all(void **state KW_UNUSED) {
     start(2, 3);
     struct node *head = settle();
     put_singly(0, 3);
-    assert_int_equal(kw_replica_level(head->replica), 1);
+    assert_int_equal(kw_raft_node_level(head->raft_node), 1);
     assert_int_equal(put_group(head, &tally), KW_EOLDMEMBER);
     start(3, 3);
     settle();
-    assert_int_equal(kw_replica_level(leader()->replica), KW_FORMAT_LEVEL);
+    assert_int_equal(kw_raft_node_level(leader()->raft_node), KW_FORMAT_LEVEL);
     assert_int_equal(put_group(leader(), &tally), 0);
     await(&tally, 1);
     assert_int_equal(tally.good, 1);
@@ -426,7 +428,7 @@ static void test_level_waits_for_all(void **state KW_UNUSED) {
     stop(gone);
     assert_int_equal(put_group(leader(), &tally), 0); /* what is in force stays */
     await(&tally, 2);
-    struct kw_replica_facts facts = facts_of(leader());
+    struct kw_raft_node_facts facts = facts_of(leader());
     for (unsigned i = 0; i < facts.member_count; i++) {
         assert_int_equal(facts.members[i].level, facts.members[i].peer.id == gone ? 0 : KW_FORMAT_LEVEL);
     }
@@ -457,10 +459,10 @@ static void test_follower_refuses(void **state KW_UNUSED) {
     struct node *other = follower();
     struct tally tally = {0};
     assert_int_equal(put(other, "k", "v", 1, NULL, &tally), KW_ENOTLEADER);
-    assert_int_equal(kw_replica_read(other->replica, on_done, &tally), KW_ENOTLEADER);
-    assert_int_equal(kw_replica_transfer(other->replica, 0, on_done, &tally), KW_ENOTLEADER);
+    assert_int_equal(kw_raft_node_read(other->raft_node, on_done, &tally), KW_ENOTLEADER);
+    assert_int_equal(kw_raft_node_transfer(other->raft_node, 0, on_done, &tally), KW_ENOTLEADER);
     struct kw_meta_address address;
-    assert_int_equal(kw_replica_leader(other->replica, &address), id_of(leader()));
+    assert_int_equal(kw_raft_node_leader(other->raft_node, &address), id_of(leader()));
     assert_int_equal(address.port, peer_of(id_of(leader())).address.port);
     assert_int_equal(facts_of(other).rejected, 2);
     assert_int_equal(tally.answered, 0);
@@ -476,25 +478,25 @@ static void test_reads(void **state KW_UNUSED) {
         reads = (struct tally){0};
         before = facts_of(head).barriers;
         rounds = facts_of(head).rounds;
-        for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
+        for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
         await(&reads, 100);
         assert_int_equal(reads.good, 100);
         shared = facts_of(head).rounds - rounds == 1 && facts_of(head).barriers == before;
     }
     assert_true(shared);
-    assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
+    assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
     await(&reads, 101);
     assert_int_equal(reads.good, 101);
 
     reads = (struct tally){0};
-    head->replica->settled_term = 0; /* nothing of this term is committed, as far as it knows: the log says */
-    for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
+    head->raft_node->settled_term = 0; /* nothing of this term is committed, as far as it knows: the log says */
+    for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
     await(&reads, 100);
     assert_int_equal(reads.good, 100);
     assert_int_equal(facts_of(head).barriers - before, 1); /* shared */
 
     assert_true(facts_of(head).rounds - rounds >= 2);
-    assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
+    assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
     assert_int_equal(put(head, "k", "new", 3, NULL, &writes), 0);
     await(&reads, 101);
     assert_int_equal(writes.good, 1);
@@ -510,9 +512,9 @@ static void test_read_without_a_majority(void **state KW_UNUSED) {
         if (id != id_of(head)) stop(id);
     }
     struct tally reads = {0}, writes = {0};
-    if (kw_replica_role(head->replica) == KW_ROLE_LEADER) {
-        assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
-        raft_set_election_timeout(&head->replica->raft, HASTE_MS);
+    if (kw_raft_node_role(head->raft_node) == KW_ROLE_LEADER) {
+        assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+        raft_set_election_timeout(&head->raft_node->raft, HASTE_MS);
         await(&reads, 1);
         assert_int_equal(reads.last, KW_ENOTLEADER);
     }
@@ -524,11 +526,11 @@ static void test_in_doubt(void **state KW_UNUSED) {
     struct node *head = settle();
     for (uint64_t id = 1; id <= 3; id++) {
         if (id == id_of(head)) continue;
-        kw_replica_close(t.nodes[id].replica, on_closed, &t.nodes[id]);
+        kw_raft_node_close(t.nodes[id].raft_node, on_closed, &t.nodes[id]);
     }
     struct tally tally = {0};
     assert_int_equal(put(head, "k", "v", 1, NULL, &tally), 0);
-    raft_set_election_timeout(&head->replica->raft, HASTE_MS);
+    raft_set_election_timeout(&head->raft_node->raft, HASTE_MS);
     await(&tally, 1);
     assert_int_equal(tally.last, KW_EINDOUBT);
 }
@@ -545,7 +547,7 @@ static void test_queue_limits(void **state KW_UNUSED) {
     assert_int_equal(tally.good, 100);
     assert_int_equal(put(head, "k", "v", 1, NULL, &tally), 0);
 
-    static char large[KW_REPLICA_RECORD_MAX];
+    static char large[KW_RAFT_NODE_RECORD_MAX];
     assert_int_equal(put(head, "k", large, 1024 * 1024, NULL, &tally), KW_ELIMIT);
     assert_int_equal(put(head, "k", large, sizeof(large), NULL, &tally), KW_EINVALID);
     await(&tally, 101);
@@ -577,7 +579,7 @@ static void test_leader_ends(void **state KW_UNUSED) {
     struct node *head = settle();
     uint64_t took = kw_clock_ms() - begun;
     print_message("a new leader after %u ms\n", (unsigned)took);
-    assert_true(head->replica->hint.followed + follower()->replica->hint.followed > 0);
+    assert_true(head->raft_node->hint.followed + follower()->raft_node->hint.followed > 0);
     assert_true(facts_of(head).term > term);
     assert_true(has(head, "key-19", "key-19"));
     put_singly(20, 20);
@@ -657,7 +659,7 @@ static void test_large_snapshot(void **state KW_UNUSED) {
     start_three();
     settle();
     assert_level();
-    const struct kw_ptable *table = kw_meta_state_table(kw_replica_state(leader()->replica), KW_META_FAMILIES);
+    const struct kw_ptable *table = kw_meta_state_table(kw_raft_node_state(leader()->raft_node), KW_META_FAMILIES);
     assert_int_equal(kw_ptable_count(table), count);
 }
 
@@ -665,7 +667,7 @@ static bool is_fatal(void *ctx) {
     return ((struct node *)ctx)->fatal;
 }
 
-static const struct kw_replica_member *member_of(const struct kw_replica_facts *facts, uint64_t id) {
+static const struct kw_raft_node_member *member_of(const struct kw_raft_node_facts *facts, uint64_t id) {
     for (unsigned i = 0; i < facts->member_count; i++) {
         if (facts->members[i].peer.id == id) return &facts->members[i];
     }
@@ -679,21 +681,21 @@ static void test_membership(void **state KW_UNUSED) {
     struct kw_meta_peer fourth = peer_of(4);
     struct tally tally = {0};
     start(4, 0);
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), 0);
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), KW_ELIMIT);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_ELIMIT);
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
-    struct kw_replica_facts facts = facts_of(head);
+    struct kw_raft_node_facts facts = facts_of(head);
     assert_int_equal(facts.member_count, 4);
     assert_true(member_of(&facts, 4)->voter);
     assert_level();
     assert_true(has(&t.nodes[4], "key-19", "key-19"));
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_EINVALID);
     fourth.id = 5;
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), KW_EINVALID); /* the address */
-    assert_int_equal(kw_replica_remove(head->replica, 9, on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_EINVALID); /* the address */
+    assert_int_equal(kw_raft_node_remove(head->raft_node, 9, on_done, &tally), KW_EINVALID);
 
-    assert_int_equal(kw_replica_remove(head->replica, 4, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_remove(head->raft_node, 4, on_done, &tally), 0);
     if (!wait_for(is_fatal, &t.nodes[4])) fail_msg("the removed node does not notice");
     assert_int_equal(t.nodes[4].fatal_code, KW_EINVALID);
     assert_string_equal(t.nodes[4].why, "Node 4 was removed from the metadata service.");
@@ -706,7 +708,7 @@ static void test_membership(void **state KW_UNUSED) {
     put_singly(20, 5);
 
     char why[KW_DISK_WHY_SIZE];
-    struct kw_replica *none = NULL;
+    struct kw_raft_node *none = NULL;
     assert_int_equal(try_open(4, 0, dir_of(4), &none, why, sizeof(why)), KW_EINVALID); /* its id is used up */
 }
 
@@ -716,20 +718,20 @@ static void test_removes_the_leader_and_the_dead(void **state KW_UNUSED) {
     uint64_t dead = id_of(follower()), old = id_of(head);
     struct tally tally = {0};
     stop(dead);
-    assert_int_equal(kw_replica_remove(head->replica, dead, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_remove(head->raft_node, dead, on_done, &tally), 0);
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
-    assert_int_equal(kw_replica_remove(head->replica, old, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_remove(head->raft_node, old, on_done, &tally), 0);
     await(&tally, 2);
     assert_int_equal(tally.last, 0);
     if (!wait_for(is_fatal, head)) fail_msg("the removed leader does not notice");
     assert_int_equal(head->fatal_code, KW_EINVALID);
-    raft_set_election_timeout(&t.nodes[6 - dead - old].replica->raft, HASTE_MS); /* the one of three that is left */
+    raft_set_election_timeout(&t.nodes[6 - dead - old].raft_node->raft, HASTE_MS); /* the one of three that is left */
     stop(old);
     head = settle();
     assert_int_equal(facts_of(head).member_count, 1);
     put_singly(0, 5);
-    assert_int_equal(kw_replica_remove(head->replica, id_of(head), on_done, &tally), KW_EINVALID); /* the last */
+    assert_int_equal(kw_raft_node_remove(head->raft_node, id_of(head), on_done, &tally), KW_EINVALID); /* the last */
 }
 
 static void test_addition_that_does_not_catch_up(void **state KW_UNUSED) {
@@ -737,8 +739,8 @@ static void test_addition_that_does_not_catch_up(void **state KW_UNUSED) {
     struct node *head = settle();
     struct kw_meta_peer fourth = peer_of(4); /* runs nowhere */
     struct tally tally = {0};
-    raft_set_max_catch_up_round_duration(&head->replica->raft, 200);
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), 0);
+    raft_set_max_catch_up_round_duration(&head->raft_node->raft, 200);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
     await(&tally, 1);
     assert_int_equal(tally.last, KW_ETIMEOUT);
     assert_int_equal(facts_of(head).member_count, 3);
@@ -750,18 +752,18 @@ static void test_addition_after_one_that_was_undone(void **state KW_UNUSED) {
     struct node *head = settle();
     struct kw_meta_peer fourth = peer_of(4); /* does not run yet */
     struct tally tally = {0}, again = {0};
-    raft_set_max_catch_up_round_duration(&head->replica->raft, WAIT_MS);
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &tally), 0);
+    raft_set_max_catch_up_round_duration(&head->raft_node->raft, WAIT_MS);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
     put_singly(0, 5);
     assert_int_equal(tally.answered, 0);
-    raft_set_max_catch_up_round_duration(&head->replica->raft, 100);
+    raft_set_max_catch_up_round_duration(&head->raft_node->raft, 100);
     await(&tally, 1);
     assert_int_equal(tally.last, KW_ETIMEOUT);
     put_singly(5, 5);
-    raft_set_max_inflight_entries(&head->replica->raft, 1);
-    raft_set_max_catch_up_round_duration(&head->replica->raft, WAIT_MS);
+    raft_set_max_inflight_entries(&head->raft_node->raft, 1);
+    raft_set_max_catch_up_round_duration(&head->raft_node->raft, WAIT_MS);
     start(4, 0);
-    assert_int_equal(kw_replica_add(head->replica, &fourth, on_done, &again), 0);
+    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &again), 0);
     await(&again, 1);
     assert_int_equal(again.last, 0);
     put_singly(10, 5);
@@ -778,8 +780,8 @@ static void test_transfer(void **state KW_UNUSED) {
     struct node *head = settle();
     uint64_t to = id_of(follower());
     struct tally tally = {0}, writes = {0};
-    assert_int_equal(kw_replica_transfer(head->replica, id_of(head), on_done, &tally), KW_EINVALID);
-    assert_int_equal(kw_replica_transfer(head->replica, to, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_transfer(head->raft_node, id_of(head), on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_transfer(head->raft_node, to, on_done, &tally), 0);
     assert_int_equal(put(head, "k", "v", 1, NULL, &writes), 0); /* waits, and is told that nothing happened */
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
@@ -794,10 +796,10 @@ static void test_close_answers(void **state KW_UNUSED) {
     struct tally writes = {0}, reads = {0};
     for (unsigned i = 0; i < 50; i++) {
         assert_int_equal(put(head, "k", "v", 1, NULL, &writes), 0);
-        assert_int_equal(kw_replica_read(head->replica, on_done, &reads), 0);
+        assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
         if (i == 25) uv_run(&t.loop, UV_RUN_NOWAIT);
     }
-    kw_replica_close(head->replica, on_closed, head);
+    kw_raft_node_close(head->raft_node, on_closed, head);
     assert_int_equal(writes.answered, 50);
     assert_int_equal(reads.answered, 50);
     assert_int_equal(writes.last, KW_ECLOSED);
@@ -816,14 +818,14 @@ static void test_unreadable_entry(void **state KW_UNUSED) {
     struct raft_apply apply;
     struct raft_buffer buffer = {.base = raft_malloc(64), .len = 64};
     memset(buffer.base, 0x5a, 64);
-    assert_int_equal(raft_apply(&head->replica->raft, &apply, &buffer, 1, ignore_apply), 0);
+    assert_int_equal(raft_apply(&head->raft_node->raft, &apply, &buffer, 1, ignore_apply), 0);
     struct tally behind = {0};
     assert_int_equal(put(head, "behind", "v", 1, NULL, &behind), 0);
     for (uint64_t id = 1; id <= 3; id++) {
         if (!wait_for(is_fatal, &t.nodes[id])) fail_msg("node %u goes on", (unsigned)id);
         assert_non_null(strstr(t.nodes[id].why, "Cannot apply log entry"));
         assert_false(has(&t.nodes[id], "behind", "v"));
-        assert_int_equal(kw_replica_role(t.nodes[id].replica), KW_ROLE_STOPPED);
+        assert_int_equal(kw_raft_node_role(t.nodes[id].raft_node), KW_ROLE_STOPPED);
     }
     await(&behind, 1);
     assert_int_equal(behind.last, KW_EINDOUBT);
@@ -834,7 +836,7 @@ static void test_refusals(void **state KW_UNUSED) {
     settle(); /* alone is a majority */
     put_singly(0, 3);
     char why[KW_DISK_WHY_SIZE], dir[128];
-    struct kw_replica *none = NULL;
+    struct kw_raft_node *none = NULL;
     snprintf(dir, sizeof(dir), "%s", dir_of(1));
     assert_int_equal(try_open(1, 1, dir, &none, why, sizeof(why)), KW_ELIMIT); /* in use */
     assert_non_null(strstr(why, "in use"));
@@ -875,7 +877,7 @@ static void test_a_wiped_node_ends(void **state KW_UNUSED) {
 /* What the transport refuses is told with what it wants. */
 static void test_a_short_secret(void **state KW_UNUSED) {
     char why[KW_DISK_WHY_SIZE];
-    struct kw_replica *none = NULL;
+    struct kw_raft_node *none = NULL;
     t.options.secret = "seven77";
     assert_int_equal(try_open(1, 1, dir_of(1), &none, why, sizeof(why)), KW_EINVALID);
     assert_non_null(strstr(why, "cluster name must be 1 to 64 bytes"));
@@ -893,9 +895,9 @@ static bool has_reserve(uint64_t id) {
 
 /* As the look once a second would find it. */
 static void look_at_space(struct node *node, uint64_t free_bytes) {
-    t.filled = node->replica->disk;
+    t.filled = node->raft_node->disk;
     t.free_bytes = free_bytes;
-    kw_replica_space_check(node->replica);
+    kw_raft_node_space_check(node->raft_node);
     assert_int_equal(facts_of(node).disk_free_bytes, free_bytes);
 }
 
@@ -911,8 +913,8 @@ static void test_a_disk_that_fills_up(void **state KW_UNUSED) {
     assert_true(has_reserve(id));
     look_at_space(full, 32 * MIB);
     assert_true(has_reserve(id));
-    assert_int_equal(kw_replica_role(full->replica), KW_ROLE_LEADER);
-    assert_int_equal(full->replica->change.step, KW_CHANGE_NONE);
+    assert_int_equal(kw_raft_node_role(full->raft_node), KW_ROLE_LEADER);
+    assert_int_equal(full->raft_node->change.step, KW_CHANGE_NONE);
 
     look_at_space(full, 32 * MIB - 1); /* short: the reserve goes, and leadership */
     assert_false(has_reserve(id));
@@ -925,7 +927,7 @@ static void test_a_disk_that_fills_up(void **state KW_UNUSED) {
     assert_true(has_reserve(id));
     look_at_space(full, 15 * MIB); /* the reserve was there, so it goes first */
     assert_false(has_reserve(id));
-    assert_false(full->replica->failed);
+    assert_false(full->raft_node->failed);
 
     look_at_space(full, 16 * MIB - 1);
     if (!wait_for(is_fatal, full)) fail_msg("the node goes on without room");
@@ -972,7 +974,7 @@ static void test_longest_turn(void **state KW_UNUSED) {
     /* Time blocked in poll is not a stall, so no turn can be longer than the total time spent outside of poll. */
     uint64_t began_us = kw_clock_us(), idle_before_ns = uv_metrics_idle_time(&t.loop), idle_us = 0;
     uv_run(&t.loop, UV_RUN_NOWAIT); /* ends the turn that started before began_us */
-    kw_replica_turn_reset(head->replica);
+    kw_raft_node_turn_reset(head->raft_node);
     while (idle_us < 600000) {
         uv_run(&t.loop, UV_RUN_ONCE);
         idle_us = (uv_metrics_idle_time(&t.loop) - idle_before_ns) / 1000;
@@ -980,7 +982,7 @@ static void test_longest_turn(void **state KW_UNUSED) {
     uint64_t rounding_us = 1000, busy_us = kw_clock_us() - began_us + rounding_us - idle_us;
     assert_in_range(facts_of(head).longest_turn_us, 0, busy_us);
     uv_timer_start(&t.beat, on_beat, 5, 5);
-    kw_replica_turn_reset(head->replica);
+    kw_raft_node_turn_reset(head->raft_node);
     uv_timer_start(&timer, on_stall, 1, 0);
     assert_true(wait_for(saw_stall, head));
     bool closed = false;

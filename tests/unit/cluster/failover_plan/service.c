@@ -35,17 +35,17 @@ struct place {
 };
 
 struct kw_prober {
-    struct kw_replica *owner;
+    struct kw_raft_node *owner;
     struct kw_prober_options options;
     struct place places[NODES_MAX];
 };
 
 struct waiter {
-    kw_replica_done *done;
+    kw_raft_node_done *done;
     void *ctx;
 };
 
-struct kw_replica {
+struct kw_raft_node {
     int nth;
     bool leads, blind;
     uint64_t froze_ms;
@@ -58,7 +58,7 @@ struct kw_replica {
     struct waiter read;
 };
 
-static struct kw_replica metas[METAS];
+static struct kw_raft_node metas[METAS];
 
 /* ---- the log */
 
@@ -126,19 +126,19 @@ static void take_result(void *ctx, unsigned nth, const struct kw_meta_result *re
 }
 
 /* `batch`: of the last entry; NULL: it is another's. */
-static bool apply_to(struct kw_replica *replica, unsigned count, struct batch *batch) {
-    bool news = replica->applied < count;
-    while (replica->applied < count) {
-        const struct kw_str *entry = &entries[replica->applied++];
-        struct batch *own = replica->applied == log_count ? batch : NULL;
-        KW_ASSERT(kw_meta_state_apply(replica->state, replica->applied, entry->data, entry->len, take_result, own) ==
-                  0);
+static bool apply_to(struct kw_raft_node *raft_node, unsigned count, struct batch *batch) {
+    bool news = raft_node->applied < count;
+    while (raft_node->applied < count) {
+        const struct kw_str *entry = &entries[raft_node->applied++];
+        struct batch *own = raft_node->applied == log_count ? batch : NULL;
+        KW_ASSERT(
+            kw_meta_state_apply(raft_node->state, raft_node->applied, entry->data, entry->len, take_result, own) == 0);
     }
     return news;
 }
 
-static bool apply(struct kw_replica *replica, struct batch *batch) {
-    return apply_to(replica, log_count, batch);
+static bool apply(struct kw_raft_node *raft_node, struct batch *batch) {
+    return apply_to(raft_node, log_count, batch);
 }
 
 static void catch_up(int nth, int force, uint64_t b KW_UNUSED) {
@@ -228,9 +228,9 @@ void leader_moves(void) {
     sim_post(NOBODY, 0, elect, 0, 1, 0);
 }
 
-int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_transfer(struct kw_replica *replica, uint64_t id, kw_replica_done *done, void *ctx) {
-    (void)replica, (void)done, (void)ctx;
+int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    (void)raft_node, (void)done, (void)ctx;
     if (runs((int)id - 1)) sim_post(NOBODY, sim_pick(10), elect, 0, 1, id);
     return 0;
 }
@@ -246,9 +246,9 @@ void leader_fenced(int proxy, uint64_t version) {
 }
 
 static bool are_fenced(void *ctx, uint64_t version) {
-    const struct kw_replica *replica = ctx;
+    const struct kw_raft_node *raft_node = ctx;
     for (int i = 0; i < PROXIES; i++) {
-        if (replica->fenced[i] != version) return false;
+        if (raft_node->fenced[i] != version) return false;
     }
     return true;
 }
@@ -268,20 +268,21 @@ void leader_asked(int from, int to, bool force) {
 
 /* ---- the replica's functions */
 
-int __wrap_kw_replica_submit(struct kw_replica *at, const struct kw_record *record, kw_replica_done *done, void *ctx);
-static int submit(struct kw_replica *replica, const struct kw_record *record, kw_replica_done *done, void *ctx) {
+int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx);
+static int submit(struct kw_raft_node *raft_node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     struct batch *batch = batch_count ? &batches[batch_count - 1] : NULL;
-    if (!replica->leads) return KW_ENOTLEADER;
-    if (!batch || batch->state != OPEN || batch->meta != replica->nth) {
+    if (!raft_node->leads) return KW_ENOTLEADER;
+    if (!batch || batch->state != OPEN || batch->meta != raft_node->nth) {
         KW_ASSERT(batch_count < BATCHES_MAX);
         batch = &batches[batch_count];
         batch->state = OPEN;
-        batch->meta = replica->nth;
-        batch->run = sim.processes[META(replica->nth)].run;
+        batch->meta = raft_node->nth;
+        batch->run = sim.processes[META(raft_node->nth)].run;
         batch->count = 0;
-        batch->term = sim.leader == replica->nth ? term : UINT64_MAX;
+        batch->term = sim.leader == raft_node->nth ? term : UINT64_MAX;
         kw_entry_begin(&batch->entry, 0);
-        sim_post(META(replica->nth), 0, send_batch, (int)batch_count++, 0, 0);
+        sim_post(META(raft_node->nth), 0, send_batch, (int)batch_count++, 0, 0);
     }
     KW_ASSERT(batch->count < WAITERS_MAX);
     kw_record_encode(&batch->entry, record, KW_FORMAT_LEVEL);
@@ -289,7 +290,8 @@ static int submit(struct kw_replica *replica, const struct kw_record *record, kw
     return 0;
 }
 
-int __wrap_kw_replica_submit(struct kw_replica *at, const struct kw_record *record, kw_replica_done *done, void *ctx) {
+int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *record, kw_raft_node_done *done,
+                               void *ctx) {
     return submit(at, record, done, ctx);
 }
 
@@ -307,34 +309,34 @@ static void on_read(int nth, int round, uint64_t b KW_UNUSED) {
     read.done(read.ctx, leads ? 0 : KW_ENOTLEADER, NULL);
 }
 
-int __wrap_kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx);
-int __wrap_kw_replica_read(struct kw_replica *replica, kw_replica_done *done, void *ctx) {
-    if (!replica->leads) return KW_ENOTLEADER;
-    KW_ASSERT(!replica->read.done);
-    replica->read = (struct waiter){done, ctx};
-    sim_post(META(replica->nth), sim_way(), on_read, replica->nth, 0, 0);
+int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
+    if (!raft_node->leads) return KW_ENOTLEADER;
+    KW_ASSERT(!raft_node->read.done);
+    raft_node->read = (struct waiter){done, ctx};
+    sim_post(META(raft_node->nth), sim_way(), on_read, raft_node->nth, 0, 0);
     return 0;
 }
 
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica);
-const struct kw_meta_state *__wrap_kw_replica_state(const struct kw_replica *replica) {
-    return replica->state;
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+    return raft_node->state;
 }
 
-enum kw_replica_role __wrap_kw_replica_role(const struct kw_replica *replica);
-enum kw_replica_role __wrap_kw_replica_role(const struct kw_replica *replica) {
-    return replica->leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node);
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node) {
+    return raft_node->leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
 }
 
-unsigned __wrap_kw_replica_level(const struct kw_replica *replica);
-unsigned __wrap_kw_replica_level(const struct kw_replica *replica) {
-    (void)replica;
+unsigned __wrap_kw_raft_node_level(const struct kw_raft_node *raft_node);
+unsigned __wrap_kw_raft_node_level(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
     return KW_FORMAT_LEVEL;
 }
 
-void __wrap_kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out);
-void __wrap_kw_replica_facts(struct kw_replica *replica, struct kw_replica_facts *out) {
-    out->id = (uint64_t)replica->nth + 1;
+void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out);
+void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out) {
+    out->id = (uint64_t)raft_node->nth + 1;
     out->member_count = METAS;
     for (unsigned i = 0; i < METAS; i++) {
         out->members[i].voter = true;
@@ -348,10 +350,10 @@ static void on_vote(int voter, int leader, uint64_t b KW_UNUSED) {
     kw_failover_vote(metas[leader].failover, (uint64_t)voter + 1, metas[voter].vote.data, metas[voter].vote.len);
 }
 
-struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret);
-struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_replica *replica, const char *secret) {
+struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
+struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
     (void)loop, (void)secret;
-    return (void *)replica;
+    return (void *)raft_node;
 }
 
 void __wrap_kw_reporter_follow(struct kw_reporter *reporter);
@@ -361,11 +363,11 @@ void __wrap_kw_reporter_follow(struct kw_reporter *reporter) {
 
 void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
 void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
-    struct kw_replica *replica = (void *)reporter;
-    kw_str_clear(&replica->vote);
-    kw_str_append(&replica->vote, vote->data, vote->len);
-    if (sim.leader == NOBODY || sim.leader == replica->nth || sim_chance(sim.loss)) return;
-    sim_post(META(sim.leader), 1 + sim_way(), on_vote, replica->nth, sim.leader, 0);
+    struct kw_raft_node *raft_node = (void *)reporter;
+    kw_str_clear(&raft_node->vote);
+    kw_str_append(&raft_node->vote, vote->data, vote->len);
+    if (sim.leader == NOBODY || sim.leader == raft_node->nth || sim_chance(sim.loss)) return;
+    sim_post(META(sim.leader), 1 + sim_way(), on_vote, raft_node->nth, sim.leader, 0);
 }
 
 void __wrap_kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx);
@@ -613,9 +615,9 @@ static int watched(const struct kw_prober *prober, const char *id) {
 
 struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options);
 struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
-    struct kw_replica *replica = (void *)loop;
-    replica->prober = (struct kw_prober){.owner = replica, .options = *options};
-    return &replica->prober;
+    struct kw_raft_node *raft_node = (void *)loop;
+    raft_node->prober = (struct kw_prober){.owner = raft_node, .options = *options};
+    return &raft_node->prober;
 }
 
 void __wrap_kw_prober_follow(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count);
@@ -694,7 +696,7 @@ enum { TIMERS = 2 };
 static uv_timer_t *timers[METAS][TIMERS];
 
 static int meta_of(const uv_timer_t *timer) {
-    return ((struct kw_replica *)(void *)timer->loop)->nth;
+    return ((struct kw_raft_node *)(void *)timer->loop)->nth;
 }
 
 static int slot_of(const uv_timer_t *timer) {
@@ -703,7 +705,7 @@ static int slot_of(const uv_timer_t *timer) {
 
 int __wrap_uv_timer_init(uv_loop_t *loop, uv_timer_t *timer);
 int __wrap_uv_timer_init(uv_loop_t *loop, uv_timer_t *timer) {
-    int meta = ((struct kw_replica *)(void *)loop)->nth;
+    int meta = ((struct kw_raft_node *)(void *)loop)->nth;
     timer->loop = loop;
     timer->start_id = 0;
     timers[meta][timers[meta][0] ? 1 : 0] = timer;
@@ -780,17 +782,17 @@ static struct kw_map *observed(const struct kw_map *map) {
 }
 
 static void observe(int a, int b, uint64_t c) {
-    struct kw_replica *replica = sim.leader == NOBODY ? NULL : &metas[sim.leader];
+    struct kw_raft_node *raft_node = sim.leader == NOBODY ? NULL : &metas[sim.leader];
     sim_post(NOBODY, (sim.slow_news ? 3000 : 200) + sim_pick(1500), observe, a, b, c);
-    if (!replica || !runs(replica->nth) || replica->blind) return;
-    const struct kw_map *map = kw_meta_state_map(replica->state);
+    if (!raft_node || !runs(raft_node->nth) || raft_node->blind) return;
+    const struct kw_map *map = kw_meta_state_map(raft_node->state);
     struct kw_map *fresh = observed(map);
     if (!kw_map_equal(map, fresh)) {
         struct kw_str bytes = {0};
         kw_map_encode(&bytes, fresh);
         struct kw_record record = {
             .type = KW_RECORD_MAP, .expect = map->version, .value = bytes.data, .value_len = bytes.len};
-        submit(replica, &record, NULL, NULL);
+        submit(raft_node, &record, NULL, NULL);
         kw_str_deinit(&bytes);
     }
     kw_map_unref(fresh);
@@ -802,31 +804,31 @@ static void meta_start(int nth) {
     static const bool enabled = true;
     static const long long down_after_ms = DOWN_AFTER_MS;
     static const bool keep_lost = false;
-    struct kw_replica *replica = &metas[nth];
-    struct kw_str vote = replica->vote;
-    memset(replica, 0, sizeof(*replica));
-    replica->vote = vote;
-    replica->nth = nth;
-    replica->state = kw_meta_state_new();
+    struct kw_raft_node *raft_node = &metas[nth];
+    struct kw_str vote = raft_node->vote;
+    memset(raft_node, 0, sizeof(*raft_node));
+    raft_node->vote = vote;
+    raft_node->nth = nth;
+    raft_node->state = kw_meta_state_new();
     timers[nth][0] = NULL;
-    apply(replica, NULL);
-    struct kw_failover_options options = {.replica = replica,
+    apply(raft_node, NULL);
+    struct kw_failover_options options = {.raft_node = raft_node,
                                           .secret = "",
                                           .enabled = &enabled,
                                           .down_after_ms = &down_after_ms,
                                           .keep_lost = &keep_lost,
                                           .fenced = are_fenced,
-                                          .ctx = replica};
-    replica->failover = kw_failover_new((uv_loop_t *)(void *)replica, &options);
-    kw_failover_update(replica->failover);
+                                          .ctx = raft_node};
+    raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);
+    kw_failover_update(raft_node->failover);
 }
 
 /* What the process had asked for is answered only to free its memory. */
 static void meta_stop(int nth) {
-    struct kw_replica *replica = &metas[nth];
-    if (!replica->failover) return;
-    struct waiter read = replica->read;
-    kw_failover_close(replica->failover, NULL, NULL);
+    struct kw_raft_node *raft_node = &metas[nth];
+    if (!raft_node->failover) return;
+    struct waiter read = raft_node->read;
+    kw_failover_close(raft_node->failover, NULL, NULL);
     if (read.done) read.done(read.ctx, KW_ECLOSED, NULL);
     for (unsigned i = 0; i < CALLS_MAX; i++) calls[i].used = calls[i].used && calls[i].meta != nth;
     for (unsigned i = 0; i < batch_count; i++) {
@@ -837,10 +839,10 @@ static void meta_stop(int nth) {
             if (sent) batches[i].state = SENT; /* others may have it */
         }
     }
-    kw_meta_state_free(replica->state);
-    replica->failover = NULL;
-    replica->state = NULL;
-    replica->leads = false;
+    kw_meta_state_free(raft_node->state);
+    raft_node->failover = NULL;
+    raft_node->state = NULL;
+    raft_node->leads = false;
 }
 
 void meta_kill(int nth) {
