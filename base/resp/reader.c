@@ -1,6 +1,8 @@
 /* See reader.h. */
 #include "base/resp/reader.h"
 
+#include <string.h>
+
 static const struct kw_arg empty = {"", 0};
 
 char kw_resp_peek(const struct kw_resp_reader *reader) {
@@ -32,4 +34,10 @@ struct kw_arg kw_resp_take_string(struct kw_resp_reader *reader) {
 long long kw_resp_take_integer(struct kw_resp_reader *reader) {
     struct kw_arg text = take(reader, ':').at;
     return kw_signed_digits(text.data, text.data + text.len);
+}
+
+bool kw_resp_is_error(const char *reply, size_t len, const char *code) {
+    size_t end = 1 + strlen(code);
+    return len > end && reply[0] == '-' && memcmp(reply + 1, code, end - 1) == 0 &&
+           (reply[end] == ' ' || reply[end] == '\r');
 }

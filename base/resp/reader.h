@@ -34,4 +34,10 @@ struct kw_arg kw_resp_take_string(struct kw_resp_reader *reader);
 
 long long kw_resp_take_integer(struct kw_resp_reader *reader);
 
+/*
+ * Returns true if `reply` is an error whose code, its first word, is `code` ("BUSY" does not match -BUSYKEY). The
+ * start of the reply is enough, up to and including the byte after the code. `reply` may be NULL if `len` is 0.
+ */
+bool kw_resp_is_error(const char *reply, size_t len, const char *code);
+
 #endif
