@@ -41,8 +41,10 @@ static struct kw_str to_utf8(const char *bytes, size_t len, bool allow_nul) {
 }
 
 json_t *kw_json_bytes(const char *bytes, size_t len) {
+    json_t *value = json_stringn(bytes, len);
+    if (value) return value;
     struct kw_str text = to_utf8(bytes, len, true);
-    json_t *value = json_stringn_nocheck(text.data, text.len);
+    value = json_stringn_nocheck(text.data, text.len);
     kw_str_deinit(&text);
     return value;
 }

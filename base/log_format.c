@@ -8,7 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/resp/json.h"
+#include "base/json.h"
 
 enum { TIME_SIZE = 48 };
 
@@ -43,20 +43,19 @@ static int as_text(char *out, const struct kw_log_line *line) {
 static int as_json(char *out, const struct kw_log_line *line) {
     char now[TIME_SIZE];
     struct kw_str json = {0};
-    kw_str_printf(&json, "{\"time\":\"%s\",\"level\":\"%s\",\"pid\":%d,\"program\":", time_now(now),
-                  levels[line->level].name, (int)getpid());
-    kw_json_string(&json, program_invocation_short_name, strnlen(program_invocation_short_name, 64));
-    if (line->subject) {
-        kw_str_append_text(&json, ",\"subject\":");
-        kw_json_string(&json, line->subject, strlen(line->subject));
+    json_t *program = kw_json_bytes(program_invocation_short_name, strnlen(program_invocation_short_name, 64));
+    json_t *object = json_pack("{s:s, s:s, s:i, s:o}", "time", time_now(now), "level", levels[line->level].name, "pid",
+                               (int)getpid(), "program", program);
+    if (line->subject) json_object_set_new(object, "subject", kw_json_text(line->subject));
+    /* Escaping can make the message up to six times as long. Truncate it until the line fits. */
+    for (size_t len = strlen(line->text);; len /= 2) {
+        json_object_set_new(object, "message", kw_json_bytes(line->text, len));
+        kw_str_clear(&json);
+        kw_json_append(&json, json_incref(object));
+        if (json.len + sizeof("\n") <= KW_LOG_LINE_SIZE) break;
     }
-    kw_str_append_text(&json, ",\"message\":");
-    /* Escapes make a text up to six times as long. It is cut until the line fits. */
-    for (size_t head = json.len, len = strlen(line->text);; json.len = head, len /= 2) {
-        kw_json_string(&json, line->text, len);
-        if (json.len + sizeof("}\n") <= KW_LOG_LINE_SIZE) break;
-    }
-    int len = snprintf(out, KW_LOG_LINE_SIZE, "%s}\n", json.data);
+    int len = snprintf(out, KW_LOG_LINE_SIZE, "%s\n", json.data);
+    json_decref(object);
     kw_str_deinit(&json);
     return len;
 }

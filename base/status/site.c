@@ -1,7 +1,6 @@
 /* See site.h. A request finds its row in `routes`, is admitted or refused, and is served by the row's function. */
 #include "base/status/site.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -90,11 +89,12 @@ static void serve_status(const struct visit *visit) {
     const struct kw_site *site = visit->site;
     const char *why = site->source->unready(site->ctx);
     struct kw_str body = {0};
-    kw_str_printf(
-        &body, "{\"program\":\"%s\",\"version\":\"%s\",\"started\":%" PRIu64 ",\"now\":%" PRIu64 ",\"unready\":\"%s\",",
-        site->source->program, KW_VERSION, site->started_s, kw_clock_wall_us() / 1000000, why ? why : "");
-    site->source->status(site->ctx, &body);
-    kw_str_append_text(&body, "}\n");
+    json_t *status = json_pack("{s:s, s:s, s:o, s:o, s:s}", "program", site->source->program, "version", KW_VERSION,
+                               "started", kw_json_uint(site->started_s), "now",
+                               kw_json_uint(kw_clock_wall_us() / 1000000), "unready", why ? why : "");
+    site->source->status(site->ctx, status);
+    kw_json_append(&body, status);
+    kw_str_append_text(&body, "\n");
     kw_http_respond(visit->exchange, KW_HTTP_OK, "application/json", body.data, body.len);
     kw_str_deinit(&body);
 }

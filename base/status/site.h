@@ -11,9 +11,9 @@
 
 #include "base/arg.h"
 #include "base/config/config.h"
+#include "base/json.h"
 #include "base/metrics/exposition.h"
 #include "base/status/settings.h"
-#include "base/str.h"
 
 struct kw_site;
 
@@ -35,8 +35,8 @@ struct kw_site_source {
     /* Brings the content up to date. Calls `done` exactly once, now or later, and before the site is closed. */
     void (*gather)(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg);
     void (*metrics)(void *ctx, struct kw_exposition *e);
-    /* Appends the members "cluster", "service" and "reports" of /status.json, as status/page/model.js reads them. */
-    void (*status)(void *ctx, struct kw_str *json);
+    /* Sets the members "cluster", "service" and "reports" of /status.json, as status/page/model.js reads them. */
+    void (*status)(void *ctx, json_t *status);
 };
 
 struct kw_site_options {

@@ -7,7 +7,7 @@
 #include "cli/lib/reply.h"
 
 void kw_cli_json_text(struct kw_str *out, const char *text) {
-    kw_json_string(out, text, strlen(text));
+    kw_json_append(out, kw_json_text(text));
 }
 
 static void array_print(struct kw_str *out, const redisReply *list) {
@@ -24,7 +24,7 @@ void kw_cli_json_value(struct kw_str *out, const redisReply *value) {
     case REDIS_REPLY_INTEGER: kw_str_printf(out, "%lld", value->integer); break;
     case REDIS_REPLY_STRING:
     case REDIS_REPLY_STATUS:
-    case REDIS_REPLY_ERROR: kw_json_string(out, value->str, value->len); break;
+    case REDIS_REPLY_ERROR: kw_json_append(out, kw_json_bytes(value->str, value->len)); break;
     case REDIS_REPLY_ARRAY: array_print(out, value); break;
     default: kw_str_append_text(out, "null"); break;
     }

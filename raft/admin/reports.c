@@ -116,14 +116,12 @@ void kw_api_proxy_reports(struct kw_api_call *call) {
     }
 }
 
-void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
-    const struct report *first = next_report(api->reports, NULL);
-    kw_str_append_text(json, "[");
-    for (const struct report *report = first; report; report = next_report(api->reports, report)) {
-        if (report != first) kw_str_append_text(json, ",");
-        kw_json_of_resp(json, report->bytes.data, report->bytes.len);
-    }
-    kw_str_append_text(json, "]");
+json_t *kw_api_reports_json(const struct kw_api *api) {
+    const struct kw_api_reports *all = api->reports;
+    json_t *json = json_array();
+    for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report))
+        json_array_append_new(json, kw_json_from_resp(report->bytes.data, report->bytes.len));
+    return json;
 }
 
 void kw_api_reports_tick(struct kw_api *api) {

@@ -34,21 +34,21 @@ static void write_metrics(void *ctx, struct kw_exposition *e) {
     kw_api_metrics(ctx, e);
 }
 
-/* Appends `before`, and the reply of a command without arguments. */
-static void put_reply(struct kw_str *json, const char *before, struct kw_api *api, kw_api_handler *handler) {
+/* Runs a command without arguments and returns its reply as a new JSON value. */
+static json_t *reply_as_json(struct kw_api *api, kw_api_handler *handler) {
     struct kw_str reply = {0};
     handler(&(struct kw_api_call){.api = api, .resp = 3, .out = &reply});
-    kw_str_append_text(json, before);
-    kw_json_of_resp(json, reply.data, reply.len);
+    json_t *json = kw_json_from_resp(reply.data, reply.len);
     kw_str_deinit(&reply);
+    return json;
 }
 
-static void write_status(void *ctx, struct kw_str *json) {
-    put_reply(json, "\"cluster\":{\"shards\":", ctx, kw_api_shards);
-    put_reply(json, ",\"nodes\":", ctx, kw_api_nodes);
-    put_reply(json, "},\"service\":", ctx, kw_api_overview);
-    kw_str_append_text(json, ",\"reports\":");
-    kw_api_reports_json(ctx, json);
+static void write_status(void *ctx, json_t *json) {
+    json_object_set_new(json, "cluster",
+                        json_pack("{s:o, s:o}", "shards", reply_as_json(ctx, kw_api_shards), "nodes",
+                                  reply_as_json(ctx, kw_api_nodes)));
+    json_object_set_new(json, "service", reply_as_json(ctx, kw_api_overview));
+    json_object_set_new(json, "reports", kw_api_reports_json(ctx));
 }
 
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {

@@ -5,6 +5,7 @@
 #ifndef KW_RAFT_ADMIN_STATUS_H
 #define KW_RAFT_ADMIN_STATUS_H
 
+#include "base/json.h"
 #include "base/metrics/exposition.h"
 #include "raft/api/api_internal.h"
 
@@ -20,8 +21,8 @@ kw_api_handler kw_api_overview;
 /* ---- reports.c */
 /* Asks for newer reports of the proxies. They come later. */
 void kw_api_reports_refresh(struct kw_api *api);
-/* Appends those that are here, as an array in JSON. */
-void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);
+/* Returns the stored reports as a new JSON array. */
+json_t *kw_api_reports_json(const struct kw_api *api);
 void kw_api_reports_tick(struct kw_api *api);
 void kw_api_reports_close(struct kw_api *api);
 kw_api_handler kw_api_proxy_report, kw_api_proxy_reports;
