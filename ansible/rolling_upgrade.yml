@@ -64,7 +64,7 @@
     - name: Fail over to a replica # noqa: no-handler
       ansible.builtin.include_role:
         name: redis_shard
-        tasks_from: hand_on
+        tasks_from: failover
       when: keyway_newer is changed
 
     - name: Upgrade Redis # noqa: no-handler

@@ -21,7 +21,7 @@ while (: <"/dev/tcp/127.0.0.1/$port" || : <"/dev/tcp/127.0.0.1/$((port + 1))") 2
 redis-server --port "$port" --cluster-port $((port + 1)) --unixsocket s --cluster-enabled yes --save '' >log &
 timeout 60 bash -c 'until redis-cli -s s ping; do sleep 0.1; done' >/dev/null 2>&1
 
-slots() { # KEY: what the server says, and the library
+slots() { # KEY: prints the slot from the server and from the library
     echo "$(redis-cli -s s cluster keyslot "$1") $(node -p 'require("cluster-key-slot")(process.argv[1])' "$1")"
 }
 ordinary=$(slots 'report:{5}:{7}')

@@ -29,7 +29,7 @@ until_says OK new CLUSTER REPLICATE "$(at old CLUSTER MYID)"
 until_says OK old SET key value
 until_says '^1' new DBSIZE
 
-# Without slots of its own the old primary does not follow the new one by itself.
+# Remove the old primary's slots, so that it does not follow the new primary automatically.
 until_says OK old CLUSTER DELSLOTSRANGE 0 16383
 until_says OK new CLUSTER FAILOVER TAKEOVER
 until_says 'master.* 0-16383' old CLUSTER NODES

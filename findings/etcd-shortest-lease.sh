@@ -16,7 +16,7 @@ for deb in *.deb; do dpkg-deb -x "$deb" .; done
 libs=$(echo "$dir"/usr/lib/*-linux-gnu)
 export PATH="$dir/usr/bin:$PATH" LD_LIBRARY_PATH="$libs"
 export ETCDCTL_API=3
-shortest() { # OPTION...: what a lease of one second becomes
+shortest() { # OPTION...: prints the TTL granted for a one-second lease
     port=$((10000 + RANDOM % 20000))
     while (: <"/dev/tcp/127.0.0.1/$port" || : <"/dev/tcp/127.0.0.1/$((port + 1))") 2>/dev/null; do port=$((port + 2)); done
     local url=http://127.0.0.1:$port peer=http://127.0.0.1:$((port + 1))

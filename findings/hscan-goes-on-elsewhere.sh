@@ -27,7 +27,7 @@ redis-cli -s primary eval "for i = 1, 20000 do redis.call('HSET', 'h', 'field' .
 start replica --port 0 --replicaof "127.0.0.1 $port"
 timeout 60 bash -c 'until redis-cli -s replica info replication | grep -q master_link_status:up; do sleep 0.1; done'
 
-scan() { # FIRST SECOND: how many fields come when the second server goes on where the first was half through
+scan() { # FIRST SECOND: counts the fields of a scan that switches servers halfway
     local cursor=0 server=$1
     : >fields
     while :; do

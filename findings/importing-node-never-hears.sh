@@ -16,7 +16,7 @@ for deb in *.deb; do dpkg-deb -x "$deb" .; done
 libs=$(echo "$dir"/usr/lib/*-linux-gnu)
 export PATH="$dir/usr/bin:$PATH" LD_LIBRARY_PATH="$libs"
 
-free() { # a port that nobody listens on
+free() { # prints an unused port
     local port=$((10000 + RANDOM % 20000))
     while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
     echo "$port"
@@ -40,10 +40,10 @@ until_true "redis-cli -p ${port[old]} cluster info | grep -q cluster_state:ok"
 owner=$(on old cluster myid)
 on new cluster delslots 5 6 >/dev/null
 on new cluster setslot 6 importing "$owner" >/dev/null
-until_true "redis-cli -p ${port[new]} cluster nodes | grep -q ' 0-5 '" # it has heard of slot 5 again
-sleep 3                                                                # three more messages
+until_true "redis-cli -p ${port[new]} cluster nodes | grep -q ' 0-5 '" # gossip has restored slot 5
+sleep 3                                                                # three more gossip messages
 known=$(on new cluster nodes | grep "^$owner" | grep -o 'connected.*')
-on old set albd value >/dev/null # its slot is 6
+on old set albd value >/dev/null # this key is in slot 6
 sent=$(on old migrate 127.0.0.1 "${port[new]}" albd 0 1000 copy 2>&1 || true)
 on new cluster setslot 6 node "$owner" >/dev/null
 told=$(on old migrate 127.0.0.1 "${port[new]}" albd 0 1000 copy 2>&1 || true)

@@ -28,7 +28,7 @@ const { Cluster } = require('ioredis');
 const { createCluster } = require('redis');
 const answer = (promise) => promise.then(String, (error) => error.message);
 const ioredis = () => {
-    // Without a limit it would go on trying.
+    // Without a limit, it would retry forever.
     const cluster = new Cluster([{ host: '127.0.0.1', port }], { clusterRetryStrategy: (n) => (n > 3 ? null : 50) });
     cluster.on('error', () => {});
     return answer(cluster.get('a')).finally(() => cluster.disconnect());

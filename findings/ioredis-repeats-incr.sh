@@ -26,7 +26,7 @@ const net = require('net');
 const Redis = require('ioredis');
 const { createClient } = require('redis');
 
-// Hands everything on, but loses the answer to the first INCR with its connection.
+// Forwards everything, but drops the connection instead of delivering the reply to the first INCR.
 let lose = true;
 const relay = net.createServer((client) => {
     const server = net.connect('s');

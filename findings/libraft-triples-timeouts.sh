@@ -12,7 +12,7 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 apt-cache show libuv1-dev >/dev/null 2>&1 || apt-get -qq update
 apt-get -qq -o APT::Sandbox::User=root download libuv1{,-dev} liblz4-1
 
-# A fresh Debian does not read backports: a list of our own, from the mirror that this machine uses.
+# Backports are not enabled by default, so use a private source list with this host's mirror.
 # shellcheck disable=SC2016  # apt's own placeholder
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Codename: bookworm' | head -n 1)
 mkdir -p apt/lists/partial apt/cache/archives/partial

@@ -18,7 +18,7 @@ redis-server --port 0 --unixsocket s --save '' >log &
 r() { redis-cli -s "$dir/s" "$@"; }
 timeout 60 bash -c 'until redis-cli -s s ping; do sleep 0.1; done' >/dev/null 2>&1
 
-# WATCH in one connection, a read by another, then EXEC.
+# Runs WATCH on one connection, a read on another, and then EXEC.
 transaction_beside() {
     r pfadd visitors ann bob "$RANDOM" >/dev/null
     {

@@ -24,13 +24,13 @@ const net = require('net');
 const Redis = require('ioredis');
 const { default: Redlock } = require('redlock');
 
-// Hands everything on, but loses the answer to the first script with its connection.
+// Forwards everything, but drops the connection instead of delivering the reply to the first script.
 let lose = true;
 const relay = net.createServer((client) => {
     const server = net.connect('s');
     let losing = false;
     client.on('data', (bytes) => {
-        // The text of the script: EVALSHA comes before it and is not known yet.
+        // Match EVAL. The EVALSHA before it fails, because the script is not cached yet.
         if (lose && /eval\r/i.test(bytes)) [lose, losing] = [false, true];
         server.write(bytes);
     });

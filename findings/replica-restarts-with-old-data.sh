@@ -20,14 +20,14 @@ port=$((10000 + RANDOM % 20000))
 while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
 
 at() { redis-cli -s "$dir/$1/s" "${@:2}"; }
-start() { # NAME OPTION...: a server in the folder NAME
+start() { # NAME OPTION...: starts a server in the directory NAME
     mkdir -p "$1"
     redis-server --dir "$dir/$1" --unixsocket s --save '' --enable-debug-command yes "${@:2}" >"$1.log" &
     timeout 60 bash -c "until redis-cli -s $1/s ping | grep PONG; do sleep 0.1; done" >/dev/null 2>&1
 }
 start primary --port "$port" --repl-diskless-sync-delay 0
 at primary debug populate 20000 >/dev/null
-# The delay for each key makes a file of 20,000 keys take as long as one of many gigabytes.
+# The per-key delay makes saving 20,000 keys take as long as saving many gigabytes.
 start replica --port 0 --appendonly yes --appendfsync always --rdb-key-save-delay 500
 at replica set mine 'from before' >/dev/null
 at replica replicaof 127.0.0.1 "$port" >/dev/null
@@ -41,5 +41,5 @@ start crashed --port 0 --appendonly yes
 echo "held $held keys, acknowledged a write: $acknowledged, $status; after the crash: $(at crashed dbsize), $(at crashed get mine)"
 [ "$held $acknowledged $status" = '20000 OK aof_last_write_status:ok' ]
 [ "$(at crashed dbsize) $(at crashed get mine)$(at crashed get new)" = '1 from before' ]
-# A server that writes its first file does not end when asked to.
+# Redis does not shut down while it is writing its initial AOF.
 until at replica info persistence | grep -q aof_rewrite_in_progress:0; do sleep 0.5; done

@@ -36,13 +36,13 @@ spop tickets
 getset colour red
 hincrbyfloat account balance 1.5
 COMMANDS
-last() { # SERVER KEY: the last event of a key, without waiting for ever
+last() { # SERVER KEY COUNT: waits for COUNT events of a key and prints the last one
     timeout 30 bash -c "until [ \$(grep -cx '__keyspace@0__:$2' $1.events) -ge $3 ]; do sleep 0.1; done"
     sleep 0.2
     grep -x -A1 "__keyspace@0__:$2" "$1.events" | tail -n 1
 }
 for server in primary replica; do
-    # How many events to wait for: SET with a lifetime makes two, and its end the third.
+    # SET with a TTL publishes two events, and the expiration is the third.
     echo "$server" "$(last "$server" session 3)" "$(last "$server" balance 1)" "$(last "$server" tickets 2)" \
         "$(last "$server" colour 1)" "$(last "$server" account 1)"
 done | tee seen

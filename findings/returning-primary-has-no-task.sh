@@ -41,7 +41,7 @@ wait "${pids[0]}" 2>/dev/null || true
 n 1 cluster failover takeover >/dev/null
 id=("" "$(n 1 cluster myid)" "$(n 2 cluster myid)")
 hears 2 "${id[1]}.* 0-8191"
-n 2 cluster setslot 0 node "${id[2]}" >/dev/null # slot 0 goes, slot 16383 comes
+n 2 cluster setslot 0 node "${id[2]}" >/dev/null # the shard loses slot 0 and gains slot 16383
 n 1 cluster setslot 0 node "${id[2]}" >/dev/null
 n 1 cluster setslot 16383 node "${id[1]}" >/dev/null
 n 2 cluster setslot 16383 node "${id[1]}" >/dev/null
@@ -49,7 +49,7 @@ n 2 cluster bumpepoch >/dev/null
 start 0
 hears 0 "${id[1]}.* 1-8191 16383"
 hears 0 "${id[2]}.* 0 8192-16382"
-sleep 5 # it could still become a replica
+sleep 5 # give it time to become a replica
 role=$(n 0 role | head -n 1)
 slots=$(n 0 cluster nodes | grep myself | sed 's/.*connected//')
 echo "the old primary is $role with slots '$slots'; its successor has $(n 1 info replication | grep connected_slaves | tr -d '\r')"

@@ -12,7 +12,7 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 micromamba create -qy -p "$dir/env" -c conda-forge redis-server=7.4.7 >/dev/null
 PATH="$dir/env/bin:$PATH"
 
-free() { # a port that nobody listens on
+free() { # prints an unused port
     local port=$((10000 + RANDOM % 20000))
     while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
     echo "$port"

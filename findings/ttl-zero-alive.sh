@@ -18,7 +18,7 @@ redis-server --port 0 --unixsocket s --save '' >log &
 r() { redis-cli -s "$dir/s" "$@"; }
 timeout 60 bash -c 'until redis-cli -s s ping; do sleep 0.1; done' >/dev/null 2>&1
 
-# In one script, so that a slow machine hardly counts.
+# Use a single script, so that a slow host barely affects the timing.
 seen=$(r eval "
     redis.call('SET', KEYS[1], 'held', 'PX', 400)
     local first = redis.call('TTL', KEYS[1]) .. ' ' .. redis.call('GET', KEYS[1])

@@ -20,7 +20,7 @@ for i in 1 2 3 4; do
     redis-server --port 0 --unixsocket "s$i" --save '' >"log$i" &
     timeout 60 bash -c "until redis-cli -s s$i ping; do sleep 0.1; done" >/dev/null 2>&1
 done
-spread() { # HASH DISTRIBUTION KEYS: how many keys each server has
+spread() { # HASH DISTRIBUTION KEYS: prints the number of keys on each server
     {
         printf 'pool:\n  listen: %s/proxy\n  hash: %s\n  distribution: %s\n  redis: true\n  servers:\n' "$dir" "$1" "$2"
         for i in 1 2 3 4; do

@@ -38,7 +38,8 @@ for i in 0 1 2; do until [ "$(n "$i" cluster nodes | grep -c 'slave.* connected'
 kill -9 "${pids[0]}"
 wait "${pids[0]}" 2>/dev/null || true
 
-# The orders and some writes lie in both sockets when the replicas go on, so that neither has heard of the other.
+# Queue the commands in both sockets while the replicas are stopped, so that each runs them before learning of the
+# other.
 kill -STOP "${pids[1]}" "${pids[2]}"
 exec 4<>"/dev/tcp/127.0.0.1/$((port + 1))" 5<>"/dev/tcp/127.0.0.1/$((port + 2))"
 for i in 1 2; do

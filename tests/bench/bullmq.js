@@ -1,12 +1,14 @@
 'use strict';
-/* For families.py: so many jobs in three queues of BullMQ, each with a worker, until all are done. Arguments: port, jobs. */
+/*
+ * The BullMQ workload of families.py: processes JOBS jobs in three queues, with one worker each. Arguments: PORT JOBS.
+ */
 
 const path = require('node:path');
 const { Queue, Worker } = require(path.join(__dirname, '../compat/node_modules/bullmq'));
 
 const [port, jobs] = process.argv.slice(2).map(Number);
 const connection = { host: '127.0.0.1', port, maxRetriesPerRequest: null };
-const names = ['mail', 'email', 'order']; // whose slots are on three shards
+const names = ['mail', 'email', 'order']; // one queue per shard
 const options = { removeOnComplete: true };
 
 async function run() {

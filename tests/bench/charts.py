@@ -165,13 +165,13 @@ def render(chart, bars):
     return ElementTree.tostring(svg, encoding="unicode") + "\n"
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser("./dev bench charts", description=__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("files", metavar="FILE", nargs="*", type=Path, help="Read the tables from these Markdown files")
     parser.add_argument("--out", metavar="DIR", type=Path,
                         help="Write the charts to this directory (default: build/charts, or docs/images without FILE)")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     out = options.out or (docs.REPO / "build/charts" if options.files else IMAGES)
     try:
         rows = [row for path in options.files or [RESULTS] for row in read_rows(path.read_text(encoding="utf-8"))]

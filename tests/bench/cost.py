@@ -21,8 +21,8 @@ BASELINE = os.path.join(os.path.dirname(__file__), "cost_baseline.json")
 METERS = (cost_meter.Instructions, cost_meter.SystemCalls)
 ALLOWED = 1.10
 ALLOWED_ELSEWHERE = 1.30
-WORTH_A_NOTE = 0.90
-# Which of the surroundings a figure depends on.
+IMPROVEMENT_RATIO = 0.90
+# The parts of the environment that affect each metric.
 DEPENDS = {
     "instructions": ("libc6", "libuv1", "libjemalloc2", "valgrind", "node", "compiler", "avx2"),
     "calls": ("libc6", "libuv1", "libjemalloc2", "node"),
@@ -38,29 +38,29 @@ def load_baseline():
 
 
 def save_baseline(rows):
-    """One line a row, so that a diff shows what moved."""
+    """Writes one line per workload, so that a diff shows which results changed."""
     lines = ",\n".join("    %s: %s" % (json.dumps(name), json.dumps(figures)) for name, figures in rows.items())
-    where = json.dumps(cost_meter.surroundings(), indent=2).replace("\n", "\n  ")
+    environment_json = json.dumps(cost_meter.host_environment(), indent=2).replace("\n", "\n  ")
     with open(BASELINE, "w") as f:
-        f.write('{\n  "surroundings": %s,\n  "rows": {\n%s\n  }\n}\n' % (where, lines))
+        f.write('{\n  "surroundings": %s,\n  "rows": {\n%s\n  }\n}\n' % (environment_json, lines))
 
 
 def upstream(version):
-    """Without epoch and Debian's revision: security updates of a library do not change what a request costs."""
+    """Strips the epoch and the Debian revision, because security updates do not change the cost of a request."""
     return re.sub(r"^\d+:", "", version).split("-")[0]
 
 
-def differences(figure, here, there):
-    """What differs of the things that this figure depends on, as text; '' when nothing does."""
+def differences(figure, current, recorded):
+    """Describes how two environments differ in the parts that affect this metric. Returns '' if they match."""
     return ", ".join(
-        "%s %s (baseline: %s)" % (name, here[name], there.get(name, "unknown"))
+        "%s %s (baseline: %s)" % (name, current[name], recorded.get(name, "unknown"))
         for name in DEPENDS[figure]
-        if upstream(here[name]) != upstream(there.get(name, "unknown"))
+        if upstream(current[name]) != upstream(recorded.get(name, "unknown"))
     )
 
 
 def judge(name, figure, found, baseline, allowed):
-    """(failure, note) about what one row costs, each a text or ''. found and baseline are dicts of figures."""
+    """Compares a workload's results with its baseline. Returns (failure, note); each is '' if it does not apply."""
     row = cost_workloads.ROWS[name]
     if figure not in baseline:
         return "%s: no baseline for %s. Run `./dev bench cost --rewrite` to create it." % (name, figure), ""
@@ -71,14 +71,14 @@ def judge(name, figure, found, baseline, allowed):
         kinds = ["%s %.6g (%.6g)" % (kind, n, baseline.get(kind, 0)) for kind, n in found.items() if kind != figure]
         kinds = ": " + ", ".join(kinds) if kinds else ""
         return "%s, allowed %.2f%s" % (text, allowed, kinds), ""
-    if ratio < WORTH_A_NOTE:
+    if ratio < IMPROVEMENT_RATIO:
         return "", "%s: lower the baseline with ./dev bench cost --rewrite" % text
     return "", ""
 
 
 @contextlib.contextmanager
 def running(meters):
-    """The meters, each a proxy of its own in front of one cluster."""
+    """Starts one cluster, and one instrumented proxy for each meter class."""
     with contextlib.ExitStack() as stack:
         cluster = harness.Cluster()
         stack.callback(cluster.stop)
@@ -93,7 +93,7 @@ def running(meters):
 
 
 def show(names, proxies):
-    """Measures rows and prints them as it goes, with the ratio to the baseline; answers their figures."""
+    """Measures the workloads, prints each with its ratio to the baseline, and returns the results."""
     known = load_baseline()["rows"]
     measured = {}
     print("%-13s %-27s %12s %6s %9s %6s  " % ("row", "", "instructions", "ratio", "calls", "ratio"),
@@ -119,13 +119,13 @@ def show_profile(name, lines, proxy):
         print("%10.1f %5.1f%%  %s" % (n, 100 * n / total, function))
 
 
-def main(words):
+def main(args):
     options = argparse.ArgumentParser(prog="./dev bench cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS), help="Profile this workload")
     options.add_argument("--rewrite", action="store_true", help="Save the results as the new baseline")
     options.add_argument("-n", type=int, default=40, dest="lines", help="Print this many functions (default: %(default)s)")
     options.add_argument("rows", nargs="*", help=", ".join(cost_workloads.ROWS))
-    options = options.parse_args(words)
+    options = options.parse_args(args)
     names = options.rows or ([options.profile] if options.profile else list(cost_workloads.ROWS))
     for name in names:
         if name not in cost_workloads.ROWS:

@@ -1,8 +1,8 @@
-"""
-Counts what keyway-proxy does for a request: instructions under valgrind's callgrind, system calls under strace. Both are
-exact; what is left to chance is in how many loop turns the proxy finds the requests and the nodes' replies. So clients,
-proxy and nodes go in lock step: whoever is not to move is stopped until everything has reached him. What counts of a row
-is the least of several samples, because chance only ever adds turns.
+"""Counts the work that keyway-proxy does per request: instructions with callgrind, and system calls with strace.
+
+Both counts are exact, but they depend on how requests and replies are batched into event loop iterations. To make that
+repeatable, the clients, proxy and nodes run in lockstep: each process is stopped until all of its input has arrived.
+The result is the minimum of several samples, because timing noise can only add iterations.
 """
 
 import collections
@@ -16,16 +16,16 @@ import time
 import harness
 
 SAMPLES = 3
-WARMING_ROUNDS = 3
+WARMUP_ROUNDS = 3
 
-# One worker; the nodes are not asked for their slots meanwhile; and no request counts as slow for having been stopped.
+# Use one worker, avoid topology refreshes during a sample, and keep requests delayed by SIGSTOP out of the slow log.
 DIRECTIVES = {"workers": 1, "topology-refresh": 60000, "slowlog-log-slower-than": -1}
 
 KINDS = {
     "read": ("read", "readv", "recvfrom", "recvmsg"),
     "write": ("write", "writev", "sendto", "sendmsg", "sendmmsg"),
     "poll": ("epoll_wait", "epoll_pwait", "epoll_pwait2"),
-    "memory": ("mmap", "munmap", "mremap", "madvise", "brk"),  # the allocator takes and gives back when it pleases
+    "memory": ("mmap", "munmap", "mremap", "madvise", "brk"),  # depends on the allocator's timing
     "other": (),
 }
 
@@ -48,7 +48,7 @@ def stop(processes):
         p.send_signal(signal.SIGSTOP)
 
 
-def go_on(processes):
+def resume(processes):
     """Resumes the processes, and waits until they have finished their pending work."""
     for p in processes:
         p.send_signal(signal.SIGCONT)
@@ -57,95 +57,98 @@ def go_on(processes):
 
 
 class Meter(harness.Proxy):
-    """A proxy under a tool: the words of TOOL stand before its own, {dir} in them is its directory."""
+    """A proxy that runs under a profiling tool. TOOL is the command prefix; {dir} expands to the proxy's directory."""
 
     FIGURE = ""
     TOOL = ()
-    NEEDS = ()
+    REQUIRED_PROGRAMS = ()
 
     @classmethod
     def missing(cls):
-        """Why this cannot be used here, or ''."""
-        lacking = [name for name in cls.NEEDS if not shutil.which(name)]
-        if lacking:
-            return "not installed: %s" % ", ".join(lacking)
+        """Returns the reason why the tool cannot run on this host, or ''."""
+        absent = [name for name in cls.REQUIRED_PROGRAMS if not shutil.which(name)]
+        if absent:
+            return "not installed: %s" % ", ".join(absent)
         # strace and vgdb both need ptrace, which containers can forbid.
-        tried = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True, timeout=60)
-        return "cannot trace processes on this host: %s" % tried.stderr.strip() if tried.returncode else ""
+        probe = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True, timeout=60)
+        return "cannot trace processes on this host: %s" % probe.stderr.strip() if probe.returncode else ""
 
     def __init__(self, cluster, directives=None):
         self.nodes = [node.proc for node in cluster.nodes]
         super().__init__(cluster, dict(DIRECTIVES, **(directives or {})))
 
     def start(self, wait=True):
-        self.argv = [word.format(dir=self.dir) for word in self.TOOL] + self.argv
+        self.argv = [arg.format(dir=self.dir) for arg in self.TOOL] + self.argv
         return super().start(wait)
 
     def wait_idle(self):
         wait_asleep(self.pid)
 
-    def round(self, talkers):
-        """What all have to say at once, and all that they are answered. One alone is in step by itself."""
-        if len(talkers) == 1:
-            talkers[0].send()
-            talkers[0].receive()
+    def round(self, conns):
+        """Sends the requests of all connections as one batch and reads the replies. One connection needs no lockstep.
+        """
+        if len(conns) == 1:
+            conns[0].send()
+            conns[0].receive()
             return
         self.wait_idle()
         stop([self.proc])
-        for talker in talkers:
-            talker.send()
+        for conn in conns:
+            conn.send()
         stop(self.nodes)
-        go_on([self.proc])
+        resume([self.proc])
         stop([self.proc])
-        go_on(self.nodes)
+        resume(self.nodes)
         self.proc.send_signal(signal.SIGCONT)
-        for talker in talkers:
-            talker.receive()
+        for conn in conns:
+            conn.receive()
 
     def samples(self, row, count):
-        """Yields after every sample how many units it had; between two of them the caller takes the counts."""
-        talkers, units = row.make(self)
+        """Runs `count` samples and yields the number of units in each. The caller reads the counters after each yield.
+        """
+        conns, units = row.setup(self)
         try:
-            for _ in range(WARMING_ROUNDS):
-                self.round(talkers)
+            for _ in range(WARMUP_ROUNDS):
+                self.round(conns)
             self.begin()
             for _ in range(count):
                 for _ in range(row.rounds):
-                    self.round(talkers)
+                    self.round(conns)
                 yield units * row.rounds
         finally:
-            for talker in talkers:
-                talker.client.close()
+            for conn in conns:
+                conn.client.close()
 
     def measure(self, row):
-        """What a unit of the row costs: a dict, in which [FIGURE] is what is judged."""
+        """Returns the counts per unit of a workload. The entry FIGURE is the one that is compared with the baseline.
+        """
         found = [{name: n / units for name, n in self.take().items()} for units in self.samples(row, SAMPLES)]
         return min(found, key=lambda counts: counts[self.FIGURE])
 
     def detail(self, name):
-        """What helps to find out why the row `name`, just measured, costs what it does."""
+        """Returns a hint for investigating the cost of the workload `name`, which was just measured."""
         raise NotImplementedError
 
     def begin(self):
-        """From here on it is counted."""
+        """Resets the counters."""
         raise NotImplementedError
 
     def take(self):
-        """The counts since begin() or the last take()."""
+        """Returns the counts since begin() or the previous take()."""
         raise NotImplementedError
 
 
 class Instructions(Meter):
-    """Those of all threads; the kernel's are not seen."""
+    """Counts the user-space instructions of all threads."""
 
     FIGURE = "instructions"
     TOOL = ("valgrind", "-q", "--tool=callgrind", "--callgrind-out-file={dir}/callgrind")
-    NEEDS = ("valgrind", "vgdb", "strace")
+    REQUIRED_PROGRAMS = ("valgrind", "vgdb", "strace")
 
     dumps = 0
 
     def dump(self):
-        """Has the counts written to a file, from where on they begin anew; answers its text."""
+        """Dumps and resets the counters, and returns the text of the dump."""
         self.wait_idle()
         done = subprocess.run(["vgdb", "--pid=%d" % self.pid, "dump"], capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, "vgdb: %s" % done.stderr
@@ -166,13 +169,14 @@ class Instructions(Meter):
         return "./dev bench cost --profile %s shows the functions" % name
 
     def profile(self, row):
-        """(instructions a unit, function) of every function without those that it calls, the dearest first."""
+        """Returns (instructions per unit, function) pairs, most expensive first. Callees are excluded."""
         for units in self.samples(row, 1):
             costs = self_costs(self.dump())
         return sorted(((n / units, name) for name, n in costs.items()), reverse=True)
 
     def inlined(self, row, header):
-        """(instructions a unit, share of all) of the inline functions of a header, with what they call."""
+        """Returns (instructions per unit, share of the total) for a header's inline functions, including their callees.
+        """
         found = []
         for units in self.samples(row, 3):
             text = self.dump()
@@ -182,12 +186,12 @@ class Instructions(Meter):
 
 
 def summary(text):
-    """All instructions of a callgrind dump."""
+    """Returns the total instruction count of a callgrind dump."""
     return int(re.search(r"^summary: (\d+)", text, re.M).group(1))
 
 
 def file_cost(text, path):
-    """Instructions of the lines of one source file and of their calls, from a callgrind dump."""
+    """Returns the instructions that a callgrind dump attributes to one source file, including callees."""
     numbers = re.findall(r"^c?f[ile]=(\(\d+\)) .*%s$" % re.escape(path), text, re.M)
     cost, inside = 0, False
     for line in text.splitlines():
@@ -199,7 +203,7 @@ def file_cost(text, path):
 
 
 def self_costs(text):
-    """Instructions by function, from a callgrind dump: the line after "calls=" is what was called, not the function."""
+    """Returns the self cost of each function in a callgrind dump. The line after "calls=" is a callee's cost."""
     names = {}
     costs = collections.Counter()
     current = None
@@ -221,11 +225,11 @@ def self_costs(text):
 
 
 class SystemCalls(Meter):
-    """Those of all threads, by kind. The waits that only our own stopping interrupted are not counted."""
+    """Counts the system calls of all threads by kind, excluding polls that SIGSTOP interrupted."""
 
     FIGURE = "calls"
     TOOL = ("strace", "-D", "-f", "-qq", "-s", "0", "-e", "signal=none", "-o", "{dir}/calls")
-    NEEDS = ("strace",)
+    REQUIRED_PROGRAMS = ("strace",)
 
     def position(self):
         self.wait_idle()
@@ -251,11 +255,11 @@ class SystemCalls(Meter):
         return "the last sample: " + ", ".join("%d %s" % (n, call) for call, n in self.names.most_common())
 
 
-# ------------------------------------------------------------------------------------------- what figures depend on
+# ---- Environment
 
 
-def program_says(*argv):
-    """What a program prints, or '' where there is none."""
+def program_output(*argv):
+    """Returns a program's output, or '' if it is not installed."""
     try:
         return subprocess.run(argv, capture_output=True, text=True, timeout=30).stdout.strip()
     except OSError:
@@ -263,11 +267,11 @@ def program_says(*argv):
 
 
 def package_version(name):
-    return program_says("dpkg-query", "-W", "-f=${Version}", name) or "unknown"
+    return program_output("dpkg-query", "-W", "-f=${Version}", name) or "unknown"
 
 
 def compiler_of(path):
-    """Name and version as the compiler wrote them into the program."""
+    """Returns the compiler name and version that are embedded in a binary."""
     with open(path, "rb") as f:
         image = f.read()
     for name, pattern in (("clang", rb"clang version ([\d.]+)"), ("gcc", rb"GCC: \([^)]*\) ([\d.]+)")):
@@ -278,15 +282,15 @@ def compiler_of(path):
 
 
 def has_avx2():
-    """Whether libc takes its AVX2 functions here; there are none newer under valgrind."""
+    """Returns whether libc uses its AVX2 routines on this host. valgrind supports no newer extensions."""
     with open("/proc/cpuinfo") as f:
         return "avx2" in f.read().split()
 
 
-def surroundings():
-    """Versions of what the figures depend on besides Keyway."""
+def host_environment():
+    """Returns the versions of everything other than Keyway that affects the counts."""
     found = {name: package_version(name) for name in ("libc6", "libuv1", "libjemalloc2", "valgrind")}
-    found["node"] = (re.findall(r" v=(\S+)", program_says(harness.redis_server(), "--version")) or ["unknown"])[0]
+    found["node"] = (re.findall(r" v=(\S+)", program_output(harness.redis_server(), "--version")) or ["unknown"])[0]
     found["compiler"] = compiler_of(harness.bin_path("keyway-proxy"))
     found["avx2"] = "yes" if has_avx2() else "no"
     return found

@@ -1,7 +1,7 @@
-"""
-The workloads whose cost a request test_cost.py counts, as rows of a table: the clients of a row, and what each of them
-sends in a round. A round gives the proxy the requests of all clients at once, so that it takes the same few loop turns
-every time.
+"""The workloads for test_cost.py and `./dev bench cost`.
+
+Each workload defines its connections and the commands that they send in one round. The proxy receives a round as a
+single batch, so it always needs the same number of event loop iterations.
 """
 
 import collections
@@ -22,12 +22,12 @@ LIMITER = (
 )
 
 
-class Talker:
-    """A client of a row: sends the same commands in each round and expects so many replies, none of them an error."""
+class Connection:
+    """Sends the same commands in every round, and expects a fixed number of replies without errors."""
 
     def __init__(self, client, commands, replies=None):
         self.client = client
-        self.data = b"".join(harness.encode(*words) for words in commands)
+        self.data = b"".join(harness.encode(*args) for args in commands)
         self.replies = len(commands) if replies is None else replies
 
     def send(self):
@@ -41,8 +41,8 @@ class Talker:
                 raise AssertionError("unexpected error reply during the measurement: %r" % reply)
 
 
-class Setting:
-    """A setting of the proxy's that holds for as long as a row runs: stands among the clients of the row."""
+class ConfigOverride:
+    """Overrides a proxy setting until close(). It is wrapped as a connection, so it is restored with the workload."""
 
     def __init__(self, proxy, name, value):
         self.client = proxy.client()
@@ -55,18 +55,18 @@ class Setting:
         self.client.close()
 
 
-# make(proxy) answers the clients and how many units they have done after one round; rounds is how many make a sample.
-Row = collections.namedtuple("Row", "title unit make rounds")
+# setup(proxy) returns the connections and the units of work per round. `rounds` is the number of rounds per sample.
+Row = collections.namedtuple("Row", "title unit setup rounds")
 
 
 def clients(commands_of, connections=CONNECTIONS):
-    """Clients that send commands_of(n) each; a unit is a command."""
+    """Returns a setup function in which connection n sends commands_of(n). A unit is one command."""
 
-    def make(proxy):
-        talkers = [Talker(proxy.client(), commands_of(n)) for n in range(connections)]
-        return talkers, sum(t.replies for t in talkers)
+    def setup(proxy):
+        conns = [Connection(proxy.client(), commands_of(n)) for n in range(connections)]
+        return conns, sum(t.replies for t in conns)
 
-    return make
+    return setup
 
 
 def key(n):
@@ -74,13 +74,13 @@ def key(n):
 
 
 def slow_gets(proxy):
-    """Every request has an entry in the slow log."""
-    setting = Setting(proxy, "slowlog-log-slower-than", 0)
-    talkers, units = clients(lambda n: [("GET", key(n))])(proxy)
-    return talkers + [Talker(setting, [])], units
+    """Sets up GETs that are all recorded in the slow log."""
+    setting = ConfigOverride(proxy, "slowlog-log-slower-than", 0)
+    conns, units = clients(lambda n: [("GET", key(n))])(proxy)
+    return conns + [Connection(setting, [])], units
 
 
-def several_gets(n):
+def pipelined_gets(n):
     return [("GET", key(32 * n + i)) for i in range(32)]
 
 
@@ -107,27 +107,27 @@ def stream(proxy):
 
     with proxy.client() as c:
         for n in range(CONNECTIONS):
-            c("XGROUP", "CREATE", "stream:%d" % n, "readers", "$", "MKSTREAM")  # it may be there from an earlier time
+            c("XGROUP", "CREATE", "stream:%d" % n, "readers", "$", "MKSTREAM")  # the group may already exist
     return clients(commands_of)(proxy)
 
 
 def fan_out(proxy):
-    """One publisher of 5 messages a round; a unit is a message that reached a subscriber."""
+    """Sets up one publisher that sends 5 messages per round. A unit is one delivered message."""
     messages = 5
-    talkers = []
+    conns = []
     for _ in range(SUBSCRIBERS):
         c = proxy.client()
         c.ok("SUBSCRIBE", "news")
-        talkers.append(Talker(c, [], messages))
-    talkers.append(Talker(proxy.client(), [("PUBLISH", "news", SMALL)] * messages))
-    return talkers, SUBSCRIBERS * messages
+        conns.append(Connection(c, [], messages))
+    conns.append(Connection(proxy.client(), [("PUBLISH", "news", SMALL)] * messages))
+    return conns, SUBSCRIBERS * messages
 
 
 ROWS = {
     "get-alone": Row("GET 64 B, one connection", "request", clients(lambda n: [("GET", key(1))], 1), 100),
     "get": Row("GET 64 B", "request", clients(lambda n: [("GET", key(n))]), 20),
     "set": Row("SET 64 B", "request", clients(lambda n: [("SET", key(n), SMALL)]), 20),
-    "get-pipeline": Row("GET 64 B, pipeline 32", "request", clients(several_gets), 4),
+    "get-pipeline": Row("GET 64 B, pipeline 32", "request", clients(pipelined_gets), 4),
     "mget": Row("Cross-slot MGET, 10 keys", "request", clients(mget), 10),
     "mget-many": Row("MGET of 2,000 keys", "request", clients(lambda n: [("MGET", *map(key, range(2000)))], 1), 2),
     "get-16k": Row("GET 16 KiB", "request", clients(lambda n: [("GET", "large:%d" % n)]), 10),
@@ -138,17 +138,16 @@ ROWS = {
     "slowlog": Row("GET 64 B, all in the slow log", "request", slow_gets, 20),
 }
 
-# Their system calls follow from how many turns the replies of the nodes are spread over, which is not the proxy's doing:
-# shown, but not judged.
-ARRIVE_AS_THEY_LIKE = ("mget-many",)
+# The system call counts of these workloads depend on when the nodes' replies arrive. They are reported but not checked.
+TIMING_DEPENDENT_ROWS = ("mget-many",)
 
 
 def fill(proxy):
-    """What the rows read."""
+    """Creates the keys that the workloads read."""
     with proxy.client() as c:
         for n in range(KEYS):
             c.ok("SET", key(n), SMALL)
         for n in range(CONNECTIONS):
             c.ok("SET", "large:%d" % n, LARGE)
         for n in range(BOARDS):
-            c.ok("ZADD", "board:%d" % n, *(word for m in range(MEMBERS) for word in (m, "member:%d" % m)))
+            c.ok("ZADD", "board:%d" % n, *(arg for m in range(MEMBERS) for arg in (m, "member:%d" % m)))

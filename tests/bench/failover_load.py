@@ -1,12 +1,11 @@
-"""
-Steady writes for `./dev bench failover`: some connections for each shard, each of which pushes numbered elements to a list of
-its own, so that every acknowledged one can be looked for afterwards. One thread serves them all.
+"""The write load for `./dev bench failover`. One thread drives several connections per shard. Each connection pushes
+numbered elements to its own list, so that every acknowledged write can be verified afterward.
 
-A write is kept as (first sent, answered). One that was refused is sent again; one whose outcome cannot be known is counted
-as an error and the next element follows, since it might be written twice.
+A write is recorded as (time first sent, time of the reply). A rejected write is retried. A write with an unknown
+outcome counts as an error and is not retried, because it could be applied twice.
 
-Where a shard's writes go is said by a route: Door, one address for all, is a proxy. Nodes is a cluster client that loses no time:
-it knows the shard's nodes and asks them in turn until one accepts, where others wait for a new map.
+A route selects the address for each shard. ProxyRoute uses a single address. ClusterRoute models an ideal cluster
+client, which tries the shard's nodes in turn instead of waiting for a new slot map.
 """
 
 import collections
@@ -16,19 +15,19 @@ import time
 
 import harness
 
-INTERVAL_S = 0.005  # from one write of a connection to its next
-PAUSE_S = 0.005  # before a refused write is sent again
-SILENCE_S = 0.1  # that a cluster client waits for a node
-AGAIN_S = 0.5  # until it gives a silent or dead node another try
+INTERVAL_S = 0.005  # between the writes of one connection
+RETRY_DELAY_S = 0.005  # before retrying a rejected write
+REPLY_TIMEOUT_S = 0.1  # how long a cluster client waits for a reply
+AVOID_S = 0.5  # before retrying a failed or unresponsive node
 CONNECT_S = 0.05
-LAST_ANSWERS_S = 2.0
-STEADY = 20  # writes of each connection that show that a shard is served
+DRAIN_TIMEOUT_S = 2.0
+STEADY = 20  # writes per connection that show that a shard is available
 
 
-class Door:
-    """A proxy: whatever happens behind it, its clients stay."""
+class ProxyRoute:
+    """Sends all writes to one proxy, regardless of failures behind it."""
 
-    silence_s = None
+    reply_timeout_s = None
 
     def __init__(self, port):
         self._address = (harness.HOST, port)
@@ -42,65 +41,66 @@ class Door:
     failed = served
 
 
-class Nodes:
-    """`shards`: for each shard the ports of its nodes, the primary's first."""
+class ClusterRoute:
+    """Sends writes directly to the nodes. `shards` lists the ports of each shard, starting with the primary."""
 
-    silence_s = SILENCE_S
+    reply_timeout_s = REPLY_TIMEOUT_S
 
     def __init__(self, shards):
         self._ports = [list(ports) for ports in shards]
-        self._at = [ports[0] for ports in shards]
-        self._avoided = {}  # port -> until when
+        self._current = [ports[0] for ports in shards]
+        self._avoided = {}  # port -> time of the next attempt
 
     def address(self, shard):
-        return harness.HOST, self._at[shard]
+        return harness.HOST, self._current[shard]
 
     def served(self, shard, address):
-        self._at[shard] = address[1]
+        self._current[shard] = address[1]
         self._avoided.pop(address[1], None)
 
     def failed(self, shard, address):
-        """Dead or silent: the shard's writes go to another of its nodes."""
-        self._avoided[address[1]] = time.monotonic() + AGAIN_S
+        """Marks a node as failed or unresponsive, and switches the shard to another node."""
+        self._avoided[address[1]] = time.monotonic() + AVOID_S
         others = [port for port in self._ports[shard] if port not in self._avoided]
-        if self._at[shard] == address[1] and others:
-            self._at[shard] = others[0]
+        if self._current[shard] == address[1] and others:
+            self._current[shard] = others[0]
 
     def moved(self, shard, port):
-        """
-        The address that one connection shall try next after a node named this owner; None: it asks the same node again. A node
-        that is avoided is tried by one connection at a time, so that a frozen one does not hold up all of them.
+        """Handles a MOVED redirect. Returns an address for this connection to probe, or None to use the shard's
+        address.
+
+        Only one connection at a time probes an avoided node, so that a frozen node cannot block all of them.
         """
         now = time.monotonic()
         if port not in self._avoided:
-            self._at[shard] = port
+            self._current[shard] = port
             return None
         if now < self._avoided[port]:
             return None
-        self._avoided[port] = now + AGAIN_S
+        self._avoided[port] = now + AVOID_S
         return harness.HOST, port
 
 
 class Writer:
-    """One connection. `due` is when to send the next write or, while one is on its way, when to give it up; None: never."""
+    """One connection. `due` is the time of the next write or the deadline of the in-flight one, or None for never."""
 
     def __init__(self, load, shard, key):
         self.load, self.shard, self.key = load, shard, key
         self.element = 0
-        self.began = None  # when the present element was first sent
-        self.met = set()  # kinds of errors that it has met
+        self.began = None  # when the current element was first sent
+        self.seen_errors = set()  # error kinds seen for the current element
         self.acknowledged, self.times = [], []
         self.sock = self.address = self.next_address = None
-        self.waits = False
+        self.in_flight = False
         self.due = 0.0
         self.reply = b""
 
-    def wake(self, now):
-        if self.waits:
-            self.leave()
+    def on_timer(self, now):
+        if self.in_flight:
+            self.disconnect()
             self.load.route.failed(self.shard, self.address)
-            self.give_up("silence", now)
-        elif not self.load.ending:
+            self.abandon("silence", now)
+        elif not self.load.stopping:
             self.send(now)
         else:
             self.due = None
@@ -114,46 +114,46 @@ class Writer:
                 self.connect(wanted)
             self.sock.sendall(harness.encode("RPUSH", self.key, self.element))
         except OSError:
-            self.leave()
+            self.disconnect()
             self.load.route.failed(self.shard, self.address)
-            self.due = now + PAUSE_S
+            self.due = now + RETRY_DELAY_S
             return
-        self.waits = True
-        self.due = now + self.load.route.silence_s if self.load.route.silence_s else None
+        self.in_flight = True
+        self.due = now + self.load.route.reply_timeout_s if self.load.route.reply_timeout_s else None
 
     def connect(self, address):
-        """Waits for the kernel of the other side only, which is this machine's."""
-        self.leave()
+        """Opens a connection. A blocking connect is acceptable, because the local kernel completes the handshake."""
+        self.disconnect()
         self.address = address
         self.sock = socket.create_connection(address, CONNECT_S)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.load.selector.register(self.sock, selectors.EVENT_READ, self)
 
-    def leave(self):
+    def disconnect(self):
         if self.sock is not None:
             self.load.selector.unregister(self.sock)
             self.sock.close()
         self.sock, self.reply = None, b""
 
-    def readable(self, now):
+    def on_readable(self, now):
         try:
             data = self.sock.recv(4096)
         except OSError:
             data = b""
         self.reply += data
         if not data:
-            self.closed(now)
+            self.on_closed(now)
         elif self.reply.endswith(b"\r\n"):
-            reply, self.reply, self.waits = self.reply.decode(), b"", False
-            self.answered(reply, now)
+            reply, self.reply, self.in_flight = self.reply.decode(), b"", False
+            self.on_reply(reply, now)
 
-    def closed(self, now):
-        self.leave()
+    def on_closed(self, now):
+        self.disconnect()
         self.load.route.failed(self.shard, self.address)
-        if self.waits:
-            self.give_up("closed", now)
+        if self.in_flight:
+            self.abandon("closed", now)
 
-    def answered(self, reply, now):
+    def on_reply(self, reply, now):
         code = reply[1:].split(None, 1)[0]
         if reply[0] == ":":
             self.acknowledged.append(self.element)
@@ -161,39 +161,39 @@ class Writer:
             self.load.route.served(self.shard, self.address)
             self.next(self.began + INTERVAL_S)
         elif code == "INDOUBT":
-            self.give_up(code, now)
-        elif code == "MOVED" and self.load.route.silence_s:
+            self.abandon(code, now)
+        elif code == "MOVED" and self.load.route.reply_timeout_s:
             self.next_address = self.load.route.moved(self.shard, int(reply.split()[2].rpartition(":")[2]))
-            self.due = now if self.load.route.address(self.shard) != self.address else now + PAUSE_S
+            self.due = now if self.load.route.address(self.shard) != self.address else now + RETRY_DELAY_S
         else:
             self.count(code)
-            self.due = now + PAUSE_S
+            self.due = now + RETRY_DELAY_S
 
     def count(self, kind):
-        """Once for a write, however often it is refused."""
-        if kind not in self.met:
-            self.met.add(kind)
+        """Counts each kind of error once per write, regardless of retries."""
+        if kind not in self.seen_errors:
+            self.seen_errors.add(kind)
             self.load.errors[kind] += 1
 
-    def give_up(self, kind, now):
+    def abandon(self, kind, now):
         self.count(kind)
-        self.waits = False
+        self.in_flight = False
         self.next(now)
 
     def next(self, due):
         self.element += 1
         self.began, self.due = None, due
-        self.met.clear()
+        self.seen_errors.clear()
 
 
 class Load:
-    """Runs from its start until finish(), on a thread of its own. `keys`: for each shard those of its connections."""
+    """Runs the writers on a background thread until finish(). `keys` has one key per connection for each shard."""
 
     def __init__(self, route, keys):
         self.route = route
         self.errors = collections.Counter()
         self.selector = selectors.DefaultSelector()
-        self.ending = False
+        self.stopping = False
         self.writers = [Writer(self, shard, key) for shard, row in enumerate(keys) for key in row]
         began = time.monotonic()
         for i, writer in enumerate(self.writers):
@@ -202,29 +202,29 @@ class Load:
 
     def _run(self):
         last = None
-        while last is None or (time.monotonic() < last and any(writer.waits for writer in self.writers)):
-            if self.ending and last is None:
-                last = time.monotonic() + LAST_ANSWERS_S
+        while last is None or (time.monotonic() < last and any(writer.in_flight for writer in self.writers)):
+            if self.stopping and last is None:
+                last = time.monotonic() + DRAIN_TIMEOUT_S
             dues = [writer.due for writer in self.writers if writer.due is not None]
             pause = min(dues, default=last or 0) - time.monotonic()
             for key, _ in self.selector.select(min(max(pause, 0), INTERVAL_S)):
-                key.data.readable(time.monotonic())
+                key.data.on_readable(time.monotonic())
             now = time.monotonic()
             for writer in self.writers:
                 if writer.due is not None and writer.due <= now:
-                    writer.wake(now)
+                    writer.on_timer(now)
         for writer in self.writers:
-            if writer.waits:
-                writer.give_up("no answer", now)
-            writer.leave()
+            if writer.in_flight:
+                writer.abandon("no answer", now)
+            writer.disconnect()
         self.selector.close()
 
     def served_since(self, moment, shards):
-        """Every connection to these shards has written steadily since then."""
+        """Returns whether every connection to these shards has completed STEADY writes since `moment`."""
         if self._worker.error:
             raise self._worker.error
         return all(len(writer.times) >= STEADY and writer.times[-STEADY][0] > moment for writer in self.writers if writer.shard in shards)
 
     def finish(self):
-        self.ending = True
+        self.stopping = True
         self._worker.finish()

@@ -1,6 +1,7 @@
-"""
-What `./dev bench failover` compares: Keyway, a proxy with three metadata nodes, and stock Redis Cluster, used without a proxy.
-Each has three primaries with a replica each, which the faults of this file hit.
+"""The targets and faults of `./dev bench failover`.
+
+The targets are Keyway (one proxy and three metadata nodes) and stock Redis Cluster without a proxy. Each has three
+primaries with one replica each.
 """
 
 import math
@@ -10,40 +11,41 @@ import time
 import harness
 import measure
 import meta_harness
-from failover_load import Door, Nodes
+from failover_load import ClusterRoute, ProxyRoute
 
 SHARDS = 3
-STEP_MB = 64  # that a node is filled with in one command, so that it is never silent for long
+STEP_MB = 64  # per command, so that filling never blocks a node for long
 PLANNED_S = 10
 
 
 class Target:
-    """`cluster`, and what its writers need to know. One fault at a time; heal() makes all as it was."""
+    """A cluster under test. It takes one fault at a time, and heal() restores it afterward."""
 
     note = ""
-    without = ()  # faults that it does not know
-    rest_s = 0  # that a new primary must have served before its silence counts
+    unsupported_faults = ()
+    warmup_s = 0  # how long a new primary must run before the normal failure timeout applies
 
     def __init__(self):
-        self._hit = [-math.inf] * SHARDS
+        self._failed_at = [-math.inf] * SHARDS
 
-    def rested(self):
-        return time.monotonic() - min(self._hit) > self.rest_s
+    def warmed_up(self):
+        return time.monotonic() - min(self._failed_at) > self.warmup_s
 
     def next_shard(self):
-        """In turns, since a shard may not fail over again within some node timeouts."""
-        shard = self._hit.index(min(self._hit))
-        self._hit[shard] = time.monotonic()
+        """Returns the least recently failed shard, because a shard cannot fail over again for several node timeouts.
+        """
+        shard = self._failed_at.index(min(self._failed_at))
+        self._failed_at[shard] = time.monotonic()
         return shard
 
-    def get_ready(self):
-        """What a fault needs to know is looked up before anything is measured."""
+    def prepare_fault(self):
+        """Looks up the state that a fault needs, before the measurement starts."""
 
     def heal(self):
         self.cluster.heal()
 
     def logs(self):
-        """Name -> text, of every process."""
+        """Returns the log of each process by name."""
         found = {}
         for i, node in enumerate(self.cluster.nodes):
             with open(node.log_path, errors="replace") as f:
@@ -52,11 +54,11 @@ class Target:
 
 
 class Keyway(Target):
-    """Set as `./dev up` sets it."""
+    """Keyway with the settings of `./dev up`."""
 
     name = "keyway"
     loglevel = "notice"
-    rest_s = 40
+    warmup_s = 40
 
     def __init__(self):
         super().__init__()
@@ -74,9 +76,9 @@ class Keyway(Target):
         return [self.proxy.pid] + [node.pid for node in self.meta.nodes]
 
     def route(self):
-        return Door(self.proxy.port)
+        return ProxyRoute(self.proxy.port)
 
-    def get_ready(self):
+    def prepare_fault(self):
         self._leader = self.meta.leader()
 
     def plan(self, primary):
@@ -85,38 +87,38 @@ class Keyway(Target):
         except harness.ReplyError as e:
             if e.code != "NOTLEADER":
                 raise
-            self.get_ready()
+            self.prepare_fault()
             self._leader.keyway("FAILOVER", primary.addr)
 
     def logs(self):
         return {**super().logs(), **{"meta %d" % node.id: node.log() for node in self.meta.nodes}, "proxy": self.proxy.log()}
 
     def close(self):
-        harness.end_process(self.proxy.proc)
+        harness.stop_process(self.proxy.proc)
         self.meta.close(check=False)
         self.cluster.stop()
 
 
 class Before(Keyway):
-    """The programs of an older build, in `folder`."""
+    """An older build of Keyway, with its binaries in `directory`."""
 
     name, note = "before", "an older Keyway build that relies on Redis Cluster's failover"
-    without = ("planned",)
-    folder = None
+    unsupported_faults = ("planned",)
+    directory = None
 
     def __init__(self):
-        present = os.environ.get("KEYWAY_BIN_DIR")
-        os.environ["KEYWAY_BIN_DIR"] = self.folder
+        previous = os.environ.get("KEYWAY_BIN_DIR")
+        os.environ["KEYWAY_BIN_DIR"] = self.directory
         try:
             super().__init__()
         finally:
             os.environ.pop("KEYWAY_BIN_DIR")
-            if present:
-                os.environ["KEYWAY_BIN_DIR"] = present
+            if previous:
+                os.environ["KEYWAY_BIN_DIR"] = previous
 
 
 class Redis(Target):
-    """As it is installed: no failover settings but the node timeout."""
+    """Redis Cluster with its default failover settings, except for the node timeout."""
 
     SETTINGS = {"cluster-require-full-coverage": "yes", "cluster-allow-replica-migration": "yes", "cluster-replica-validity-factor": "10"}
 
@@ -133,7 +135,7 @@ class Redis(Target):
 
     def route(self):
         primaries = [self.cluster.primary_of(shard) for shard in range(SHARDS)]
-        return Nodes([[primary.port] + [node.port for node in self.cluster.replicas_of(primary)] for primary in primaries])
+        return ClusterRoute([[primary.port] + [node.port for node in self.cluster.replicas_of(primary)] for primary in primaries])
 
     def plan(self, primary):
         replica = self.cluster.replicas_of(primary)[0]
@@ -158,17 +160,16 @@ TARGETS = {target.name: target for target in (Keyway, Before, Redis1, Redis15)}
 
 
 class Fault:
-    """
-    `strike(target, primary)`; `prepare(primary, gigabytes)` before the writes begin. `rested`: not a primary that is new, which
-    Keyway gives more time.
+    """A fault. `prepare(primary, gigabytes)` runs before the load starts, and `inject(target, primary)` causes the
+    fault. `warmed_up` requires an established primary, because Keyway gives a new one a longer failure timeout.
     """
 
-    def __init__(self, name, title, strike, prepare=None, rested=False):
-        self.name, self.title, self.strike, self.prepare, self.rested = name, title, strike, prepare, rested
+    def __init__(self, name, title, inject, prepare=None, warmed_up=False):
+        self.name, self.title, self.inject, self.prepare, self.warmed_up = name, title, inject, prepare, warmed_up
 
 
 def fill(primary, gigabytes):
-    """At the primary alone: nothing of it is replicated, and it goes with the process."""
+    """Fills only the primary. The data is not replicated, so it is lost with the process."""
     with primary.client(timeout=60) as client:
         for number in range(int(gigabytes * 1024 / STEP_MB)):
             client.ok("DEBUG", "POPULATE", STEP_MB, "big%d" % number, 1 << 20)
@@ -176,7 +177,7 @@ def fill(primary, gigabytes):
 
 FAULTS = [
     Fault("kill", "Primary killed", lambda target, primary: primary.kill()),
-    Fault("freeze", "Primary frozen", lambda target, primary: primary.freeze(), rested=True),
+    Fault("freeze", "Primary frozen", lambda target, primary: primary.freeze(), warmed_up=True),
     Fault("planned", "Planned failover", lambda target, primary: target.plan(primary)),
     Fault("big", "Primary with {:g} GB killed", lambda target, primary: primary.kill(), fill),
 ]

@@ -1,23 +1,20 @@
-"""
-The logs of all processes of a target as one, from the moment of a fault on, each line with the milliseconds since: where the
-time of a failover went.
-"""
+"""Merges the logs of a target's processes into one timeline, in milliseconds since the fault."""
 
 import datetime
 import re
 
 BEFORE_S = 0.05
-MOST = 150  # lines
+MAX_LINES = 150
 
-# 2026-12-21T10:33:05.207Z 705 # text, as ours write it
-OURS = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3})Z \d+ (.*)")
-# 18001:M 21 Dec 2026 10:33:05.207 * text, in local time
+# Keyway: 2026-12-21T10:33:05.207Z 705 # text
+KEYWAY = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3})Z \d+ (.*)")
+# Redis, in local time: 18001:M 21 Dec 2026 10:33:05.207 * text
 REDIS = re.compile(r"\d+:[A-Z] (\d\d \w{3} \d{4} \d\d:\d\d:\d\d\.\d{3}) (.*)")
 
 
-def moment(line):
-    """(seconds since 1970, text) of a line; None where it has no time."""
-    found = OURS.match(line)
+def parse_line(line):
+    """Returns (Unix time, message), or None if the line has no timestamp."""
+    found = KEYWAY.match(line)
     if found:
         at = datetime.datetime.fromisoformat(found[1] + "+00:00")
     else:
@@ -29,10 +26,10 @@ def moment(line):
 
 
 def lines(logs, since):
-    """`logs`: name -> text; `since`: seconds since 1970."""
+    """Returns the timeline. `logs` maps process names to log text, and `since` is a Unix time."""
     found = []
     for name, text in logs.items():
-        for at, words in filter(None, map(moment, text.splitlines())):
+        for at, message in filter(None, map(parse_line, text.splitlines())):
             if at >= since - BEFORE_S:
-                found.append((at, "%+7.0f ms  %-8s %s" % ((at - since) * 1000, name, words)))
-    return [text for _, text in sorted(found, key=lambda row: row[0])[:MOST]]
+                found.append((at, "%+7.0f ms  %-8s %s" % ((at - since) * 1000, name, message)))
+    return [text for _, text in sorted(found, key=lambda row: row[0])[:MAX_LINES]]

@@ -23,9 +23,9 @@ import measure
 
 FAMILIES = " --family ".join("f%d fam%d:{*}:*" % (n, n) for n in range(10)).split()
 
-# `key` and `beside` are names with %s: the same command in database 0 of a proxy without families, and on as many shards.
-# `which` is the proxy, `goal` is for the processor time.
-Request = collections.namedtuple("Request", "title command which database key beside goal")
+# `key` and `baseline_key` are key patterns. The baseline runs the same command on the same number of shards, in
+# database 0 of a proxy without families. `which` selects the proxy, and `goal` limits the ratio of CPU times.
+Request = collections.namedtuple("Request", "title command which database key baseline_key goal")
 REQUESTS = [
     Request("GET, database 3", "GET", "plain", 3, "key:%s", "{email}:%s", 1.05),
     Request("SET, database 3", "SET", "plain", 3, "key:%s", "{email}:%s", 1.05),
@@ -43,31 +43,31 @@ def median(samples):
 
 
 def proxy_seconds(proxy, command, key, database, options, pipeline):
-    """Processor time of the proxy for a million requests."""
+    """Returns the proxy's CPU seconds per million requests."""
     text = "%s %s%s" % (command, key % "__rand__", " __value__" if command == "SET" else "")
-    words = ["--workload", "command", "--command", text, "--keys", 10000, "--database", database, "--pipeline", pipeline]
-    words += ["--seconds", options.seconds, "--warmup", 1000, "--watch", proxy.pid]
-    sample = generator.run(["--targets", "%s:%d" % (harness.HOST, proxy.port)], words, options.seconds)
+    args = ["--workload", "command", "--command", text, "--keys", 10000, "--database", database, "--pipeline", pipeline]
+    args += ["--seconds", options.seconds, "--warmup", 1000, "--watch", proxy.pid]
+    sample = generator.run(["--targets", "%s:%d" % (harness.HOST, proxy.port)], args, options.seconds)
     assert not sample["errors"], sample["first_error"]
     return sample["watched_cpu_seconds"][0] * 1e6 / sample["requests"]
 
 
 def time_ratios(proxies, row, options, pipeline):
     for number in range(options.rounds):
-        ways = [(proxies[row.which], row.command, row.key, row.database), (proxies["plain"], row.command, row.beside, 0)]
-        spent = {way: proxy_seconds(*ways[way], options, pipeline) for way in ([0, 1] if number % 2 else [1, 0])}
+        variants = [(proxies[row.which], row.command, row.key, row.database), (proxies["plain"], row.command, row.baseline_key, 0)]
+        spent = {variant: proxy_seconds(*variants[variant], options, pipeline) for variant in ([0, 1] if number % 2 else [1, 0])}
         yield spent[0] / spent[1]
 
 
 def instructions(meter, command, key, database):
-    def make(proxy):
+    def setup(proxy):
         value = [cost_workloads.SMALL] if command == "SET" else []
-        talkers, units = cost_workloads.clients(lambda n: [(command, key % n, *value)])(proxy)
-        for talker in talkers:
-            talker.client.ok("SELECT", database)
-        return talkers, units
+        conns, units = cost_workloads.clients(lambda n: [(command, key % n, *value)])(proxy)
+        for conn in conns:
+            conn.client.ok("SELECT", database)
+        return conns, units
 
-    return meter.measure(cost_workloads.Row("", "request", make, 20))["instructions"]
+    return meter.measure(cost_workloads.Row("", "request", setup, 20))["instructions"]
 
 
 def show_requests(cluster, proxies, options):
@@ -77,16 +77,16 @@ def show_requests(cluster, proxies, options):
     times = {row: [median(list(time_ratios(proxies, row, options, pipeline))) for pipeline in (1, 32)] for row in REQUESTS}
     meters = {name: cost_meter.Instructions(cluster, more) for name, more in settings.items()}
     for row in REQUESTS:
-        own = instructions(meters[row.which], row.command, row.key, row.database)
-        other = instructions(meters["plain"], row.command, row.beside, 0)
+        measured = instructions(meters[row.which], row.command, row.key, row.database)
+        other = instructions(meters["plain"], row.command, row.baseline_key, 0)
         goal = "%.2f" % row.goal if row.goal else "-"
-        print("| %s | %s | %s | %.2f |" % (row.title, " | ".join(times[row]), goal, own / other), flush=True)
+        print("| %s | %s | %s | %.2f |" % (row.title, " | ".join(times[row]), goal, measured / other), flush=True)
     for meter in meters.values():
         meter.stop()
 
 
 def node_us(proxy, nodes, text, database):
-    """Microseconds of a call at its node, as that one counts."""
+    """Returns the microseconds per script call, as reported by the Redis node."""
     with proxy.client() as client:
         client.ok("SELECT", database)
         client.ok("EVAL", text, 1, "key:1")
@@ -123,28 +123,28 @@ def show_queues(proxy, cluster, options):
         for number in range(options.rounds + 1):
             for name in sorted(sides, reverse=number % 2 == 0):
                 server, pids = sides[name]
-                with measure.Processor({"nodes": pids}) as processor:
+                with measure.CpuTimer({"nodes": pids}) as cpu:
                     jobs(server.port, options.jobs)
-                used[name].append(processor.spent["nodes"] * 1e6 / options.jobs)
+                used[name].append(cpu.spent["nodes"] * 1e6 / options.jobs)
         ratios = [k / r for k, r in list(zip(used["keyway"], used["redis"]))[1:]]  # the first round loads the scripts
         shards = sum(any(b"bull:" in key for key in node("KEYS", "*")) for node in cluster.nodes)
     print("\nBullMQ with three queues on %d shards uses %s times the Redis CPU time of standalone Redis (goal: 1.2): %.0f vs. %.0f µs per job."
           % (shards, median(ratios), statistics.median(used["keyway"][1:]), statistics.median(used["redis"][1:])), flush=True)
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser("./dev bench families", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.5, help="Run each measurement for this many seconds (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=3000, help="Run this many BullMQ jobs per round (default: %(default)s)")
     parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="Run only this part")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     cluster = harness.Cluster(3, node_timeout=15000)
     proxies = {}
     for name, more in (("plain", {}), ("families", {"family": FAMILIES}), ("queues", {"family": ["bull", "bull:{*}:*"]})):
         proxies[name] = harness.Proxy(cluster, {"workers": 1, **more})
         with proxies[name].client() as c:
-            c.ok("FUNCTION", "FLUSH")  # or the shards would let no proxy with other families start
+            c.ok("FUNCTION", "FLUSH")  # otherwise a proxy with different families could not start
     if options.only in (None, "requests"):
         show_requests(cluster, proxies, options)
     if options.only in (None, "scripts"):

@@ -1,8 +1,7 @@
-"""
-What has been promised, as data: one row a goal. verdict() compares a stored run with it.
+"""The performance goals. verdict() checks a result against one.
 
-A goal is a bound on a metric of Keyway in a workload: `of` says of what. PEER: a multiple of what the peer named REFERENCE
-reached in the same run; a workload's name: a multiple of Keyway's own figure there; PLAIN: the figure itself.
+A goal is a bound on one of Keyway's metrics in one workload. `of` selects what the bound is relative to: PEER for the
+REFERENCE proxy in the same run, a workload name for Keyway's result in that workload, or PLAIN for an absolute value.
 """
 
 REFERENCE = "predixy"
@@ -13,11 +12,11 @@ AT_LEAST = "at least"
 
 
 class Goal:
-    def __init__(self, workload, metric, way, bound, of=PEER):
-        self.workload, self.metric, self.way, self.bound, self.of = workload, metric, way, bound, of
+    def __init__(self, workload, metric, direction, bound, of=PEER):
+        self.workload, self.metric, self.direction, self.bound, self.of = workload, metric, direction, bound, of
 
 
-PROCESSOR = {
+CPU_RATIOS = {
     "get": 0.80, "set": 0.80,
     "get-p32": 0.55, "set-p32": 0.55,
     "get-1000c": 0.80, "set-1000c": 0.80,
@@ -26,12 +25,12 @@ PROCESSOR = {
     "evalsha": 0.80,
     "leaderboard": 0.80,
 }
-FASTER = {"get-p32": 1.15, "set-p32": 1.15, "mget10": 1.15, "get-16k": 1.15}
+THROUGHPUT_RATIOS = {"get-p32": 1.15, "set-p32": 1.15, "mget10": 1.15, "get-16k": 1.15}
 
 GOALS = (
-    [Goal(name, "cpu", AT_MOST, bound) for name, bound in PROCESSOR.items()]
-    + [Goal(name, "redis_cpu", AT_MOST, 1.0) for name in PROCESSOR]
-    + [Goal(name, "throughput", AT_LEAST, FASTER.get(name, 1.0)) for name in PROCESSOR]
+    [Goal(name, "cpu", AT_MOST, bound) for name, bound in CPU_RATIOS.items()]
+    + [Goal(name, "redis_cpu", AT_MOST, 1.0) for name in CPU_RATIOS]
+    + [Goal(name, "throughput", AT_LEAST, THROUGHPUT_RATIOS.get(name, 1.0)) for name in CPU_RATIOS]
     + [Goal(name, metric, AT_MOST, 1.0) for name in ("rate-5000", "rate-20000") for metric in ("p50", "p99")]
     + [
         Goal("get-2w", "cpu", AT_MOST, 1.1, of="get"),
@@ -51,5 +50,5 @@ def find(workload, metric):
 
 
 def verdict(goal, value):
-    """'met' or 'not met'."""
-    return "met" if (value <= goal.bound if goal.way == AT_MOST else value >= goal.bound) else "not met"
+    """Returns 'met' or 'not met'."""
+    return "met" if (value <= goal.bound if goal.direction == AT_MOST else value >= goal.bound) else "not met"

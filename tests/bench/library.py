@@ -22,10 +22,10 @@ MEMBERS = 100000
 PAGE = 11
 
 
-# Each way is called as way(client, number) and does one whole piece of work.
+# Each method is called as method(client, number) and performs one complete task.
 
 
-def window_by_hand(client, number):
+def window_with_commands(client, number):
     key, now = "hand:{user:%d}" % (number % 1000), int(time.time() * 1000)
     client.ok("ZREMRANGEBYSCORE", key, "-inf", now - WINDOW_MS)
     if client.ok("ZCARD", key) < LIMIT:
@@ -37,7 +37,7 @@ def window(client, number):
     client.ok("FCALL", "kw_limit_window", 1, "limit:{user:%d}" % (number % 1000), LIMIT, WINDOW_MS)
 
 
-def points_by_hand(client, number):
+def points_with_commands(client, number):
     member = "member:%d" % random.randrange(MEMBERS)
     client.ok("ZINCRBY", "hand:board", random.randrange(100), member)
     client.ok("ZREVRANK", "hand:board", member)
@@ -47,7 +47,7 @@ def points(client, number):
     client.ok("FCALL", "kw_board_add", 1, "board", "member:%d" % random.randrange(MEMBERS), random.randrange(100))
 
 
-def page_by_hand(client, number):
+def page_with_commands(client, number):
     rank = client.ok("ZREVRANK", "hand:board", "member:%d" % random.randrange(MEMBERS))
     first = max(0, rank - PAGE // 2)
     client.ok("ZREVRANGE", "hand:board", first, first + PAGE - 1, "WITHSCORES")
@@ -58,22 +58,22 @@ def page(client, number):
 
 
 ROWS = [
-    ("Sliding-window rate limiter", "4", window_by_hand, window),
-    ("Leaderboard: add points and get the rank", "2", points_by_hand, points),
-    ("Leaderboard: get the page around a member", "2", page_by_hand, page),
+    ("Sliding-window rate limiter", "4", window_with_commands, window),
+    ("Leaderboard: add points and get the rank", "2", points_with_commands, points),
+    ("Leaderboard: get the page around a member", "2", page_with_commands, page),
 ]
 
 
 def fill(client):
-    """Both boards with all members, whose scores have many ties."""
+    """Fills both leaderboards with all members. Many scores are tied."""
     for start in range(0, MEMBERS, 500):
         members = [("member:%d" % n, n % 5000) for n in range(start, start + 500)]
         client.pipeline([("ZADD", "hand:board", score, member) for member, score in members])
         client.pipeline([("FCALL", "kw_board_set", 1, "board", member, score) for member, score in members])
 
 
-class Way:
-    """The samples of one way: microseconds of each piece of work, and processor time."""
+class Method:
+    """Collects the latency in microseconds and the CPU time of one method."""
 
     def __init__(self, work):
         self.work, self.times_us, self.spent = work, [], {"proxy": 0.0, "nodes": 0.0}
@@ -81,7 +81,7 @@ class Way:
 
     def run(self, client, groups, seconds):
         until = time.perf_counter() + seconds
-        with measure.Processor(groups) as processor:
+        with measure.CpuTimer(groups) as cpu:
             while True:
                 began = time.perf_counter()
                 if began > until:
@@ -89,18 +89,18 @@ class Way:
                 self.work(client, next(self.numbers))
                 self.times_us.append((time.perf_counter() - began) * 1e6)
         for name in self.spent:
-            self.spent[name] += processor.spent[name]
+            self.spent[name] += cpu.spent[name]
 
     def cells(self):
         each = [self.spent[name] * 1e6 / len(self.times_us) for name in ("proxy", "nodes")]
         return "%.0f / %.0f | %.0f | %.0f" % (statistics.median(self.times_us), harness.percentile(self.times_us, 0.99), *each)
 
 
-def main(words):
+def main(args):
     options = argparse.ArgumentParser("./dev bench library", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--rounds", type=int, default=10, help="Run this many rounds (default: %(default)s)")
     options.add_argument("--seconds", type=float, default=0.4, help="Run each measurement for this many seconds (default: %(default)s)")
-    options = options.parse_args(words)
+    options = options.parse_args(args)
     cluster = harness.Cluster(3, node_timeout=15000)
     proxy = harness.Proxy(cluster, {"workers": 1})
     groups = {"proxy": [proxy.pid], "nodes": [node.proc.pid for node in cluster.nodes]}
@@ -108,13 +108,13 @@ def main(words):
     with proxy.client() as client:
         fill(client)
         print("| Task | Method | Round trips | Latency, p50 / p99 | Proxy CPU | Redis CPU |\n|---|---|---|---|---|---|")
-        for title, trips, by_hand, function in ROWS:
-            ways = [("commands", trips, Way(by_hand)), ("function", "1", Way(function))]
+        for title, trips, with_commands, function in ROWS:
+            methods = [("commands", trips, Method(with_commands)), ("function", "1", Method(function))]
             for _ in range(options.rounds):
-                for _, _, way in ways:
-                    way.run(client, groups, options.seconds)
-            for name, count, way in ways:
-                print("| %s | %s | %s | %s |" % (title, name, count, way.cells()))
+                for _, _, method in methods:
+                    method.run(client, groups, options.seconds)
+            for name, count, method in methods:
+                print("| %s | %s | %s | %s |" % (title, name, count, method.cells()))
                 sys.stdout.flush()
     print("\nAll times are in microseconds per task.")
     proxy.stop()

@@ -1,7 +1,7 @@
-"""`./dev bench locks`: the rows of `./dev bench meta` that are about locks."""
+"""`./dev bench locks`: runs the lock workloads of `./dev bench meta`."""
 
 import meta
 
 
-def main(words):
-    meta.main(["--only", "lock*"] + words)
+def main(args):
+    meta.main(["--only", "lock*"] + args)

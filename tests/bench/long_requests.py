@@ -1,6 +1,6 @@
-"""
-What bench_load is not for, because one request is all there is: a very large value, and MGET of very many keys. What
-counts is the proxy's memory and processor time, so a plain client is good enough.
+"""Workloads that consist of single large requests: a very large value, and an MGET of many keys.
+
+They measure the proxy's memory and CPU time, so a plain Python client is enough and bench_load is not needed.
 """
 
 import statistics
@@ -16,7 +16,7 @@ SCRATCH = memoryview(bytearray(MB))
 
 
 def receive(client, size):
-    """Exactly that many bytes, in a buffer that is good until the next call."""
+    """Reads exactly `size` bytes. The returned buffer is valid until the next call."""
     buffer = SCRATCH[:size]
     got = 0
     while got < size:
@@ -28,7 +28,7 @@ def receive(client, size):
 
 
 def expect(client, wanted):
-    """The next bytes are these. An error reply is named."""
+    """Checks that the next bytes equal `wanted`. Raises ReplyError for an error reply."""
     begin = bytes(receive(client, min(len(wanted), 5)))
     if begin[:1] == b"-" != wanted[:1]:
         rest = client.sock.recv(200)
@@ -38,7 +38,7 @@ def expect(client, wanted):
 
 
 def one_value(target, megabytes):
-    """Writes and reads back one value; how far the proxy's memory rose meanwhile above what it was."""
+    """Writes one value and reads it back. Returns the times and the growth of the proxy's peak memory."""
     pid = target.pids[0]
     size = b"$%d\r\n" % (megabytes * MB)
     with target.client() as client:
@@ -68,28 +68,29 @@ def key(number):
 
 
 def write_keys(target, count):
-    """The keys of many_keys(), a thousand in a request."""
+    """Creates the keys for many_keys(), 1,000 per request."""
     with target.client() as client:
         for first in range(0, count, 1000):
-            words = [word for number in range(first, min(first + 1000, count)) for word in (key(number), VALUE)]
-            client.ok("MSET", *words)
+            args = [arg for number in range(first, min(first + 1000, count)) for arg in (key(number), VALUE)]
+            client.ok("MSET", *args)
 
 
 def many_keys(target, keys, requests):
-    """MGET of so many keys, over all slots, one request after the other; the proxy's processor time for one key."""
+    """Sends cross-slot MGETs of `keys` keys, one at a time. Returns the proxy's CPU time and the elapsed time per key.
+    """
     request = harness.encode("MGET", *[key(number) for number in range(keys)])
     header = b"*%d\r\n" % keys
     value = b"$%d\r\n%s\r\n" % (len(VALUE), VALUE.encode())
-    whole = value * min(keys, 1000)
+    batch = value * min(keys, 1000)
     times = []
     with target.client() as client:
-        with measure.Processor({"proxy": target.pids, "redis": target.backend.pids}) as processor:
+        with measure.CpuTimer({"proxy": target.pids, "redis": target.backend.pids}) as cpu:
             for _ in range(requests):
                 began = time.monotonic()
                 client.send(request)
                 expect(client, header)
                 for _ in range(keys // 1000):
-                    expect(client, whole)
+                    expect(client, batch)
                 times.append(time.monotonic() - began)
-    return {"requests": requests, "keys": keys, "key_cpu_us": processor.spent["proxy"] * 1e6 / (requests * keys),
-            "key_us": statistics.median(times) * 1e6 / keys, "redis_cpu": processor.spent["redis"]}
+    return {"requests": requests, "keys": keys, "key_cpu_us": cpu.spent["proxy"] * 1e6 / (requests * keys),
+            "key_us": statistics.median(times) * 1e6 / keys, "redis_cpu": cpu.spent["redis"]}

@@ -1,8 +1,7 @@
-"""
-What the kernel says about processes: processor time, memory, and the machine that a run was made on.
+"""Reads CPU time, memory usage and host information from the kernel.
 
-Processor time comes from /proc/PID/task/*/schedstat, nanoseconds a thread; the ticks of /proc/PID/stat are 10 ms each,
-too coarse for runs of a second. A thread that has ended in between would be missed: those measured here keep theirs.
+CPU time comes from /proc/PID/task/*/schedstat, which has nanosecond resolution. The 10 ms ticks of /proc/PID/stat are
+too coarse for one-second runs. Threads that exit are missed, but the measured programs keep their threads.
 """
 
 import datetime
@@ -17,23 +16,23 @@ import harness
 
 
 def cpu_seconds(pids):
-    """Processor time of processes so far, all their threads; of this one also those that have ended."""
+    """Returns the total CPU time of all threads of the processes. For this process, exited threads are included."""
     total = 0
     for pid in pids:
         if pid == os.getpid():
             total += time.process_time_ns()
             continue
-        folder = "/proc/%d/task" % pid
-        for thread in os.listdir(folder):
-            with open(os.path.join(folder, thread, "schedstat")) as f:
+        directory = "/proc/%d/task" % pid
+        for thread in os.listdir(directory):
+            with open(os.path.join(directory, thread, "schedstat")) as f:
                 total += int(f.read().split()[0])
     return total / 1e9
 
 
 def anonymous_bytes(pid):
-    """
-    Resident memory of a process without the pages of its program file, which the kernel takes and gives as it likes.
-    Exact, where VmRSS may lag behind by many pages.
+    """Returns the resident anonymous memory of a process.
+
+    File-backed pages are excluded, because the kernel can evict them at any time. Unlike VmRSS, the value is exact.
     """
     with open("/proc/%d/smaps_rollup" % pid) as f:
         for line in f:
@@ -43,7 +42,7 @@ def anonymous_bytes(pid):
 
 
 def peak_bytes(pid):
-    """The highest resident memory since reset_peak()."""
+    """Returns the peak resident memory since reset_peak()."""
     return harness.rss_kb(pid, "VmHWM") * 1024
 
 
@@ -52,8 +51,9 @@ def reset_peak(pid):
         f.write("5")
 
 
-class Processor:
-    """Processor time spent by named groups of processes inside a with block: `spent` has the seconds afterwards."""
+class CpuTimer:
+    """Measures the CPU time of named groups of processes in a with block. Afterward, `spent` has the seconds by group.
+    """
 
     def __init__(self, groups):
         self.groups = groups
@@ -68,34 +68,36 @@ class Processor:
 
 
 def busy_seconds():
-    """Processor time that anything on this machine has used so far; in ticks of 10 ms."""
+    """Returns the CPU time that the host has used since boot, with a resolution of 10 ms."""
     with open("/proc/stat") as f:
         user, nice, system, _, _, irq, softirq, steal = map(int, f.readline().split()[1:9])
     return (user + nice + system + irq + softirq + steal) / os.sysconf("SC_CLK_TCK")
 
 
-class Others:
-    """`share`: how much of the machine was used inside a with block by anything but these processes and ended children."""
+class ExternalLoad:
+    """Measures noise in a with block: `share` is the fraction of the host's CPU used outside `pids` and exited
+    children.
+    """
 
     def __init__(self, pids):
         self.pids = pids
         self.share = 0.0
 
-    def _foreign(self):
+    def _external_seconds(self):
         children = resource.getrusage(resource.RUSAGE_CHILDREN)
         return busy_seconds() - cpu_seconds(self.pids) - children.ru_utime - children.ru_stime
 
     def __enter__(self):
-        self._began, self._before = time.monotonic(), self._foreign()
+        self._began, self._before = time.monotonic(), self._external_seconds()
         return self
 
     def __exit__(self, *_):
-        passed = time.monotonic() - self._began
-        self.share = max(0.0, self._foreign() - self._before) / (passed * os.cpu_count())
+        elapsed = time.monotonic() - self._began
+        self.share = max(0.0, self._external_seconds() - self._before) / (elapsed * os.cpu_count())
 
 
 def version_of(program):
-    """The first line with a number that a program prints when asked for its version; '' when none does."""
+    """Returns the version that a program reports, or '' if it reports none."""
     for option in ("--version", "-v"):
         try:
             done = subprocess.run([program, option], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
@@ -109,29 +111,29 @@ def version_of(program):
 
 
 def short_version(line):
-    """The number alone, where one can be told."""
+    """Extracts the version number from a line, or returns the entire line if there is none."""
     found = re.search(r"\d+\.\d[\w.+~-]*", line)
     return found.group(0) if found else line.strip()
 
 
-def processor_model():
+def cpu_model():
     with open("/proc/cpuinfo") as f:
         found = re.search(r"^model name\s*:\s*(.*)$", f.read(), re.M)
     return found.group(1) if found else platform.machine()
 
 
-def git(*words):
-    done = subprocess.run(["git"] + list(words), cwd=harness.REPO, capture_output=True, text=True)
+def git(*args):
+    done = subprocess.run(["git"] + list(args), cwd=harness.REPO, capture_output=True, text=True)
     return done.stdout.strip()
 
 
-def facts():
-    """What a reader must know about the machine and the programs to judge the figures."""
+def host_info():
+    """Returns the host details and versions that are published with the results."""
     return {
         "date": datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%d %H:%M UTC"),
         "commit": git("rev-parse", "--short", "HEAD") + (" (modified)" if git("status", "--porcelain") else ""),
         "kernel": platform.release(),
         "processors": os.cpu_count(),
-        "processor": processor_model(),
+        "processor": cpu_model(),
         "redis": version_of(harness.redis_server()),
     }

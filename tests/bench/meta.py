@@ -1,6 +1,6 @@
-"""
-`./dev bench meta`: the metadata service beside etcd, three nodes each on this machine and the same disk, in turn: round
-after round, row after row, one right after the other, so that what disturbs the machine disturbs both.
+"""`./dev bench meta`: compares the metadata service with etcd, using three nodes of each on the same host and disk.
+
+The services alternate within each workload, so that noise on the host affects both.
 """
 
 import argparse
@@ -19,7 +19,7 @@ JSON = os.path.join(harness.REPO, "build", "bench-meta.json")
 SHOWN = ("per_second", "p50_us", "p99_us", "sent_max_us", "push_max_ms", "used_mb", "snapshot_s", "stall_ms")
 
 
-def parse(words):
+def parse(args):
     parser = argparse.ArgumentParser("./dev bench meta", description=DESCRIPTION)
     parser.add_argument("--rounds", type=positive, default=3, help="Run this many rounds (default: %(default)s)")
     parser.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
@@ -29,7 +29,7 @@ def parse(words):
     parser.add_argument("--kills", type=positive, help="Kill the leader this many times in total (default: 20, or 2 with --quick)")
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     parser.add_argument("--list", action="store_true", help="List the workloads and exit")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     options.seconds = options.seconds or (0.5 if options.quick else 5.0)
     options.kills = options.kills or (2 if options.quick else 20)
     return options
@@ -42,8 +42,10 @@ def positive(text):
     return value
 
 
-def chosen_services(options):
-    """Those that --services names; else all, but etcd only where it is installed, which is said."""
+def selected_services(options):
+    """Returns the services in --services. The default is all of them, but etcd is skipped with a warning if it is
+    missing.
+    """
     known = meta_services.SERVICES
     wanted = [name for name in options.services.split(",") if name]
     unknown = set(wanted) - set(known)
@@ -59,7 +61,7 @@ def chosen_services(options):
 
 
 class Run(session.Session):
-    """The services, started when first asked for; ended with the session."""
+    """A session that starts each service on first use and stops all of them at the end."""
 
     def __init__(self, options, classes):
         super().__init__("meta", options, classes)
@@ -75,8 +77,8 @@ class Run(session.Session):
         return self._services[service_class]
 
 
-def one_sample(run, row, service_class):
-    return row.sample(service_class if row.own else run.service(service_class))
+def take_sample(run, row, service_class):
+    return row.sample(service_class if row.dedicated else run.service(service_class))
 
 
 def show(row, service_class, sample):
@@ -86,30 +88,30 @@ def show(row, service_class, sample):
     print("    %-14s %-8s %s" % (row.name, service_class.name, sample.get("refused") or ", ".join(parts)), file=sys.stderr)
 
 
-def one_round(run, rows, number):
+def run_round(run, rows, number):
     for row in rows:
-        classes = [service for service in run.kinds if row.others or service is meta_services.Keyway]
-        # Nobody is always first.
-        turn = number % len(classes) if classes else 0
-        for service_class in classes[turn:] + classes[:turn]:
-            sample = session.attempt(one_sample, run, row, service_class)
+        classes = [service for service in run.kinds if row.compare_etcd or service is meta_services.Keyway]
+        # Rotate the order, so that no service always runs first.
+        first = number % len(classes) if classes else 0
+        for service_class in classes[first:] + classes[:first]:
+            sample = session.attempt(take_sample, run, row, service_class)
             run.add(row.name, service_class.name, sample)
             show(row, service_class, sample)
     run.end_round()
 
 
-def main(words):
-    options = parse(words)
-    rows = session.chosen_rows(meta_rows.table_of(options), options.only)
+def main(args):
+    options = parse(args)
+    rows = session.selected_rows(meta_rows.workloads(options), options.only)
     if options.list:
         for row in rows:
             print("%-14s %s" % (row.name, row.title))
         return
     if not os.access(harness.bin_path("bench_meta"), os.X_OK):
         raise SystemExit("bench: Cannot find %s. Install libnghttp2-dev and rebuild." % harness.bin_path("bench_meta"))
-    with Run(options, chosen_services(options)) as run:
+    with Run(options, selected_services(options)) as run:
         run.describe_rows(rows)
         for number in range(options.rounds):
             print("round %d of %d" % (number + 1, options.rounds), file=sys.stderr)
-            one_round(run, rows, number)
+            run_round(run, rows, number)
         print(meta_table.render(run.record))

@@ -1,7 +1,4 @@
-"""
-bench_meta, the load generator for metadata services: run() answers what it measured, Running is one that goes on
-meanwhile.
-"""
+"""Runs bench_meta, the load generator for metadata services, in the foreground or background."""
 
 import json
 import subprocess
@@ -10,29 +7,29 @@ import generator
 import harness
 
 
-def command(words):
-    return [harness.bin_path("bench_meta")] + [str(word) for word in words]
+def command(args):
+    return [harness.bin_path("bench_meta")] + [str(arg) for arg in args]
 
 
-def words_of(service, nodes, workload, *more):
-    """The words that every run has."""
-    words = ["--protocol", service.protocol, "--targets", ",".join(node.addr for node in nodes), "--workload", workload]
+def common_args(service, nodes, workload, *more):
+    """Returns the arguments that every run needs, followed by `more`."""
+    args = ["--protocol", service.protocol, "--targets", ",".join(node.addr for node in nodes), "--workload", workload]
     if service.secret:
-        words += ["--secret", service.secret]
-    return words + list(more)
+        args += ["--secret", service.secret]
+    return args + list(more)
 
 
 def result(code, out, err):
     lines = out.strip().splitlines()
     if code != 0 or not lines:
-        raise generator.LoadFailed(generator.last_words(err).replace("bench_meta: ", "", 1) or "exit code %d" % code)
+        raise generator.LoadFailed(generator.last_line(err).replace("bench_meta: ", "", 1) or "exit code %d" % code)
     return json.loads(lines[-1])
 
 
-def run(words, seconds=0.0):
-    """One run to its end; the JSON object that it prints."""
+def run(args, seconds=0.0):
+    """Runs the generator to completion and returns its JSON output."""
     try:
-        done = subprocess.run(command(words), stdin=subprocess.DEVNULL, capture_output=True, text=True,
+        done = subprocess.run(command(args), stdin=subprocess.DEVNULL, capture_output=True, text=True,
                               timeout=seconds + generator.MARGIN)
     except subprocess.TimeoutExpired:
         raise generator.LoadFailed("timed out after %ds" % (seconds + generator.MARGIN))
@@ -40,13 +37,13 @@ def run(words, seconds=0.0):
 
 
 class Running:
-    """A run beside others, for a with statement; `result` is there behind it."""
+    """Runs the generator in the background during a with block. `result` is set when the block ends."""
 
-    def __init__(self, words):
-        self.words = words
+    def __init__(self, args):
+        self.args = args
 
     def __enter__(self):
-        self.proc = subprocess.Popen(command(self.words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+        self.proc = subprocess.Popen(command(self.args), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                                      stderr=subprocess.PIPE, text=True)
         return self
 

@@ -1,8 +1,7 @@
-"""
-What `./dev bench meta` measures, one row each: requests, failover, pushes, large states.
+"""The workloads of `./dev bench meta`: requests, locks, failover, slot map updates and large states.
 
-A row makes a sample of a service. Rows that want a service of their own (`own`) are given its class, all others the
-shared one, which is level and has a leader.
+Each workload has a function that takes one sample. A `dedicated` workload receives the service class and starts its own
+instance. The others receive the shared instance, which has a leader and is fully replicated.
 """
 
 import os
@@ -18,69 +17,69 @@ import meta_harness
 import meta_load
 import meta_services
 
-MS = 1000.0  # microseconds
+MS = 1000.0  # microseconds per millisecond
 MB = 1 << 20
 HOUR_MS = 3600000
-WAITERS_A_LINK = 1000  # of the metadata API's 1,024
+WAITERS_PER_CONNECTION = 1000  # the metadata API allows 1,024
 
 
 class Row:
-    """`others`: asked of the services beside Keyway's as well."""
+    """A workload. If `compare_etcd` is set, it also runs against etcd."""
 
-    def __init__(self, name, title, sample, others=False, own=False):
-        self.name, self.title, self.sample, self.others, self.own = name, title, sample, others, own
+    def __init__(self, name, title, sample, compare_etcd=False, dedicated=False):
+        self.name, self.title, self.sample, self.compare_etcd, self.dedicated = name, title, sample, compare_etcd, dedicated
 
 
-# ---- requests
+# ---- Requests
 
 
 def load(workload, clients, seconds):
-    """Clients at the leader, where a request takes the fewest ways."""
+    """Sends requests directly to the leader, which needs the fewest network hops."""
 
     def sample(service):
         watched = service.pids()
-        words = meta_load.words_of(service, [service.leader()], workload, "--clients", clients, "--seconds", seconds,
+        argv = meta_load.common_args(service, [service.leader()], workload, "--clients", clients, "--seconds", seconds,
                                    "--warmup", seconds / 5, "--keys", 1000)
         if workload == "get":
-            fill = meta_load.words_of(service, [service.leader()], "put", "--sequential", "--requests", 1000, "--clients", 8)
+            fill = meta_load.common_args(service, [service.leader()], "put", "--sequential", "--requests", 1000, "--clients", 8)
             meta_load.run(fill)
-        with measure.Others(watched) as others, measure.Processor({"nodes": watched}) as processor:
-            result = meta_load.run(words, seconds)
+        with measure.ExternalLoad(watched) as others, measure.CpuTimer({"nodes": watched}) as cpu:
+            result = meta_load.run(argv, seconds)
         if result["missing"]:
             raise AssertionError("%d reads found nothing" % result["missing"])
         result["others_share"] = round(others.share, 3)
-        result["nodes_cpu"] = processor.spent["nodes"]
+        result["nodes_cpu"] = cpu.spent["nodes"]
         return result
 
     return sample
 
 
-# ---- locks
+# ---- Locks
 
 
 def locks(clients, seconds):
-    """Each client takes a lock of its own and gives it back; a request is the pair."""
+    """Each client acquires and releases its own lock. The pair counts as one request."""
 
     def sample(service):
         watched = service.pids()
-        words = meta_load.words_of(service, [service.leader()], "lock", "--clients", clients, "--seconds", seconds,
+        argv = meta_load.common_args(service, [service.leader()], "lock", "--clients", clients, "--seconds", seconds,
                                    "--warmup", seconds / 5)
-        with measure.Others(watched) as others, measure.Processor({"nodes": watched}) as processor:
-            result = meta_load.run(words, seconds)
+        with measure.ExternalLoad(watched) as others, measure.CpuTimer({"nodes": watched}) as cpu:
+            result = meta_load.run(argv, seconds)
         result["others_share"] = round(others.share, 3)
-        result["nodes_cpu"] = processor.spent["nodes"]
+        result["nodes_cpu"] = cpu.spent["nodes"]
         return result
 
     return sample
 
 
 def locks_by_proxy(clients, seconds):
-    """The same through a proxy, between two halves of the direct load, so that what disturbs the machine disturbs both."""
+    """Runs the lock workload through a proxy, between two halves of a direct run so that noise affects both."""
 
     def pairs_at(service, target, secret, part):
-        words = ["--protocol", service.protocol, "--targets", target, "--workload", "lock", "--clients", clients,
+        argv = ["--protocol", service.protocol, "--targets", target, "--workload", "lock", "--clients", clients,
                  "--seconds", seconds * part, "--warmup", seconds / 5]
-        return meta_load.run(words + (["--secret", secret] if secret else []), seconds)
+        return meta_load.run(argv + (["--secret", secret] if secret else []), seconds)
 
     def sample(service):
         proxy = harness.Proxy(None, {"meta-nodes": service.cluster.addresses(), "meta-secret": service.secret, "workers": 1}, wait=False)
@@ -98,27 +97,28 @@ def locks_by_proxy(clients, seconds):
 
 
 def handovers(leader, waiters, count):
-    """`waiters` wait for one lock; the median time, microseconds, from its release until the next one is told, `count` times."""
+    """Queues `waiters` on one lock. Returns the median microseconds from release to next grant over `count` handoffs.
+    """
     name = "queue:%d" % time.monotonic_ns()
-    links = [leader.raw(timeout=60) for _ in range(-(-waiters // WAITERS_A_LINK))]
+    conns = [leader.raw(timeout=60) for _ in range(-(-waiters // WAITERS_PER_CONNECTION))]
     times = []
     with leader.raw(timeout=60) as c:
         c.ok("LOCK", "ACQUIRE", name, "OWNER", "first", "PX", HOUR_MS)
-        for i in range(waiters):  # one link after the other, so that replies come in the order of the queue
-            links[i // WAITERS_A_LINK].cmd("LOCK", "ACQUIRE", name, "OWNER", i, "PX", HOUR_MS, "WAIT", HOUR_MS)
-            if (i + 1) % WAITERS_A_LINK == 0 or i + 1 == waiters:
+        for i in range(waiters):  # fill connections in turn, so replies arrive in queue order
+            conns[i // WAITERS_PER_CONNECTION].cmd("LOCK", "ACQUIRE", name, "OWNER", i, "PX", HOUR_MS, "WAIT", HOUR_MS)
+            if (i + 1) % WAITERS_PER_CONNECTION == 0 or i + 1 == waiters:
                 harness.wait_until(lambda i=i: meta_harness.pairs(c("LOCK", "INFO", name))["waiters"] == i + 1, 60, "the queue")
         owner = "first"
         for i in range(count):
             began = time.monotonic()
             c.cmd("LOCK", "RELEASE", name, "OWNER", owner)
-            if not isinstance(links[i // WAITERS_A_LINK].read(), int):
+            if not isinstance(conns[i // WAITERS_PER_CONNECTION].read(), int):
                 raise AssertionError("the lock was not handed over")
             times.append((time.monotonic() - began) * 1e6)
             c.read()
             owner = i
-    for link in links:
-        link.close()
+    for conn in conns:
+        conn.close()
     return sorted(times)[len(times) // 2]
 
 
@@ -130,41 +130,41 @@ def queue(waiters, count):
     return sample
 
 
-# ---- failover
+# ---- Failover
 
 
 def failover(kills, workload="failover"):
-    """kill -9 of the leader, again and again; in between the killed one comes back and is level with the others."""
+    """Repeatedly kills the leader with SIGKILL. The killed node restarts and catches up before the next kill."""
 
     def sample(service):
         gaps = []
         for _ in range(kills):
-            service.wait_level()
+            service.wait_caught_up()
             leader = service.leader()
             others = [node for node in service.nodes if node is not leader]
-            result = meta_load.run(meta_load.words_of(service, others, workload, "--kill", leader.pid))
+            result = meta_load.run(meta_load.common_args(service, others, workload, "--kill", leader.pid))
             gaps.append(result["gap_us"] / MS)
             service.restart(leader)
-        service.wait_level()
+        service.wait_caught_up()
         return {"gaps_ms": gaps}
 
     return sample
 
 
-# ---- pushes
+# ---- Slot map updates
 
 
-def nodes_text(ports, turned):
-    """CLUSTER NODES of three shards; turned, two of them have changed places."""
+def nodes_text(ports, swapped):
+    """Returns CLUSTER NODES output for three shards. If `swapped` is set, two of them exchange their slots."""
     ranges = ["0-5460", "5461-10922", "10923-16383"]
-    if turned:
+    if swapped:
         ranges[0], ranges[1] = ranges[1], ranges[0]
     lines = []
     for i, port in enumerate(ports):
         node_id, primary = "%040x" % (i + 1), "%040x" % (i - len(ranges) + 1)
         address = "%s:%d@%d" % (harness.HOST, port, port + 10000)
         if i < len(ranges):
-            epoch = 10 + i + (100 if turned else 0)
+            epoch = 10 + i + (100 if swapped else 0)
             lines.append("%s %s %smaster - 0 0 %d connected %s" % (node_id, address, "" if i else "myself,", epoch, ranges[i]))
         else:
             lines.append("%s %s slave %s 0 0 1 connected" % (node_id, address, primary))
@@ -172,32 +172,32 @@ def nodes_text(ports, turned):
 
 
 def texts():
-    """Two maps of the same six nodes, of which none is there: the leader sees nothing that it would change."""
+    """Returns two slot maps of the same six nodes. The nodes do not exist, so the leader never modifies the maps."""
     ports = [harness.free_port() for _ in range(6)]
-    return [nodes_text(ports, turned) for turned in (False, True)]
+    return [nodes_text(ports, swapped) for swapped in (False, True)]
 
 
 def push(watchers, changes, at_leader=False):
-    """Watchers at all nodes in turns; or all at the leader, where proxies go as soon as they know it."""
+    """Measures delivery to watchers that are spread across all nodes or, like proxies, all connected to the leader."""
 
     def sample(service):
-        folder = harness.temp_dir("bench-meta")
+        directory = harness.temp_dir("bench-meta")
         files = []
         for number, text in enumerate(texts()):
-            files.append(os.path.join(folder, "%d" % number))
+            files.append(os.path.join(directory, "%d" % number))
             with open(files[-1], "w") as f:
                 f.write(text)
-        service.wait_level()
+        service.wait_caught_up()
         leader = service.leader()
-        words = meta_load.words_of(service, [leader] if at_leader else service.nodes, "push", "--leader", leader.addr,
+        argv = meta_load.common_args(service, [leader] if at_leader else service.nodes, "push", "--leader", leader.addr,
                                    "--watchers", watchers, "--changes", changes, "--text-a", files[0], "--text-b", files[1])
-        return meta_load.run(words)
+        return meta_load.run(argv)
 
     return sample
 
 
 def proxies(count, changes):
-    """Real proxies, asked in turns which map they have: what the asking takes is in the figure."""
+    """Measures delivery to real proxies by polling their map versions. The result includes the polling time."""
 
     def sample(service):
         started = []
@@ -222,7 +222,7 @@ def map_version(client):
 
 
 def proxy_gaps(service, started, changes):
-    """From sending a change until every proxy has it, milliseconds."""
+    """Returns the milliseconds from sending each change until every proxy has it."""
     pair = texts()
     gaps = []
     with service.leader().raw() as leader:
@@ -242,7 +242,7 @@ def proxy_gaps(service, started, changes):
     return gaps
 
 
-# ---- large states
+# ---- Large states
 
 
 class Fill:
@@ -250,13 +250,13 @@ class Fill:
         self.table, self.records, self.size = table, records, size
 
     def write(self, service):
-        words = meta_load.words_of(service, [service.leader()], "put", "--table", self.table, "--sequential", "--keys",
+        argv = meta_load.common_args(service, [service.leader()], "put", "--table", self.table, "--sequential", "--keys",
                                    self.records, "--requests", self.records, "--size", self.size, "--clients", 4, "--pipeline", 256)
-        return meta_load.run(words, 600)
+        return meta_load.run(argv, 600)
 
 
 class HeldLocks:
-    """As Fill, of locks that are held."""
+    """Like Fill, but creates held locks."""
 
     def __init__(self, records):
         self.records = records
@@ -277,29 +277,30 @@ def number(node, section, name):
 
 
 def snapshot_seconds(node):
-    """How long writing the newest snapshot took: from the birth of its file to its last change, its name."""
+    """Returns how long the newest snapshot took to write, from the creation of its file to the final rename."""
     names = [name for name in os.listdir(node.data) if name.startswith("snapshot-") and not name.endswith(".meta")]
     paths = [os.path.join(node.data, name) for name in names if "tmp" not in name]
     if not paths:
         return None
     newest = max(paths, key=os.path.getmtime)
-    words = subprocess.run(["stat", "-c", "%.9W %.9Z", newest], capture_output=True, text=True, check=True).stdout.split()
-    return float(words[1]) - float(words[0])
+    fields = subprocess.run(["stat", "-c", "%.9W %.9Z", newest], capture_output=True, text=True, check=True).stdout.split()
+    return float(fields[1]) - float(fields[0])
 
 
 def watch(service, rate, seconds):
-    """
-    A slow stream of writes at the leader, and PINGs at each node: the longest wait, milliseconds, is what a loop was busy
-    with or the machine did not give it. The latter alone is what PINGs wait for at a plain redis-server meanwhile.
+    """Sends a slow stream of writes to the leader and PINGs to every node.
+
+    Returns the write results and the maximum PING latency in milliseconds of a standalone Redis and of the nodes. The
+    latter includes event loop stalls and scheduling delays. The standalone Redis shows the scheduling delays alone.
     """
     plain = harness.Server().start()
     plain.protocol, plain.secret = meta_services.Keyway.protocol, ""
     longest, failures = {}, []
 
-    def probe(asked, node):
-        words = meta_load.words_of(asked, [node], "ping", "--rate", 500, "--seconds", seconds)
+    def probe(probed, node):
+        argv = meta_load.common_args(probed, [node], "ping", "--rate", 500, "--seconds", seconds)
         try:
-            longest[node] = meta_load.run(words, seconds)["max_us"] / MS
+            longest[node] = meta_load.run(argv, seconds)["max_us"] / MS
         except generator.LoadFailed as e:
             failures.append(e)
 
@@ -307,9 +308,9 @@ def watch(service, rate, seconds):
     threads += [threading.Thread(target=probe, args=(service, node)) for node in service.nodes]
     for thread in threads:
         thread.start()
-    words = meta_load.words_of(service, [service.leader()], "put", "--rate", rate, "--seconds", seconds)
+    argv = meta_load.common_args(service, [service.leader()], "put", "--rate", rate, "--seconds", seconds)
     try:
-        writes = meta_load.run(words, seconds)
+        writes = meta_load.run(argv, seconds)
     finally:
         for thread in threads:
             thread.join()
@@ -321,43 +322,43 @@ def watch(service, rate, seconds):
 
 SNAPSHOT_WINDOWS = 10
 WRITE_RATE = 300
-# Often, so that there are some to look at. Three nodes write theirs to one disk at once here, which is not what the
-# watchdog over a node's disk is for.
+# Snapshot often enough to measure. All three nodes write their snapshots to one disk at once, so relax the disk
+# watchdog.
 STATE_DIRECTIVES = {"snapshot-entries": 1000, "disk-timeout": 20000}
 
 
 def state(fills, seconds):
-    """A fresh service; the same slow stream before the state is there, which says what the machine does to an empty one."""
+    """Measures a new service with a large state. The same load first runs on the empty service as a baseline."""
 
     def sample(service_class):
         service = service_class(STATE_DIRECTIVES)
         try:
             return state_sample(service, fills, seconds)
         except generator.LoadFailed as e:
-            raise AssertionError("%s%s" % (e, last_words(service)))
+            raise AssertionError("%s%s" % (e, exit_messages(service)))
         finally:
             service.close()
 
     return sample
 
 
-def last_words(service):
-    """What nodes that have ended said at the end."""
+def exit_messages(service):
+    """Returns the last log line of each node that has exited."""
     ended = [node for node in service.nodes if not node.alive()]
     return "".join("; node %d exited: %s" % (node.id, node.log().strip().splitlines()[-1]) for node in ended)
 
 
-def most(service, section, name):
+def max_stat(service, section, name):
     return max(number(node, section, name) for node in service.nodes)
 
 
 def state_sample(service, fills, seconds):
     empty_writes, _, empty_ping = watch(service, WRITE_RATE, seconds)
-    empty_turn = most(service, "raft", "longest_turn_us") / MS
-    before = most(service, "memory", "used_memory")
+    empty_stall = max_stat(service, "raft", "longest_turn_us") / MS
+    before = max_stat(service, "memory", "used_memory")
     written = sum(fill.write(service)["seconds"] for fill in fills)
-    service.wait_level()
-    filled_turn = most(service, "raft", "longest_turn_us") / MS
+    service.wait_caught_up()
+    filled_stall = max_stat(service, "raft", "longest_turn_us") / MS
     snapshots = {node.id: number(node, "raft", "snapshots") for node in service.nodes}
     # The reported window is the one in which the last node completes a snapshot. A busy host needs more than one.
     for _ in range(SNAPSHOT_WINDOWS):
@@ -368,19 +369,19 @@ def state_sample(service, fills, seconds):
     else:
         raise AssertionError("not every node completed a snapshot")
     records = sum(fill.records for fill in fills)
-    used = most(service, "memory", "used_memory")
+    used = max_stat(service, "memory", "used_memory")
     return {
         "records": records,
         "fill_per_second": records / written,
         "used_mb": used / MB,
         "record_bytes": (used - before) / records,
-        "rss_mb": most(service, "memory", "used_memory_rss") / MB,
+        "rss_mb": max_stat(service, "memory", "used_memory_rss") / MB,
         "snapshot_s": max(snapshot_seconds(node) for node in service.nodes),
         "snapshots": taken,
-        "stall_ms": most(service, "raft", "longest_turn_us") / MS,
-        "stall_cpu_ms": most(service, "raft", "longest_turn_cpu_us") / MS,
-        "stall_empty_ms": empty_turn,
-        "stall_fill_ms": filled_turn,
+        "stall_ms": max_stat(service, "raft", "longest_turn_us") / MS,
+        "stall_cpu_ms": max_stat(service, "raft", "longest_turn_cpu_us") / MS,
+        "stall_empty_ms": empty_stall,
+        "stall_fill_ms": filled_stall,
         "ping_max_ms": ping,
         "ping_empty_max_ms": empty_ping,
         "ping_plain_max_ms": plain_ping,
@@ -393,35 +394,35 @@ def state_sample(service, fills, seconds):
     }
 
 
-def table_of(options):
-    """The rows; the quick ones are a hundredth in size."""
+def workloads(options):
+    """Returns the workloads. --quick reduces their size by a factor of 100."""
     part = 100 if options.quick else 1
     many = 64
     count = "{:,}".format
     changes = 5 if options.quick else 20
     scripts, records, held = 100000 // part, 1000000 // part, 100000 // part
-    # Quick: enough writes for a snapshot all the same.
+    # Even --quick must write enough for a snapshot.
     stream = 4 if options.quick else 12
     kills = -(-options.kills // options.rounds)
     waiters = 200 if options.quick else 10000
     real = 3 if options.quick else 50
     return [
-        Row("put-1", "100-byte writes, 1 client", load("put", 1, options.seconds), others=True),
-        Row("put-64", "100-byte writes, 64 clients", load("put", many, options.seconds), others=True),
-        Row("get-1", "Linearizable reads, 1 client", load("get", 1, options.seconds), others=True),
-        Row("get-64", "Linearizable reads, 64 clients", load("get", many, options.seconds), others=True),
-        Row("failover", "Leader killed, time to next write", failover(kills), others=True),
+        Row("put-1", "100-byte writes, 1 client", load("put", 1, options.seconds), compare_etcd=True),
+        Row("put-64", "100-byte writes, 64 clients", load("put", many, options.seconds), compare_etcd=True),
+        Row("get-1", "Linearizable reads, 1 client", load("get", 1, options.seconds), compare_etcd=True),
+        Row("get-64", "Linearizable reads, 64 clients", load("get", many, options.seconds), compare_etcd=True),
+        Row("failover", "Leader killed, time to next write", failover(kills), compare_etcd=True),
         Row("push-50", "Slot map update, 50 watchers across all nodes", push(50, changes)),
         Row("push-50-leader", "Slot map update, 50 watchers on the leader", push(50, changes, at_leader=True)),
         Row("push-proxies", "Slot map update, %d proxies" % real, proxies(real, changes)),
         Row("state-scripts", "%s scripts of 500 bytes and %s rules of 100 bytes" % (count(scripts), count(scripts)),
-            state([Fill("scripts", scripts, 500), Fill("families", scripts, 100)], stream), own=True),
-        Row("state-locks", "%s records of 100 bytes" % count(records), state([Fill("families", records, 100)], stream), own=True),
-        Row("lock-1", "Lock and unlock, 1 client", locks(1, options.seconds), others=True),
-        Row("lock-64", "Lock and unlock, 64 clients", locks(many, options.seconds), others=True),
+            state([Fill("scripts", scripts, 500), Fill("families", scripts, 100)], stream), dedicated=True),
+        Row("state-locks", "%s records of 100 bytes" % count(records), state([Fill("families", records, 100)], stream), dedicated=True),
+        Row("lock-1", "Lock and unlock, 1 client", locks(1, options.seconds), compare_etcd=True),
+        Row("lock-64", "Lock and unlock, 64 clients", locks(many, options.seconds), compare_etcd=True),
         Row("lock-proxy-1", "Lock and unlock through a proxy, 1 client", locks_by_proxy(1, options.seconds)),
         Row("lock-proxy-64", "Lock and unlock through a proxy, 64 clients", locks_by_proxy(many, options.seconds)),
-        Row("lock-failover", "Leader killed, time to next lock", failover(kills, "lock-failover"), others=True),
+        Row("lock-failover", "Leader killed, time to next lock", failover(kills, "lock-failover"), compare_etcd=True),
         Row("lock-queue", "Lock handoff, %s waiters" % count(waiters), queue(waiters, 50)),
-        Row("lock-held", "%s held locks" % count(held), state([HeldLocks(held)], stream), own=True),
+        Row("lock-held", "%s held locks" % count(held), state([HeldLocks(held)], stream), dedicated=True),
     ]

@@ -1,8 +1,7 @@
-"""
-The services that `./dev bench meta` compares, three nodes each, started alike: Keyway's as meta_harness.py has it, and
-etcd with its default settings. Both keep their data in temporary folders of the same disk and listen on free ports.
+"""The services that `./dev bench meta` compares: keyway-meta, and etcd with its default settings.
 
-Each can say who leads, restart a node that was killed, and wait until all three are level again.
+Each has three nodes on free ports, with temporary data directories on the same disk. Both classes can find the leader,
+restart a killed node, and wait for all nodes to catch up.
 """
 
 import json
@@ -40,17 +39,18 @@ class Keyway:
         node.proc.wait(READY_S)
         node.restart()
 
-    def wait_level(self):
-        """Every node has what the leader had, and the leader knows. By INFO, since STATUS adds to the log at the leader."""
+    def wait_caught_up(self):
+        """Waits until the leader reports that every node has caught up. Uses INFO, because STATUS appends to the log.
+        """
         leader = self.leader()
         target = int(leader.info("raft")["last_index"])
 
-        def level():
+        def caught_up():
             info = leader.info("raft")
             members = [info["member%d" % i] for i in range(int(info["members"]))]
             return all(int(member.split("match_index=")[1]) >= target for member in members)
 
-        harness.wait_until(level, READY_S, "the keyway-meta nodes to catch up")
+        harness.wait_until(caught_up, READY_S, "the keyway-meta nodes to catch up")
         self.cluster.wait_applied()
 
     def close(self):
@@ -58,9 +58,9 @@ class Keyway:
 
 
 class EtcdNode:
-    def __init__(self, number, folder):
+    def __init__(self, number, directory):
         self.name = "n%d" % number
-        self.dir = os.path.join(folder, self.name)
+        self.dir = os.path.join(directory, self.name)
         self.port, self.peer_port = harness.free_port(), harness.free_port()
         self.proc = None
         os.makedirs(self.dir)
@@ -78,7 +78,7 @@ class EtcdNode:
         return "http://%s:%d" % (harness.HOST, self.peer_port)
 
     def start(self, members):
-        """Addresses and the folder are said; every other setting is etcd's own."""
+        """Starts the node. Only the addresses and the data directory differ from etcd's defaults."""
         argv = ["etcd", "--name", self.name, "--data-dir", os.path.join(self.dir, "data"),
                 "--listen-client-urls", "http://" + self.addr, "--advertise-client-urls", "http://" + self.addr,
                 "--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url,
@@ -93,12 +93,12 @@ class EtcdNode:
             return f.read()
 
     def status(self):
-        """What its maintenance service says of it, by the JSON gateway; no measurement goes that way."""
+        """Returns the node's status through the JSON gateway, which is not used for measurements."""
         if self.proc.poll() is not None:
             raise AssertionError("etcd exited with %r: %s" % (self.proc.returncode, self.log()[-2000:]))
         request = urllib.request.Request("http://%s/v3/maintenance/status" % self.addr, b"{}")
-        with urllib.request.urlopen(request, timeout=2) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(request, timeout=2) as response:
+            return json.load(response)
 
 
 class Etcd:
@@ -106,12 +106,12 @@ class Etcd:
     note = "default settings, gRPC with one HTTP/2 connection per client"
 
     def __init__(self, directives=None):
-        del directives  # Keyway's
+        del directives  # they apply only to Keyway
         self.dir = harness.temp_dir("etcd")
         self.nodes = [EtcdNode(number, self.dir) for number in range(1, NODES + 1)]
         for node in self.nodes:
             node.start(self.nodes)
-        self.wait_level()
+        self.wait_caught_up()
 
     @staticmethod
     def version():
@@ -138,16 +138,16 @@ class Etcd:
         node.proc.wait(READY_S)
         node.start(self.nodes)
 
-    def wait_level(self):
-        def level():
+    def wait_caught_up(self):
+        def caught_up():
             statuses = [node.status() for node in self.nodes]
             return self._leader_seen() and len({status["raftIndex"] for status in statuses}) == 1
 
-        harness.wait_until(level, READY_S, "the etcd nodes to catch up")
+        harness.wait_until(caught_up, READY_S, "the etcd nodes to catch up")
 
     def close(self):
         for node in self.nodes:
-            harness.end_process(node.proc)
+            harness.stop_process(node.proc)
         shutil.rmtree(self.dir, ignore_errors=True)
 
 

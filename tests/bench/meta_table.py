@@ -1,4 +1,4 @@
-"""A stored run of `./dev bench meta` as Markdown, with the goals and whether it is met. All of it comes from the JSON."""
+"""Renders a saved run of `./dev bench meta` as Markdown, with a verdict for each goal."""
 
 import statistics
 
@@ -6,14 +6,14 @@ import goals
 import table
 
 OURS, THEIRS = "keyway", "etcd"
-NOTHING = table.NOTHING
+EMPTY_CELL = table.EMPTY_CELL
 
 
-class Figure:
-    """A metric of some rows: how it is read off a sample, and written. `whole`: of all samples of a run at once."""
+class Metric:
+    """A metric. `read` extracts it from one sample or, if `aggregate` is set, from all samples of a run."""
 
-    def __init__(self, name, read, digits=0, whole=False):
-        self.name, self.read, self.digits, self.whole = name, read, digits, whole
+    def __init__(self, name, read, digits=0, aggregate=False):
+        self.name, self.read, self.digits, self.aggregate = name, read, digits, aggregate
 
     def text(self, value):
         return "{:,.{}f}".format(value, self.digits)
@@ -23,72 +23,72 @@ def field(name, scale=1.0):
     return lambda sample: sample[name] * scale
 
 
-def of_gaps(judge):
-    return lambda samples: judge([gap for sample in samples for gap in sample["gaps_ms"]])
+def of_gaps(reduce):
+    return lambda samples: reduce([gap for sample in samples for gap in sample["gaps_ms"]])
 
 
 MILLI = 0.001
 
-# name of the row, or what it begins with -> figures
+# Workload name or prefix -> metrics
 FIGURES = {
     "put-": [
-        Figure("per second", field("per_second")),
-        Figure("p50 ms", field("p50_us", MILLI), 2),
-        Figure("p99 ms", field("p99_us", MILLI), 2),
-        Figure("p99.9 ms", field("p999_us", MILLI), 2),
+        Metric("per second", field("per_second")),
+        Metric("p50 ms", field("p50_us", MILLI), 2),
+        Metric("p99 ms", field("p99_us", MILLI), 2),
+        Metric("p99.9 ms", field("p999_us", MILLI), 2),
     ],
     "failover": [
-        Figure("median ms", of_gaps(statistics.median), whole=True),
-        Figure("max ms", of_gaps(max), whole=True),
-        Figure("kills", of_gaps(len), whole=True),
+        Metric("median ms", of_gaps(statistics.median), aggregate=True),
+        Metric("max ms", of_gaps(max), aggregate=True),
+        Metric("kills", of_gaps(len), aggregate=True),
     ],
     "push-50": [
-        Figure("since request, median ms", field("sent_p50_us", MILLI), 2),
-        Figure("since request, max ms", field("sent_max_us", MILLI), 2),
-        Figure("since reply, median ms", field("reply_p50_us", MILLI), 2),
-        Figure("since reply, max ms", field("reply_max_us", MILLI), 2),
+        Metric("since request, median ms", field("sent_p50_us", MILLI), 2),
+        Metric("since request, max ms", field("sent_max_us", MILLI), 2),
+        Metric("since reply, median ms", field("reply_p50_us", MILLI), 2),
+        Metric("since reply, max ms", field("reply_max_us", MILLI), 2),
     ],
     "push-proxies": [
-        Figure("since request, median ms", field("push_p50_ms"), 2),
-        Figure("since request, max ms", field("push_max_ms"), 2),
+        Metric("since request, median ms", field("push_p50_ms"), 2),
+        Metric("since request, max ms", field("push_max_ms"), 2),
     ],
     "state-": [
-        Figure("memory MB", field("used_mb"), 1),
-        Figure("bytes per record", field("record_bytes")),
-        Figure("resident MB", field("rss_mb"), 1),
-        Figure("records loaded per second", field("fill_per_second")),
-        Figure("snapshot s", field("snapshot_s"), 2),
-        Figure("max loop stall ms", field("stall_ms"), 1),
-        Figure("max loop stall, CPU ms", field("stall_cpu_ms"), 1),
-        Figure("max loop stall while loading, ms", field("stall_fill_ms"), 1),
-        Figure("max loop stall when empty, ms", field("stall_empty_ms"), 1),
-        Figure("max PING ms", field("ping_max_ms"), 1),
-        Figure("max PING when empty, ms", field("ping_empty_max_ms"), 1),
-        Figure("max PING of standalone Redis, ms", field("ping_plain_max_ms"), 1),
-        Figure("write p50 ms", field("write_p50_us", MILLI), 2),
-        Figure("write p99 ms", field("write_p99_us", MILLI), 2),
-        Figure("max write ms", field("write_max_us", MILLI), 1),
-        Figure("max write when empty, ms", field("write_empty_max_us", MILLI), 1),
+        Metric("memory MB", field("used_mb"), 1),
+        Metric("bytes per record", field("record_bytes")),
+        Metric("resident MB", field("rss_mb"), 1),
+        Metric("records loaded per second", field("fill_per_second")),
+        Metric("snapshot s", field("snapshot_s"), 2),
+        Metric("max loop stall ms", field("stall_ms"), 1),
+        Metric("max loop stall, CPU ms", field("stall_cpu_ms"), 1),
+        Metric("max loop stall while loading, ms", field("stall_fill_ms"), 1),
+        Metric("max loop stall when empty, ms", field("stall_empty_ms"), 1),
+        Metric("max PING ms", field("ping_max_ms"), 1),
+        Metric("max PING when empty, ms", field("ping_empty_max_ms"), 1),
+        Metric("max PING of standalone Redis, ms", field("ping_plain_max_ms"), 1),
+        Metric("write p50 ms", field("write_p50_us", MILLI), 2),
+        Metric("write p99 ms", field("write_p99_us", MILLI), 2),
+        Metric("max write ms", field("write_max_us", MILLI), 1),
+        Metric("max write when empty, ms", field("write_empty_max_us", MILLI), 1),
     ],
 }
 FIGURES["get-"] = FIGURES["lock-1"] = FIGURES["lock-64"] = FIGURES["put-"]
-FIGURES["lock-proxy"] = FIGURES["put-"] + [Figure("throughput relative to direct", field("share"), 2)]
+FIGURES["lock-proxy"] = FIGURES["put-"] + [Metric("throughput relative to direct", field("share"), 2)]
 FIGURES["lock-failover"] = FIGURES["failover"]
 FIGURES["lock-held"] = FIGURES["state-"]
 FIGURES["lock-queue"] = [
-    Figure("median µs", field("handover_us")),
-    Figure("median µs with 51 waiters", field("handover_short_us")),
+    Metric("median µs", field("handover_us")),
+    Metric("median µs with 51 waiters", field("handover_short_us")),
 ]
 
 
 class Goal:
-    """`times`: the bound is a multiple of etcd's figure of the same round."""
+    """A bound on a metric. If `times` is set, the bound is a multiple of etcd's result in the same round."""
 
-    def __init__(self, row, figure, way, bound, times=False):
-        self.row, self.figure, self.way, self.bound, self.times = row, figure, way, bound, times
+    def __init__(self, row, figure, direction, bound, times=False):
+        self.row, self.figure, self.direction, self.bound, self.times = row, figure, direction, bound, times
 
-    def words(self):
-        sign = "&ge;" if self.way == goals.AT_LEAST else "&le;"
+    def text(self):
+        sign = "&ge;" if self.direction == goals.AT_LEAST else "&le;"
         return "%s %s%s" % (sign, "{:,g}".format(self.bound), " x etcd" if self.times else "")
 
 
@@ -121,17 +121,17 @@ def figures_of(row):
 
 
 def values(run, row, service, figure):
-    """One figure a round, or one for all; none where a round has none."""
+    """Returns one value per round, or a single aggregate value. Returns an empty list if any round failed."""
     samples = run["samples"].get(row, {}).get(service, [])
     if not samples or any("refused" in sample for sample in samples):
         return []
-    return [figure.read(samples)] if figure.whole else [figure.read(sample) for sample in samples]
+    return [figure.read(samples)] if figure.aggregate else [figure.read(sample) for sample in samples]
 
 
 def cell(run, row, service, figure):
     found = values(run, row, service, figure)
     if not found:
-        return NOTHING
+        return EMPTY_CELL
     text = figure.text(statistics.median(found))
     if len(found) > 1:
         text += " (%s-%s)" % (figure.text(min(found)), figure.text(max(found)))
@@ -146,26 +146,26 @@ def ratios(run, row, figure):
 def goal_text(run, row, figure):
     goal = next((goal for goal in GOALS if goal.row == row and goal.figure == figure.name), None)
     if goal is None:
-        return NOTHING
+        return EMPTY_CELL
     found = ratios(run, row, figure) if goal.times else values(run, row, OURS, figure)
     if not found:
-        return goal.words() + ": ?"
-    # A multiple is the median of the rounds; a bound on what must never be longer holds for every round.
+        return goal.text() + ": ?"
+    # A ratio is checked against the median of the rounds. An absolute bound must hold in every round.
     value = statistics.median(found) if goal.times else max(found)
-    return "%s: %s" % (goal.words(), goals.verdict(goal, value))
+    return "%s: %s" % (goal.text(), goals.verdict(goal, value))
 
 
 def row_lines(run, workload):
     row = workload["name"]
     for figure in figures_of(row):
         cells = [cell(run, row, service, figure) for service in run["targets"]]
-        if set(cells) == {NOTHING}:
+        if set(cells) == {EMPTY_CELL}:
             continue
         ratio = ratios(run, row, figure)
-        words = [workload["title"], "`%s`" % row, figure.name] + cells
+        columns = [workload["title"], "`%s`" % row, figure.name] + cells
         if len(run["targets"]) > 1:
-            words.append("%.2f" % statistics.median(ratio) if ratio else NOTHING)
-        yield table.row_line(words + [goal_text(run, row, figure)])
+            columns.append("%.2f" % statistics.median(ratio) if ratio else EMPTY_CELL)
+        yield table.row_line(columns + [goal_text(run, row, figure)])
 
 
 def render(run):

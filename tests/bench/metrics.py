@@ -1,8 +1,7 @@
-"""
-What is read off a sample, and medians over the rounds of a run.
+"""Extracts metrics from samples, and computes medians over the rounds of a run.
 
-A sample is what bench_load printed with proxy_cpu and redis_cpu, processor seconds, added. One with `refused` says why
-there are no figures, and has none.
+A sample is the output of bench_load plus proxy_cpu and redis_cpu, in CPU seconds. A failed sample has the field
+`refused`, which gives the reason.
 """
 
 import statistics
@@ -28,38 +27,38 @@ METRICS = {
 
 
 def rounds(run, workload, target, metric):
-    """The figure of each round, None where there is none."""
+    """Returns the metric of each round, with None for rounds that lack it."""
     samples = run["samples"].get(workload, {}).get(target, [])
     return [None if "refused" in sample else METRICS[metric](sample) for sample in samples]
 
 
 def spread(run, workload, target, metric):
-    """(median, least, most) over the rounds, or None when a round has no figure."""
+    """Returns (median, min, max) over the rounds, or None if any round lacks the metric."""
     values = rounds(run, workload, target, metric)
     if not values or None in values:
         return None
     return statistics.median(values), min(values), max(values)
 
 
-def ratio(run, above, below, metric):
+def ratio(run, numerator, denominator, metric):
+    """Returns the median of the per-round ratios of two (workload, target) pairs.
+
+    The samples of one round are seconds apart, so noise on the host affects both.
     """
-    The median over the rounds of one figure divided by another, each a (workload, target). Both were taken within
-    seconds of each other, so what disturbs the machine for a while touches both.
-    """
-    pairs = list(zip(rounds(run, *above, metric), rounds(run, *below, metric)))
+    pairs = list(zip(rounds(run, *numerator, metric), rounds(run, *denominator, metric)))
     if not pairs or any(a is None or not b for a, b in pairs):
         return None
     return statistics.median(a / b for a, b in pairs)
 
 
-def refusal(run, workload, target):
-    """Why a target has no figures in a workload; None when it has."""
+def failure_reason(run, workload, target):
+    """Returns the reason why a target has no results for a workload, or None if it has results."""
     samples = run["samples"].get(workload, {}).get(target, [])
     return next((sample["refused"] for sample in samples if "refused" in sample), None)
 
 
 def others(run):
-    """(median, most) share of the machine that other programs took while samples were taken; None where that is not known."""
+    """Returns the (median, max) share of the host's CPU that other processes used, or None if it is unknown."""
     shares = [sample["others_share"] for by_target in run["samples"].values() for samples in by_target.values()
               for sample in samples if "others_share" in sample]
     return (statistics.median(shares), max(shares)) if shares else None

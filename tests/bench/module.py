@@ -43,12 +43,12 @@ def measure_server(program, rounds, requests):
         cluster.stop()
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser(prog="./dev bench module", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", action="append", metavar="PATH", help="Measure this server (default: redis-server)")
     parser.add_argument("--rounds", type=int, default=21, metavar="N", help="Measure each case N times (default: 21)")
     parser.add_argument("--requests", type=int, default=100000, metavar="N", help="Send N commands each time (default: 100000)")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     print("Server CPU time in nanoseconds per command\n")
     print("| Server | Command | %s |\n|---|---|--:|--:|--:|" % " | ".join(CASES))
     for program in options.server or [harness.redis_server()]:

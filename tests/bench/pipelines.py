@@ -19,7 +19,7 @@ def encode_gets(keys, count):
 
 
 def raw(port, data, size):
-    """Seconds until `size` bytes have come, by a client that reads when it has written everything."""
+    """Writes all of `data` before reading, and returns the seconds until `size` bytes have arrived."""
     with socket.socket() as sock:
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             sock.setsockopt(socket.SOL_SOCKET, option, BUFFER)
@@ -59,10 +59,10 @@ def workloads():
     ]
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser(prog="./dev bench pipelines", description=__doc__)
     parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     small, large, rows = workloads()
     cluster = harness.Cluster()
     with harness.Server() as plain:
@@ -77,13 +77,13 @@ def main(words):
         print("| Pipeline | Redis, s | Keyway, s | Keyway / Redis | Redis CPU, s | Proxy CPU, s |")
         print("|---|---|---|---|---|---|")
         for name, work in rows:
-            seen = {who: [] for who in targets}
-            used = {who: [] for who in targets}
+            seen = {label: [] for label in targets}
+            used = {label: [] for label in targets}
             for i in range(options.rounds):
-                for who in sorted(targets, reverse=i % 2 == 0):
-                    before = measure.cpu_seconds([targets[who].proc.pid])
-                    seen[who].append(work(targets[who].port))
-                    used[who].append(measure.cpu_seconds([targets[who].proc.pid]) - before)
+                for label in sorted(targets, reverse=i % 2 == 0):
+                    before = measure.cpu_seconds([targets[label].proc.pid])
+                    seen[label].append(work(targets[label].port))
+                    used[label].append(measure.cpu_seconds([targets[label].proc.pid]) - before)
             ratio = statistics.median(k / r for k, r in zip(seen["Keyway"], seen["Redis"]))
             cells = ["%.2f (%.2f-%.2f)" % (statistics.median(seen[w]), min(seen[w]), max(seen[w])) for w in targets]
             cells += ["%.2f" % ratio] + ["%.2f" % statistics.median(used[w]) for w in targets]

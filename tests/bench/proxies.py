@@ -1,6 +1,6 @@
-"""
-`./dev bench proxies`: Redis Cluster asked directly, Keyway, and other proxies, in turn: round after round, workload after
-workload, one target right after the other, so that what disturbs the machine disturbs all.
+"""`./dev bench proxies`: compares direct Redis Cluster access, Keyway and other proxies.
+
+The targets alternate within each workload, so that noise on the host affects all of them.
 """
 
 import contextlib
@@ -17,40 +17,40 @@ DESCRIPTION = """Compare Keyway with direct Redis Cluster access, nutcracker, HA
 Prints Markdown tables and saves every sample as JSON."""
 
 
-def parse(words):
+def parse(args):
     parser = session.parser("proxies", DESCRIPTION, 5, "bench.json")
     parser.add_argument("--seconds", type=float, help="Run each measurement for this many seconds (default: 1.5, or 0.2 with --quick)")
     parser.add_argument("--connections", type=int, help="Measure memory with this many idle connections (default: 10000, or 500 with --quick)")
     parser.add_argument("--list", action="store_true", help="List the workloads and exit")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     options.seconds = options.seconds or (0.2 if options.quick else 1.5)
     options.connections = options.connections or (500 if options.quick else 10000)
     return options
 
 
-def concerns(row, kind):
-    """Whether a row is for this kind of target at all."""
+def applies_to(row, kind):
+    """Returns whether a workload applies to this kind of target."""
     if kind is targets.FLOOR:
         return row.floor is not None
     if row.is_idle:
         return kind is not targets.DIRECT
-    return row.workers is None or kind.can_workers
+    return row.workers is None or kind.supports_workers
 
 
 def idle_sample(run, row, kind):
-    """A fresh process, or memory that earlier work has left would hide what connections take."""
+    """Measures memory per idle connection. Uses a new process, because reused memory would hide the growth."""
     count = min(run.options.connections, (run.descriptors - 500) // kind.descriptors)
     with run.fresh(kind, run.options.workers) as target:
-        # Its links, pools and tables come first.
+        # Warm up, so that backend connections, pools and tables are already allocated.
         generator.run(target.load_args(), ["--workload", "get", "--requests", 1000, "--keys", 1000])
         before = measure.anonymous_bytes(target.pids[0])
-        with generator.AtOnce(target.port_args(), count) if row.is_burst else OneByOne(target, count):
+        with generator.BurstConnections(target.port_args(), count) if row.is_burst else SequentialConnections(target, count):
             grown = measure.anonymous_bytes(target.pids[0]) - before
     return {"connections": count, "grown_bytes": grown, "idle_bytes": grown / count}
 
 
-class OneByOne:
-    """Connections that have asked once, each before the next was made."""
+class SequentialConnections:
+    """Opens connections one at a time, and sends one request on each."""
 
     def __init__(self, target, count):
         self.target, self.count = target, count
@@ -65,7 +65,7 @@ class OneByOne:
         self.stack.close()
 
 
-def one_sample(run, row, kind, round_number):
+def take_sample(run, row, kind, round_number):
     if row.is_idle:
         return idle_sample(run, row, kind)
     target = run.target(kind, row.workers, row.floor if kind is targets.FLOOR else None)
@@ -81,31 +81,31 @@ def one_sample(run, row, kind, round_number):
     return session.deliveries(sample, row.subscribers) if row.subscribers else sample
 
 
-def one_round(run, rows, round_number):
+def run_round(run, rows, round_number):
     for row in rows:
-        kinds = [kind for kind in run.kinds if concerns(row, kind)]
-        # Nobody is always first, on data that has just been written, or always last.
-        turn = round_number % len(kinds) if kinds else 0
-        for kind in kinds[turn:] + kinds[:turn]:
-            sample = session.attempt(one_sample, run, row, kind, round_number)
+        kinds = [kind for kind in run.kinds if applies_to(row, kind)]
+        # Rotate the order, so that no target always runs last, or first on newly written data.
+        first = round_number % len(kinds) if kinds else 0
+        for kind in kinds[first:] + kinds[:first]:
+            sample = session.attempt(take_sample, run, row, kind, round_number)
             run.add(row.name, kind.name, sample)
             session.show(row, kind, sample)
     run.end_round()
 
 
-def main(words):
-    options = parse(words)
-    rows = session.chosen_rows(workloads.table(10000 if options.quick else 100000, options.connections), options.only)
+def main(args):
+    options = parse(args)
+    rows = session.selected_rows(workloads.table(10000 if options.quick else 100000, options.connections), options.only)
     if options.list:
         for row in rows:
             print("%-12s %s" % (row.name, row.title))
         return
-    with session.Session("proxies", options, session.chosen_kinds(options, targets.OWN)) as run:
+    with session.Session("proxies", options, session.selected_kinds(options, targets.BUILTIN)) as run:
         for kind in run.kinds:
-            if kind is not targets.FLOOR:  # which starts with a row, whose replies it is to have
+            if kind is not targets.FLOOR:  # FLOOR starts later, because its reply size depends on the workload
                 run.target(kind)
         run.describe_rows(rows)
         for round_number in range(options.rounds):
             print("round %d of %d" % (round_number + 1, options.rounds), file=sys.stderr)
-            one_round(run, rows, round_number)
+            run_round(run, rows, round_number)
         print(table.render(run.record))

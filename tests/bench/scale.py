@@ -1,6 +1,5 @@
-"""
-`./dev bench scale`: single large things, as users have them. One leaderboard, one stream, one channel with many
-subscribers, one huge value, one MGET of very many keys; through Keyway, and direct at the nodes where that says something.
+"""`./dev bench scale`: measures a large leaderboard, a busy stream, a channel with many subscribers, a huge value and a
+large MGET. Each runs through Keyway and, where the comparison is meaningful, directly against the nodes.
 """
 
 import sys
@@ -17,43 +16,43 @@ DESCRIPTION = """Compare Keyway with direct access on large data: leaderboards o
 
 
 class Row:
-    """`sample` makes one of a target; `without_proxy`: direct requests are measured as well."""
+    """A workload. `sample(target)` takes one sample. If `without_proxy` is set, direct access is measured too."""
 
     def __init__(self, name, title, sample, without_proxy=True):
         self.name, self.title, self.sample, self.without_proxy = name, title, sample, without_proxy
 
 
 def board(members, rate, seconds):
-    """Filled by a pipeline; then ZINCRBY, ZREVRANK, pages, ZSCORE at a rate that is kept whatever the replies do (open loop)."""
-    words = "--workload leaderboard --boards 1 --keys {}".format(members).split()
+    """Fills a leaderboard, then sends ZINCRBY, ZREVRANK, ZREVRANGE and ZSCORE at a fixed rate (open loop)."""
+    args = "--workload leaderboard --boards 1 --keys {}".format(members).split()
 
     def sample(target):
         target.backend.flush()
         began = time.monotonic()
-        generator.run(target.port_args(), words + ["--fill", "--requests", 1], session.FILL_SECONDS)
+        generator.run(target.port_args(), args + ["--fill", "--requests", 1], session.FILL_SECONDS)
         filled = time.monotonic() - began
-        result = session.load_sample(target, words + ["--warmup", rate // 10, "--rate", rate, "--seconds", seconds], seconds)
+        result = session.load_sample(target, args + ["--warmup", rate // 10, "--rate", rate, "--seconds", seconds], seconds)
         return {**result, "fill_per_second": members / filled}
 
     return sample
 
 
-def load(words, seconds):
-    """A workload that begins with nothing."""
-    words = words.split() + ["--warmup", 1000, "--seconds", seconds]
+def load(args, seconds):
+    """Runs a workload on an empty cluster."""
+    args = args.split() + ["--warmup", 1000, "--seconds", seconds]
 
     def sample(target):
         target.backend.flush()
-        return session.load_sample(target, words, seconds)
+        return session.load_sample(target, args, seconds)
 
     return sample
 
 
 def fanout(subscribers, seconds):
-    words = ["--workload", "fanout", "--warmup", 50, "--seconds", seconds, "--subscribers", subscribers]
+    args = ["--workload", "fanout", "--warmup", 50, "--seconds", seconds, "--subscribers", subscribers]
 
     def sample(target):
-        return session.deliveries(session.load_sample(target, words, seconds), subscribers)
+        return session.deliveries(session.load_sample(target, args, seconds), subscribers)
 
     return sample
 
@@ -77,12 +76,12 @@ def mget(keys, total):
     return sample
 
 
-def table_of(quick):
-    """The rows; the quick ones are a hundredth in size."""
+def workloads(quick):
+    """Returns the workloads. --quick reduces their size by a factor of up to 100."""
     part = 100 if quick else 1
     seconds = 0.3 if quick else 3
     members = [1000000 // part, 5000000 // part]
-    most = 10000 if quick else 100000
+    max_keys = 10000 if quick else 100000
     rate = 2000
     megabytes = 512 // (32 if quick else 1)
     rows = [
@@ -94,17 +93,17 @@ def table_of(quick):
         Row("fanout-1000", "PUBLISH to 1,000 subscribers, messages delivered", fanout(1000, seconds)),
         Row("value-512m", "SET and GET of a %d MB value" % megabytes, value(megabytes), without_proxy=False),
     ]
-    for name, keys in (("mget-1000", most // 100), ("mget-10000", most // 10), ("mget-100000", most)):
+    for name, keys in (("mget-1000", max_keys // 100), ("mget-10000", max_keys // 10), ("mget-100000", max_keys)):
         keys = max(1000, keys)
-        rows.append(Row(name, "MGET of {:,} keys".format(keys), mget(keys, most), without_proxy=False))
+        rows.append(Row(name, "MGET of {:,} keys".format(keys), mget(keys, max_keys), without_proxy=False))
     return rows
 
 
-def main(words):
-    options = session.parser("scale", DESCRIPTION, 3, "bench-scale.json").parse_args(words)
-    rows = session.chosen_rows(table_of(options.quick), options.only)
-    kinds = [kind for kind in targets.OWN if kind.name in ("direct", "keyway")]
-    with session.Session("scale", options, session.chosen_kinds(options, kinds)) as run:
+def main(args):
+    options = session.parser("scale", DESCRIPTION, 3, "bench-scale.json").parse_args(args)
+    rows = session.selected_rows(workloads(options.quick), options.only)
+    kinds = [kind for kind in targets.BUILTIN if kind.name in ("direct", "keyway")]
+    with session.Session("scale", options, session.selected_kinds(options, kinds)) as run:
         run.describe_rows(rows)
         for number in range(options.rounds):
             print("round %d of %d" % (number + 1, options.rounds), file=sys.stderr)

@@ -1,8 +1,7 @@
-"""
-One run of a benchmark: the servers and proxies that it has started, and the record that becomes the JSON file.
+"""One benchmark run: the servers and proxies that it has started, and the record that is saved as JSON.
 
-What is started, is started when first asked for and ends with the session, whatever ends it. The record is written after
-each round, so that a run that is broken off leaves what it had.
+Processes start on first use and stop when the session ends for any reason. The record is saved after each round, so an
+interrupted run keeps its completed rounds.
 """
 
 import argparse
@@ -19,7 +18,7 @@ import measure
 import targets
 
 FILL_SECONDS = 120
-SHOWN = ("per_second", "p99_us", "idle_bytes", "growth_mb", "key_cpu_us")  # while it runs
+SHOWN = ("per_second", "p99_us", "idle_bytes", "growth_mb", "key_cpu_us")  # in progress lines
 
 EPILOG = """%s
 
@@ -28,20 +27,20 @@ Example of a proxy that needs a configuration file:
 
 
 def parser(name, description, rounds, json_name):
-    """The options that every benchmark has."""
-    words = argparse.ArgumentParser("./dev bench " + name, description=description, epilog=EPILOG,
+    """Returns a parser with the options that all benchmarks share."""
+    arg_parser = argparse.ArgumentParser("./dev bench " + name, description=description, epilog=EPILOG,
                                     formatter_class=argparse.RawDescriptionHelpFormatter)
-    words.add_argument("--rounds", type=int, default=rounds, help="Run this many rounds (default: %(default)s)")
-    words.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
-    words.add_argument("--only", metavar="NAME,...", default="", help="Run only these workloads; patterns such as `get*` are allowed")
-    words.add_argument("--targets", metavar="NAME,...", default="",
+    arg_parser.add_argument("--rounds", type=int, default=rounds, help="Run this many rounds (default: %(default)s)")
+    arg_parser.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
+    arg_parser.add_argument("--only", metavar="NAME,...", default="", help="Run only these workloads; patterns such as `get*` are allowed")
+    arg_parser.add_argument("--targets", metavar="NAME,...", default="",
                        help="Measure only these targets: direct, floor, keyway, nutcracker, haproxy, or a --peer name")
-    words.add_argument("--workers", type=int, default=1, help="Use this many worker threads in each proxy that supports them (default: %(default)s)")
-    words.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help="Also measure the proxy that this command starts (see the placeholders below)")
-    words.add_argument("--peer-config", action="append", default=[], metavar="NAME=FILE",
+    arg_parser.add_argument("--workers", type=int, default=1, help="Use this many worker threads in each proxy that supports them (default: %(default)s)")
+    arg_parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help="Also measure the proxy that this command starts (see the placeholders below)")
+    arg_parser.add_argument("--peer-config", action="append", default=[], metavar="NAME=FILE",
                        help="Generate that proxy's configuration file from this template")
-    words.add_argument("--json", default=os.path.join(harness.REPO, "build", json_name), help="Save the samples to this file (default: %(default)s)")
-    return words
+    arg_parser.add_argument("--json", default=os.path.join(harness.REPO, "build", json_name), help="Save the samples to this file (default: %(default)s)")
+    return arg_parser
 
 
 def assignment(text):
@@ -52,7 +51,7 @@ def assignment(text):
 
 
 def peers(options):
-    """--peer and --peer-config as kinds of targets."""
+    """Returns the target kinds that --peer and --peer-config define."""
     configs = {}
     for text in options.peer_config:
         name, path = assignment(text)
@@ -64,8 +63,8 @@ def peers(options):
     return kinds
 
 
-def chosen_kinds(options, own):
-    kinds = own + peers(options)
+def selected_kinds(options, builtin):
+    kinds = builtin + peers(options)
     if len({kind.name for kind in kinds}) < len(kinds):
         raise SystemExit("bench: Target names must be unique: %s" % ", ".join(kind.name for kind in kinds))
     if not options.targets:
@@ -77,9 +76,9 @@ def chosen_kinds(options, own):
     return [kind for kind in kinds if kind.name in wanted]
 
 
-def chosen_rows(rows, only):
-    """The rows that --only names, or all."""
-    patterns = [word for word in only.split(",") if word]
+def selected_rows(rows, only):
+    """Returns the workloads that match --only, or all of them."""
+    patterns = [item for item in only.split(",") if item]
     for pattern in patterns:
         if not fnmatch.filter([row.name for row in rows], pattern):
             raise SystemExit("bench: Unknown workload '%s'. Choose from: %s" % (pattern, " ".join(row.name for row in rows)))
@@ -87,17 +86,17 @@ def chosen_rows(rows, only):
 
 
 def raise_limit():
-    """As many descriptors as this user may have; answers how many."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    return most
+    """Raises the file descriptor limit to the hard limit, and returns it."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    return hard_limit
 
 
 class Session:
     def __init__(self, name, options, kinds):
         self.options, self.kinds = options, kinds
         self.descriptors = raise_limit()
-        self.record = {"kind": name, "facts": measure.facts(), "options": vars(options), "rounds": 0, "targets": {},
+        self.record = {"kind": name, "facts": measure.host_info(), "options": vars(options), "rounds": 0, "targets": {},
                        "workloads": [], "samples": {}, "ended": []}
         self._stack = contextlib.ExitStack()
         self._backends, self._targets = {}, {}
@@ -117,11 +116,11 @@ class Session:
         return self._backends[kind.backend]
 
     def fresh(self, kind, workers, reply=None):
-        """A target of its own, for a with statement."""
+        """Starts a dedicated target. Use it as a context manager."""
         return targets.Target(kind, self.backend(kind), workers, reply)
 
     def target(self, kind, workers=None, reply=None):
-        """The shared target of that kind, alive; of targets.FLOOR the one whose replies have that many bytes."""
+        """Returns the shared target of a kind, restarting it if it has exited. `reply` is the reply size for FLOOR."""
         key = kind.name, workers or self.options.workers, reply
         if key not in self._targets:
             self._targets[key] = self._stack.enter_context(self.fresh(*((kind,) + key[1:])))
@@ -139,31 +138,28 @@ class Session:
         write_json(self.record, self.options.json)
 
 
-def fill_for(target, words):
-    """The backend of a target with exactly the data that these words of bench_load make; '' is none at all."""
+def fill_for(target, load_args):
+    """Ensures that the backend holds exactly the data that these bench_load arguments create. '' means no data."""
     backend = target.backend
-    if backend.holds == words or not backend.nodes:
+    if backend.holds == load_args or not backend.nodes:
         return
     backend.flush()
-    if words:
-        generator.run(target.load_args(), words.split() + ["--fill", "--requests", 1], FILL_SECONDS)
-    backend.holds = words
+    if load_args:
+        generator.run(target.load_args(), load_args.split() + ["--fill", "--requests", 1], FILL_SECONDS)
+    backend.holds = load_args
 
 
 def load_scripts(target):
-    """The script of workload evalsha at every server, as some proxies do not pass SCRIPT LOAD on."""
+    """Loads the evalsha workload's script on every server, because some proxies do not forward SCRIPT LOAD."""
     for args in target.backend.each_load_args():
         generator.run(args, ["--workload", "evalsha", "--requests", 1])
 
 
-def load_sample(target, words, seconds=0.0):
-    """
-    One run of bench_load, with the processor time that it meanwhile cost the proxy and the servers; connecting and what comes
-    before the measured part is not in it.
-    """
+def load_sample(target, load_args, seconds=0.0):
+    """Runs bench_load once and adds the CPU time of the proxy and servers, excluding connection setup and warm-up."""
     watched = target.pids + target.backend.pids
-    with measure.Others(watched) as others:
-        sample = generator.run(target.load_args(), words + ["--watch", ",".join(map(str, watched))], seconds)
+    with measure.ExternalLoad(watched) as others:
+        sample = generator.run(target.load_args(), load_args + ["--watch", ",".join(map(str, watched))], seconds)
     sample["others_share"] = round(others.share, 3)
     spent = sample.pop("watched_cpu_seconds")
     if target.pids:
@@ -176,23 +172,23 @@ def load_sample(target, words, seconds=0.0):
 
 
 def deliveries(sample, subscribers):
-    """A sample of fan-out, with messages delivered for its requests."""
+    """Converts a fan-out sample so that it counts delivered messages instead of requests."""
     sample["published"] = sample["requests"]
     sample["requests"] *= subscribers
     sample["per_second"] *= subscribers
     return sample
 
 
-def attempt(measure_it, *args):
-    """A sample, or one that says why there is none."""
+def attempt(take_sample, *args):
+    """Returns a sample. If the measurement fails, the sample contains only the reason."""
     try:
-        return measure_it(*args)
+        return take_sample(*args)
     except (generator.LoadFailed, harness.ConnectionClosed, harness.ReplyError, OSError, AssertionError) as e:
         return {"refused": " ".join(str(e).split())[:300]}
 
 
 def show(row, kind, sample):
-    """One line of progress; the table goes to standard output alone."""
+    """Prints a progress line to standard error. Standard output is reserved for the tables."""
     parts = ["%s %.4g" % (name, sample[name]) for name in SHOWN if name in sample]
     if sample.get("requests") and "proxy_cpu" in sample:
         parts.append("proxy %.2f s/million" % (sample["proxy_cpu"] * 1e6 / sample["requests"]))
@@ -200,9 +196,9 @@ def show(row, kind, sample):
 
 
 def write_json(record, path):
-    folder = os.path.dirname(path)
-    if folder:
-        os.makedirs(folder, exist_ok=True)
+    directory = os.path.dirname(path)
+    if directory:
+        os.makedirs(directory, exist_ok=True)
     with open(path + ".new", "w") as f:
         json.dump(record, f, indent=1)
         f.write("\n")

@@ -1,17 +1,16 @@
-"""
-A stored run as Markdown. Everything comes from the JSON (and the bounds from goals.py), so that a table printed again is
-the same, and the ones of docs/reference/benchmark-results.md are never typed.
+"""Renders a saved run as Markdown. The output depends only on the JSON file and goals.py, so it is reproducible. The
+tables in docs/reference/benchmark-results.md are generated this way.
 """
 
 import goals
 import metrics
 
 OURS = "keyway"
-NOTHING = "-"
+EMPTY_CELL = "-"
 
 
 class Column:
-    """One metric of a table: its name where a cell has several, and how its figures are written."""
+    """A metric and its format. `name` labels it in cells that have several metrics."""
 
     def __init__(self, metric, name="", digits=0):
         self.metric, self.name, self.digits = metric, name, digits
@@ -21,7 +20,7 @@ class Column:
 
 
 class Table:
-    """`without_proxy`: direct requests have such a figure too. It shows the workloads that have figures for it."""
+    """A table of the workloads that have these metrics. If `without_proxy` is set, it includes direct access."""
 
     def __init__(self, title, columns, without_proxy=False):
         self.title, self.columns, self.without_proxy = title, columns, without_proxy
@@ -50,10 +49,10 @@ TABLES = {
 
 
 def cell(run, workload, target, columns):
-    """Medians; with one metric its least and most as well."""
+    """Formats the medians. A cell with a single metric also shows its range."""
     spreads = [metrics.spread(run, workload, target, column.metric) for column in columns]
     if None in spreads:
-        return NOTHING
+        return EMPTY_CELL
     texts = [column.text(spread[0]) for column, spread in zip(columns, spreads)]
     if len(columns) == 1 and run["rounds"] > 1:
         return "%s (%s-%s)" % (texts[0], columns[0].text(spreads[0][1]), columns[0].text(spreads[0][2]))
@@ -61,11 +60,11 @@ def cell(run, workload, target, columns):
 
 
 def goal_text(run, workload, column):
-    """'<= 0.80: met', with the figure in front unless the column before shows it."""
+    """Formats a goal as '<= 0.80: met'. The value comes first unless another column already shows it."""
     goal = goals.find(workload, column.metric)
     if goal is None:
         return None
-    sign = "&le;" if goal.way == goals.AT_MOST else "&ge;"
+    sign = "&le;" if goal.direction == goals.AT_MOST else "&ge;"
     if goal.of == goals.PLAIN:
         spread = metrics.spread(run, workload, OURS, column.metric)
         value, text = spread and spread[0], "%s %s" % (sign, "{:,g}".format(goal.bound))
@@ -83,16 +82,16 @@ def goal_text(run, workload, column):
 
 def goal_cell(run, workload, columns):
     found = [text for text in (goal_text(run, workload, column) for column in columns) if text]
-    return "; ".join(found) or NOTHING
+    return "; ".join(found) or EMPTY_CELL
 
 
 def ratio_cell(run, workload, columns):
     values = [metrics.ratio(run, (workload, OURS), (workload, goals.REFERENCE), column.metric) for column in columns]
-    return NOTHING if None in values else " / ".join("%.2f" % value for value in values)
+    return EMPTY_CELL if None in values else " / ".join("%.2f" % value for value in values)
 
 
-def row_line(words):
-    return "| %s |" % " | ".join(words)
+def row_line(cells):
+    return "| %s |" % " | ".join(cells)
 
 
 def table_lines(run, table):
@@ -103,7 +102,7 @@ def table_lines(run, table):
     for workload in run["workloads"]:
         name = workload["name"]
         cells = [cell(run, name, target, table.columns) for target in targets]
-        if set(cells) == {NOTHING}:
+        if set(cells) == {EMPTY_CELL}:
             continue
         ratios = [ratio_cell(run, name, table.columns)] if compared else []
         rows.append(row_line([workload["title"], "`%s`" % name] + cells + ratios + [goal_cell(run, name, table.columns)]))
@@ -112,29 +111,29 @@ def table_lines(run, table):
     return ["### " + table.title, "", row_line(head), row_line(["---"] * len(head))] + rows + [""]
 
 
-def machine_lines(run):
-    """The machine and the programs."""
-    facts = run["facts"]
+def host_lines(run):
+    """Describes the host and the program versions."""
+    host_info = run["facts"]
     lines = ["%s; commit %s; %s CPUs (%s); Linux %s; Redis %s; rounds: %d. Values are medians (min-max)." % (
-        facts["date"], facts["commit"], facts["processors"], facts["processor"], facts["kernel"], facts["redis"], run["rounds"])]
+        host_info["date"], host_info["commit"], host_info["processors"], host_info["processor"], host_info["kernel"], host_info["redis"], run["rounds"])]
     others = metrics.others(run)
     if others:
         lines.append("- CPU used by other processes: %.0f%% (peak: %.0f%%)" % (100 * others[0], 100 * others[1]))
     for name, target in run["targets"].items():
-        words = [word for word in (target["version"], target["note"]) if word]
-        if words:
-            lines.append("- **%s**: %s" % (name, "; ".join(words)))
+        parts = [part for part in (target["version"], target["note"]) if part]
+        if parts:
+            lines.append("- **%s**: %s" % (name, "; ".join(parts)))
     return lines
 
 
 def about_lines(run):
-    """The same, and what had no figures."""
-    lines = machine_lines(run)
+    """Describes the host, the program versions and any failures."""
+    lines = host_lines(run)
     for workload in run["workloads"]:
         for target in run["targets"]:
-            why = metrics.refusal(run, workload["name"], target)
-            if why is not None:
-                lines.append("- `%s` has no results for %s: %s" % (workload["name"], target, why))
+            reason = metrics.failure_reason(run, workload["name"], target)
+            if reason is not None:
+                lines.append("- `%s` has no results for %s: %s" % (workload["name"], target, reason))
     for name in sorted(set(run.get("ended", []))):
         lines.append("- %s exited unexpectedly (restarts: %d)" % (name, run["ended"].count(name)))
     return lines + [""]

@@ -1,9 +1,8 @@
-"""
-What is measured: the servers behind, and the proxies in front of them.
+"""The benchmark targets: Redis backends and the proxies in front of them.
 
-A proxy of any make is a row: a command line and, where it wants one, a configuration file, both with placeholders
-(fill() has them). Those of this file and those that --peer names are treated alike. Each runs as one process in the
-foreground, on a free loopback port, with a temporary folder for its logs; the harness records and ends it.
+A proxy is defined by a command line and an optional configuration file, both with placeholders (see fill()). Built-in
+proxies and those from --peer are handled the same way. Each runs as one foreground process on a free loopback port,
+with a temporary log directory. The harness tracks and stops it.
 """
 
 import os
@@ -13,7 +12,7 @@ import shlex
 import harness
 import measure
 
-CLIENTS = 15000  # more connections than any workload holds
+CLIENTS = 15000  # more connections than any workload opens
 
 PLACEHOLDERS = """\
 Placeholders for --peer commands and --peer-config templates:
@@ -55,12 +54,13 @@ listen bench
 
 
 class Kind:
-    """How a proxy is started. `backend` names what stands behind it; without a command line clients ask that directly."""
+    """Defines how to start a proxy in front of `backend`. Without a command, clients connect to the backend directly.
+    """
 
     def __init__(self, name, note, command=None, config=None, backend="cluster", descriptors=1):
         self.name, self.note, self.command, self.config, self.backend = name, note, command, config, backend
-        self.descriptors = descriptors  # that one client costs the proxy
-        self.can_workers = "{workers}" in (command or "") + (config or "")
+        self.descriptors = descriptors  # file descriptors per client
+        self.supports_workers = "{workers}" in (command or "") + (config or "")
 
 
 DIRECT = Kind("direct", "a cluster client without a proxy")
@@ -70,7 +70,7 @@ FLOOR = Kind("floor",
              "a lower bound for any proxy without pipelining",
              "{bin}/bench_floor --port {port} --reply-bytes {reply}", backend="nobody")
 
-OWN = [
+BUILTIN = [
     DIRECT,
     FLOOR,
     Kind("keyway", "",
@@ -83,11 +83,11 @@ OWN = [
 
 
 class Backend:
-    """Redis servers, and what data they have."""
+    """A set of Redis servers and the data that they hold."""
 
     def __init__(self, nodes, is_cluster):
         self.nodes, self.is_cluster = nodes, is_cluster
-        self.holds = None  # the arguments of the fill whose data is there, unchanged
+        self.holds = None  # the arguments of the last fill, if its data is unmodified
 
     @property
     def addresses(self):
@@ -101,11 +101,11 @@ class Backend:
         return ["--targets", ",".join(self.addresses)] + (["--cluster"] if self.is_cluster else [])
 
     def each_load_args(self):
-        """For runs that shall reach every server."""
+        """Returns one argument list per run, so that the runs together reach every server."""
         return [self.load_args()] if self.is_cluster else [["--targets", address] for address in self.addresses]
 
     def flush(self):
-        """Empty at once, so that no thread frees in the background while something is measured."""
+        """Flushes synchronously, so that no background thread frees memory during a measurement."""
         for node in self.nodes:
             node("FLUSHALL", "SYNC")
         self.holds = None
@@ -122,7 +122,7 @@ def start_backend(name, stack):
 
 
 def fill(template, values, nodes):
-    """A template with its placeholders replaced."""
+    """Expands the placeholders in a template."""
     values = dict(values)
     values["nodes"], values["nodes,"] = " ".join(nodes), ",".join(nodes)
     for i, node in enumerate(nodes):
@@ -136,18 +136,18 @@ def fill(template, values, nodes):
 
 
 class Target:
-    """A running proxy, or (kind DIRECT) none. Use it as a context manager."""
+    """A running proxy, or no proxy for DIRECT. Use it as a context manager."""
 
     def __init__(self, kind, backend, workers, reply=None):
         self.kind, self.backend, self.workers = kind, backend, workers
-        self.reply = reply  # bytes of what FLOOR answers
+        self.reply = reply  # reply size in bytes, for FLOOR
         self.proc = None
         if kind.command:
             self.dir = harness.temp_dir("bench-%s" % kind.name)
             self.start()
 
     def start(self):
-        """Begins, or begins again on another port."""
+        """Starts the proxy, or restarts it on a new port."""
         self.port = harness.free_port()
         values = {"port": self.port, "port2": harness.free_port(), "workers": self.workers, "dir": self.dir,
                   "bin": os.path.dirname(harness.bin_path("keyway-proxy")), "config": os.path.join(self.dir, "config")}
@@ -159,9 +159,9 @@ class Target:
         self.argv = shlex.split(fill(self.kind.command, values, self.backend.addresses))
         with open(self.output_path, "ab") as out:
             self.proc = harness.spawn(self.argv, out, out, cwd=self.dir)
-        harness.wait_until(self._answers, 20, "%s on port %d" % (self.kind.name, self.port))
+        harness.wait_until(self._responds, 20, "%s on port %d" % (self.kind.name, self.port))
 
-    def _answers(self):
+    def _responds(self):
         if not self.alive():
             raise AssertionError("%s exited with %r: %s" % (self.kind.name, self.proc.returncode, self.output_tail()))
         with harness.Client(self.port, timeout=2) as client:
@@ -172,7 +172,7 @@ class Target:
 
     def __exit__(self, *_):
         if self.proc is not None:
-            harness.end_process(self.proc)
+            harness.stop_process(self.proc)
 
     @property
     def output_path(self):
@@ -193,13 +193,14 @@ class Target:
         return harness.Client(self.port, timeout=60)
 
     def port_args(self):
-        """bench_load's words for this target alone: whatever it prepares goes through it too."""
+        """Returns bench_load arguments that send both the setup and the load through this target."""
         return self.backend.load_args() if self.proc is None else ["--targets", "%s:%d" % (harness.HOST, self.port)]
 
     def load_args(self):
-        """The same, but scripts, groups and data are prepared at the nodes, whatever the proxy can do of it."""
-        behind = ["--prepare", ",".join(self.backend.addresses)]
-        return self.port_args() + (behind if self.proc is not None and self.backend.is_cluster else [])
+        """Like port_args(), but creates scripts, groups and data on the nodes, because a proxy may not support that.
+        """
+        prepare = ["--prepare", ",".join(self.backend.addresses)]
+        return self.port_args() + (prepare if self.proc is not None and self.backend.is_cluster else [])
 
     def describe(self):
         version = measure.version_of(self.argv[0]) if self.proc is not None else ""

@@ -1,6 +1,4 @@
-"""
-`./dev bench`: that a run leaves samples and a table, that a proxy named on the command line takes part, that what is
-refused is shown as refused, and that nothing is left running. How fast anything is, is not looked at.
+"""Tests `./dev bench`: samples and tables, --peer targets, failure reporting and cleanup. Performance is not checked.
 """
 
 import contextlib
@@ -19,7 +17,7 @@ pytestmark = pytest.mark.release_only
 
 RUN = os.path.join(harness.REPO, "tests", "bench", "run")
 
-# A peer that needs no other package: a plain server, which answers without a cluster and refuses two workloads.
+# A peer that needs no extra package: a standalone Redis that rejects two of the workloads.
 PEER_CONFIG = """\
 port {port}
 bind 127.0.0.1
@@ -31,9 +29,9 @@ rename-command XADD ""
 
 
 def table_rows(text, title):
-    """The rows under a title, as dicts by the words of its head; by name of the workload."""
+    """Parses the table under a heading. Returns {workload name: {column: cell}}."""
     part = text.split("### " + title, 1)[1].split("###", 1)[0]
-    lines = [[word.strip() for word in line.strip("|").split(" | ")] for line in part.splitlines() if line.startswith("|")]
+    lines = [[cell.strip() for cell in line.strip("|").split(" | ")] for line in part.splitlines() if line.startswith("|")]
     return {line[1].strip("`"): dict(zip(lines[0], line)) for line in lines[2:]}
 
 
@@ -45,13 +43,13 @@ class Bench(unittest.TestCase):
         os.mkdir(self.scratch)
         self.env = {**os.environ, "TMPDIR": self.scratch}
 
-    def argv(self, *words):
-        """A run of Keyway and the peer."""
+    def argv(self, *args):
+        """Returns the command line for a run with Keyway and the peer."""
         config = os.path.join(self.dir, "peer.conf.in")
         with open(config, "w") as f:
             f.write(PEER_CONFIG)
         peer = ["--peer", "plain=%s {config}" % harness.redis_server(), "--peer-config", "plain=" + config]
-        return [RUN, "proxies", "--quick", "--seconds", "0.1", "--json", self.json] + peer + list(words)
+        return [RUN, "proxies", "--quick", "--seconds", "0.1", "--json", self.json] + peer + list(args)
 
     def bench(self, *argv, code=0):
         done = subprocess.run(argv, env=self.env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180)
@@ -67,25 +65,25 @@ class Bench(unittest.TestCase):
             except (FileNotFoundError, ProcessLookupError):
                 pass
 
-    def test_a_run(self):
+    def test_run_produces_samples_and_tables(self):
         done = self.bench(*self.argv("--rounds", "2", "--only", "set,fanout,stream,idle", "--targets", "direct,floor,keyway,plain", "--connections", "100"))
         self.assertNothingLeft()
         with open(self.json) as f:
             run = json.load(f)
         self.assertEqual(run["rounds"], 2)
-        for fact in ("date", "commit", "kernel", "processors", "redis"):
-            self.assertTrue(run["facts"][fact], fact)
+        for field in ("date", "commit", "kernel", "processors", "redis"):
+            self.assertTrue(run["facts"][field], field)
         self.assertRegex(run["targets"]["plain"]["version"], r"^\d+\.\d+")
         for target in ("direct", "keyway", "plain"):
             samples = run["samples"]["set"][target]
             self.assertEqual(len(samples), 2)
-            # One run may fall wholly into a moment when the machine stands still.
+            # A host stall can cover an entire sample, so check the totals.
             self.assertGreater(sum(sample["requests"] for sample in samples), 0)
             self.assertGreater(sum(sample["redis_cpu"] for sample in samples), 0)
             self.assertEqual(sum(sample.get("proxy_cpu", 0) for sample in samples) > 0, target != "direct")
         self.assertEqual(run["samples"]["idle"]["keyway"][0]["connections"], 100)
 
-        # Only where a canned reply will do, and with no server behind it.
+        # The floor has no backend, and runs only the workloads that accept a fixed reply.
         self.assertEqual([name for name, targets in run["samples"].items() if "floor" in targets], ["set"])
         self.assertGreater(sum(sample["proxy_cpu"] for sample in run["samples"]["set"]["floor"]), 0)
         self.assertNotIn("redis_cpu", run["samples"]["set"]["floor"][0])
@@ -94,7 +92,7 @@ class Bench(unittest.TestCase):
         speed = table_rows(done.stdout, "Requests per second")
         for target in ("direct", "floor", "keyway", "plain"):
             self.assertRegex(speed["set"][target], r"^[\d,]+ \([\d,]+-[\d,]+\)$")
-        # Told by the generator that it cannot go on, and by error replies.
+        # The first workload fails in the generator, and the second through error replies.
         for workload, command in (("fanout", "publish"), ("stream", "xadd|xreadgroup")):
             self.assertRegex(speed[workload]["keyway"], r"^[\d,]+ \(")
             self.assertEqual(speed[workload]["plain"], "-")
@@ -113,8 +111,8 @@ class Bench(unittest.TestCase):
         self.assertRegex(done.stdout, r"\| Transfer, two shards: Redis CPU time relative to a hash tag \| ≤ 7 \| \d")
         self.assertRegex(done.stdout, r"\| Laravel, no backlog \| jobs/s \| \d")
 
-    def test_broken_off(self):
-        """Ctrl-C ends every process, and the rounds that were done are kept."""
+    def test_interrupt_keeps_completed_rounds(self):
+        """Ctrl-C stops every process and keeps the completed rounds."""
         argv = self.argv("--rounds", "1000", "--only", "get", "--targets", "keyway,plain")
         with subprocess.Popen(argv, env=self.env, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as proc:
             try:
@@ -129,28 +127,29 @@ class Bench(unittest.TestCase):
             run = json.load(f)
         self.assertEqual(len(run["samples"]["get"]["keyway"]), run["rounds"])
 
-    def test_mistakes(self):
-        for words, says in (
+    def test_rejects_invalid_options(self):
+        for args, message in (
             (["--only", "nonesuch"], "Unknown workload 'nonesuch'"),
             (["--targets", "nonesuch"], "Unknown target 'nonesuch'"),
             (["--peer", "nonesuch"], "Expected NAME=VALUE"),
             (["--peer-config", "nonesuch=/dev/null"], "requires a matching --peer for 'nonesuch'"),
         ):
-            done = self.bench(*self.argv(*words), code=1)
-            self.assertIn(says, done.stderr)
+            done = self.bench(*self.argv(*args), code=1)
+            self.assertIn(message, done.stderr)
         self.assertIn("Unknown command 'nonesuch'", self.bench(RUN, "nonesuch", code=1).stderr)
-        for words in (["--help"], ["proxies", "--help"], ["scale", "--help"]):
-            self.assertIn("usage", self.bench(RUN, *words).stdout)
+        for args in (["--help"], ["proxies", "--help"], ["scale", "--help"]):
+            self.assertIn("usage", self.bench(RUN, *args).stdout)
 
 
 class Floor(unittest.TestCase):
-    """One canned reply for each request, however the bytes of the requests come."""
+    """bench_floor sends one fixed reply per request, however the requests are fragmented."""
 
     REQUESTS = (("GET", "a"), ("SET", "a", b"*1\r\n$4\r\nPING\r\n$"), ("SET", "b", ""), ("SET", "c", "9" * 300), ("PING",))
 
     @staticmethod
     def start_floor(size):
-        """Its port and process, when it listens. Programs that know nothing of our ports may take one before it does."""
+        """Starts bench_floor and returns its port and process. Retries if an unrelated process takes the port first.
+        """
         for _ in range(5):
             port = harness.free_port()
             argv = [harness.bin_path("bench_floor"), "--port", str(port), "--reply-bytes", str(size)]
@@ -168,10 +167,10 @@ class Floor(unittest.TestCase):
 
     @contextlib.contextmanager
     def floor(self, size):
-        """A function that sends pieces and, when so many replies are there, the end; it answers all that came."""
+        """Yields a function that sends (data, reply count) pieces, half-closes, and returns all received bytes."""
         port, proc = self.start_floor(size)
 
-        def ask(pieces):
+        def exchange(pieces):
             got = b""
             with harness.Client(port) as client:
                 for data, replies in pieces:
@@ -182,43 +181,43 @@ class Floor(unittest.TestCase):
                 return got + b"".join(iter(lambda: client.sock.recv(1 << 20), b""))
 
         try:
-            yield ask
+            yield exchange
         finally:
-            harness.end_process(proc)
+            harness.stop_process(proc)
 
     @staticmethod
     def reply(size):
         return b"$%d\r\n%s\r\n" % (size, b"x" * size)
 
     def test_pipelines(self):
-        """Replies of several writes too; and requests that fill more than one read."""
-        batch = b"".join(harness.encode(*words) for words in self.REQUESTS)
+        """Includes replies that need several writes, and requests that need several reads."""
+        batch = b"".join(harness.encode(*args) for args in self.REQUESTS)
         for size, times in ((64, 1), (64, 2000), (16384, 400), (200000, 3)):
             count = times * len(self.REQUESTS)
-            with self.floor(size) as ask:
-                self.assertTrue(ask([(batch * times, count)]) == self.reply(size) * count, (size, times))
+            with self.floor(size) as exchange:
+                self.assertTrue(exchange([(batch * times, count)]) == self.reply(size) * count, (size, times))
 
-    def test_every_byte_alone(self):
+    def test_requests_sent_byte_by_byte(self):
         pieces = []
-        for ended, words in enumerate(self.REQUESTS):
-            frame = harness.encode(*words)
-            pieces += [(frame[i : i + 1], ended) for i in range(len(frame) - 1)] + [(frame[-1:], ended + 1)]
-        with self.floor(3) as ask:
-            self.assertEqual(ask(pieces), self.reply(3) * len(self.REQUESTS))
+        for completed, args in enumerate(self.REQUESTS):
+            frame = harness.encode(*args)
+            pieces += [(frame[i : i + 1], completed) for i in range(len(frame) - 1)] + [(frame[-1:], completed + 1)]
+        with self.floor(3) as exchange:
+            self.assertEqual(exchange(pieces), self.reply(3) * len(self.REQUESTS))
 
-    def test_broken_off_anywhere(self):
-        """No reply to a request that has not ended, and the connection is closed."""
-        begun = b""
-        with self.floor(3) as ask:
-            for ended, words in enumerate(self.REQUESTS):
-                frame = harness.encode(*words)
+    def test_truncated_request_gets_no_reply(self):
+        """An incomplete request gets no reply, and the connection is closed."""
+        prefix = b""
+        with self.floor(3) as exchange:
+            for completed, args in enumerate(self.REQUESTS):
+                frame = harness.encode(*args)
                 for i in range(len(frame)):
-                    self.assertEqual(ask([(begun + frame[:i], 0)]), self.reply(3) * ended, begun + frame[:i])
-                begun += frame
+                    self.assertEqual(exchange([(prefix + frame[:i], 0)]), self.reply(3) * completed, prefix + frame[:i])
+                prefix += frame
 
 
 class Goals(unittest.TestCase):
-    """The goal column, from records made by hand."""
+    """Tests the goal column with handwritten records."""
 
     def table(self, samples, rounds=1):
         names = {target for by_target in samples.values() for target in by_target}
@@ -235,33 +234,33 @@ class Goals(unittest.TestCase):
             json.dump(run, f)
         return subprocess.run([RUN, "table", path], capture_output=True, text=True, check=True, timeout=20).stdout
 
-    def processor(self, samples):
+    def cpu_rows(self, samples):
         return table_rows(self.table(samples, len(next(iter(samples["get"].values())))), "Proxy CPU time")
 
     @staticmethod
     def sample(seconds, requests=1000000):
         return {"requests": requests, "errors": 0, "proxy_cpu": seconds}
 
-    def test_beside_the_peer(self):
+    def test_goal_relative_to_peer(self):
         for seconds, goal in ((8.0, "met"), (8.1, "not met")):
-            row = self.processor({"get": {"keyway": [self.sample(seconds)], "predixy": [self.sample(10.0)]}})["get"]
+            row = self.cpu_rows({"get": {"keyway": [self.sample(seconds)], "predixy": [self.sample(10.0)]}})["get"]
             self.assertEqual(row["keyway / predixy"], "%.2f" % (seconds / 10))
             self.assertEqual(row["Goal"], "&le; 0.80: " + goal)
 
-    def test_rounds_are_compared_one_by_one(self):
-        """The middle one of the rounds' ratios, not the ratio of what was in the middle of each."""
+    def test_ratio_is_computed_per_round(self):
+        """The result is the median of the ratios, not the ratio of the medians."""
         ours = [self.sample(s) for s in (7.0, 70.0, 35.0)]
         theirs = [self.sample(s) for s in (10.0, 100.0, 70.0)]
-        row = self.processor({"get": {"keyway": ours, "predixy": theirs}})["get"]
+        row = self.cpu_rows({"get": {"keyway": ours, "predixy": theirs}})["get"]
         self.assertEqual((row["keyway"], row["keyway / predixy"]), ("35.00 (7.00-70.00)", "0.70"))
 
-    def test_beside_one_worker(self):
-        rows = self.processor({"get": {"keyway": [self.sample(10.0)]}, "get-2w": {"keyway": [self.sample(11.5)]}})
+    def test_goal_relative_to_one_worker(self):
+        rows = self.cpu_rows({"get": {"keyway": [self.sample(10.0)]}, "get-2w": {"keyway": [self.sample(11.5)]}})
         self.assertEqual(rows["get-2w"]["Goal"], "1.15 x, &le; 1.10 x `get`: not met")
         self.assertEqual(rows["get"]["Goal"], "&le; 0.80: ?")
 
-    def test_a_round_that_was_refused(self):
+    def test_failed_round_has_no_result(self):
         samples = {"get": {"keyway": [self.sample(1.0), {"refused": "ERR no"}], "predixy": [self.sample(9.0)] * 2}}
-        row = self.processor(samples)["get"]
+        row = self.cpu_rows(samples)["get"]
         self.assertEqual((row["keyway"], row["keyway / predixy"], row["Goal"]), ("-", "-", "&le; 0.80: ?"))
         self.assertIn("- `get` has no results for keyway: ERR no", self.table(samples, 2))

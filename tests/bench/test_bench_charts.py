@@ -97,11 +97,11 @@ def test_charts_from_a_partial_run(tmp_path):
     }
 
 
-@pytest.mark.parametrize("words", ["bench --help", "bench meta -h", "bench charts --help", "chaos", "chaos raft --help"])
-def test_help_does_not_install_or_build(tmp_path, words):
+@pytest.mark.parametrize("args", ["bench --help", "bench meta -h", "bench charts --help", "chaos", "chaos raft --help"])
+def test_help_does_not_install_or_build(tmp_path, args):
     for tool in ("apt-get", "dpkg-query", "cmake", "ninja"):
         (tmp_path / tool).write_text(f"#!/bin/sh\ntouch {tmp_path}/called\nexit 1\n")
         (tmp_path / tool).chmod(0o755)
     env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KEYWAY_BIN_DIR": str(tmp_path)}
-    assert output(docs.REPO / "dev", *words.split(), env=env).startswith("usage: ./dev ")
+    assert output(docs.REPO / "dev", *args.split(), env=env).startswith("usage: ./dev ")
     assert not (tmp_path / "called").exists()

@@ -1,6 +1,5 @@
-"""
-`./dev bench meta`: that a short run leaves samples, a table and nothing running, that etcd takes part where it is
-installed and is said to be missing where not, and that mistakes are refused. How fast anything is, is not looked at.
+"""Tests `./dev bench meta`: a short run with its samples, table and cleanup, with or without etcd, and invalid options.
+Performance is not checked.
 """
 
 import json
@@ -20,9 +19,9 @@ RUN = os.path.join(harness.REPO, "tests", "bench", "run")
 ETCD = shutil.which("etcd") is not None
 
 
-def load(*words):
-    """bench_meta as it is."""
-    argv = [harness.bin_path("bench_meta")] + [str(word) for word in words]
+def load(*args):
+    """Runs bench_meta directly."""
+    argv = [harness.bin_path("bench_meta")] + [str(arg) for arg in args]
     return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
 
 
@@ -34,8 +33,8 @@ class BenchMeta(unittest.TestCase):
         os.mkdir(self.scratch)
         self.env = {**os.environ, "TMPDIR": self.scratch}
 
-    def bench(self, *words, code=0):
-        argv = [RUN, "meta", "--quick", "--json", self.json] + list(words)
+    def bench(self, *args, code=0):
+        argv = [RUN, "meta", "--quick", "--json", self.json] + list(args)
         done = subprocess.run(argv, env=self.env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=240)
         self.assertEqual(done.returncode, code, done.stderr[-2000:])
         return done
@@ -49,7 +48,7 @@ class BenchMeta(unittest.TestCase):
             except (FileNotFoundError, ProcessLookupError):
                 pass
 
-    def test_a_run(self):
+    def test_run_produces_samples_and_table(self):
         done = self.bench("--rounds", "2", "--seconds", "0.2", "--kills", "2", "--only", "put*,get*,failover,push*,lock-1,lock-64,lock-p*,lock-f*,lock-q*")
         self.assertNothingLeft()
         with open(self.json) as f:
@@ -66,20 +65,21 @@ class BenchMeta(unittest.TestCase):
                 for sample in samples:
                     self.assertNotIn("refused", sample, (row, service))
                     self.check_sample(row, sample)
-                if row.startswith(("put", "get", "lock-1", "lock-64")):  # one run may fall wholly into a moment when the machine stands still
+                # A host stall can cover an entire sample, so check the total.
+                if row.startswith(("put", "get", "lock-1", "lock-64")):
                     self.assertGreater(sum(sample["requests"] for sample in samples), 0, (row, service))
         rows = [line.split(" | ") for line in done.stdout.splitlines() if line.startswith("| ")]
         named = {row[1].strip("`") for row in rows}
         self.assertLessEqual(set(run["samples"]), named)
-        judged = [row[-1] for row in rows if "&" in row[-1]]
-        self.assertGreaterEqual(len(judged), 6)
-        for text in judged:
+        verdicts = [row[-1] for row in rows if "&" in row[-1]]
+        self.assertGreaterEqual(len(verdicts), 6)
+        for text in verdicts:
             self.assertRegex(text, ": (met|not met) \\|$" if ETCD or "etcd" not in text else r": \? \|$")
         again = subprocess.run([RUN, "table", self.json], capture_output=True, text=True, timeout=20)
         self.assertEqual(again.stdout, done.stdout)
 
-    def test_a_large_state(self):
-        """These rows have a service of their own, and wait for a snapshot."""
+    def test_large_state(self):
+        """These workloads use a dedicated service and wait for a snapshot."""
         done = self.bench("--rounds", "1", "--only", "lock-held")
         self.assertNothingLeft()
         self.assertIn("| `lock-held` | snapshot s |", done.stdout)
@@ -98,35 +98,35 @@ class BenchMeta(unittest.TestCase):
             self.assertGreater(sample["used_mb"], 1)
             self.assertGreater(sample["snapshot_s"], 0)
 
-    def test_mistakes(self):
-        for words, code, says in (
+    def test_rejects_invalid_options(self):
+        for args, code, message in (
             (["--only", "nonesuch"], 1, "Unknown workload 'nonesuch'"),
             (["--services", "nonesuch"], 1, "Unknown service 'nonesuch'"),
             (["--rounds", "0"], 2, "--rounds"),
             (["--nonesuch"], 2, "--nonesuch"),
         ):
-            self.assertIn(says, self.bench(*words, code=code).stderr)
+            self.assertIn(message, self.bench(*args, code=code).stderr)
         self.assertIn("usage", self.bench("--help").stdout)
 
 
 class Load(unittest.TestCase):
-    """The generator: what it counts is what was there."""
+    """Checks the generator's counts against the state of the service."""
 
     @classmethod
     def setUpClass(cls):
         cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
 
-    def words(self, *more):
+    def args(self, *more):
         node = self.meta.nodes[0]
         return ["--protocol", "keyway", "--targets", node.addr, "--secret", node.secret] + list(more)
 
     def result(self, *more):
-        done = load(*self.words(*more))
+        done = load(*self.args(*more))
         self.assertEqual((done.returncode, done.stderr), (0, ""))
         return json.loads(done.stdout)
 
-    def test_what_was_written(self):
+    def test_counts_match_stored_records(self):
         node = self.meta.nodes[0]
         result = self.result("--workload", "put", "--table", "families", "--sequential", "--keys", 300, "--requests", 300,
                              "--size", 77, "--clients", 3, "--pipeline", 7)
@@ -140,21 +140,21 @@ class Load(unittest.TestCase):
         result = self.result("--workload", "ping", "--rate", 200, "--seconds", 1)
         self.assertEqual(result["requests"], 200)
 
-    def test_what_is_no_result(self):
-        for words, says in (
+    def test_failed_run_prints_no_result(self):
+        for args, message in (
             (["--workload", "put", "--requests", 5, "--table", "nonesuch"], "errors, the first: "),
             (["--workload", "put", "--requests", 5, "--secret", "another secret"], "WRONGPASS"),
         ):
-            done = load(*self.words(*words))
+            done = load(*self.args(*args))
             self.assertEqual((done.returncode, done.stdout), (1, ""), done.stderr)
-            self.assertIn(says, done.stderr)
+            self.assertIn(message, done.stderr)
         port = harness.free_port()
         done = load("--protocol", "keyway", "--targets", "127.0.0.1:%d" % port, "--workload", "put", "--requests", 1)
         self.assertEqual((done.returncode, done.stdout), (1, ""))
         self.assertIn("cannot connect", done.stderr)
 
     def test_bad_options(self):
-        for words, says in (
+        for args, message in (
             (["--nonesuch"], "no option '--nonesuch'"),
             (["--workload"], "takes a value"),
             (["--workload", "nonesuch"], "no workload 'nonesuch'"),
@@ -168,7 +168,7 @@ class Load(unittest.TestCase):
             (["--protocol", "etcd", "--workload", "ping", "--requests", "1"], "etcd has no workload ping"),
             (["--targets", "nonsense"], "--targets"),
         ):
-            done = load(*self.words(*words))
-            self.assertEqual((done.returncode, done.stdout), (2, ""), words)
+            done = load(*self.args(*args))
+            self.assertEqual((done.returncode, done.stdout), (2, ""), args)
             self.assertEqual(done.stderr.count("\n"), 1, done.stderr)
-            self.assertIn(says, done.stderr)
+            self.assertIn(message, done.stderr)

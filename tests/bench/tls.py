@@ -29,7 +29,7 @@ listen redis
     server node {node}
 """
 
-# Title, requests, clients, depth of the pipeline, command, bytes of the value.
+# (title, requests, clients, pipeline depth, command, value size in bytes)
 LOADS = [
     ("GET, 1 client", 10000, 1, 1, "get", 100),
     ("GET, 50 clients", 50000, 50, 1, "get", 100),
@@ -43,9 +43,9 @@ CONNECTIONS = 300
 
 
 def start_haproxy(certificate, node):
-    folder, port = harness.temp_dir("haproxy"), harness.free_port()
-    config = os.path.join(folder, "haproxy.cfg")
-    os.link(certificate.key, certificate.cert + ".key")  # where haproxy looks for it
+    directory, port = harness.temp_dir("haproxy"), harness.free_port()
+    config = os.path.join(directory, "haproxy.cfg")
+    os.link(certificate.key, certificate.cert + ".key")  # HAProxy expects the key at this path
     with open(config, "w") as f:
         f.write(HAPROXY.format(host=harness.HOST, port=port, pem=certificate.cert, suite=SUITE, node=node.addr))
     process = harness.spawn(["/usr/sbin/haproxy", "-db", "-f", config], None, None)
@@ -65,7 +65,7 @@ def requests(node, count, clients, depth, command, size):
 
 def connections(resume):
     def load(port, ca):
-        context, session = ca and ca.trusting(), None
+        context, session = ca and ca.client_context(), None
         for _ in range(CONNECTIONS):
             with harness.Client(port, tls=context, session=session) as c:
                 c.ok("EXISTS", "key")
@@ -83,10 +83,10 @@ def microseconds(load, pid, port, ca):
     return (measure.cpu_seconds([pid]) - before) * 1e6 / count
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser("./dev bench tls", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5, help="Run this many rounds (default: %(default)s)")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     ca, node_port, proxy_port = Authority(), harness.free_port(), harness.free_port()
     certificate = ca.issue("server")
     tls = {"tls-cert-file": certificate.cert, "tls-key-file": certificate.key, "tls-auth-clients": "no", "tls-ciphersuites": SUITE}
@@ -105,5 +105,5 @@ def main(words):
         samples = list(zip(*([microseconds(load, *column) for column in columns.values()] for _ in range(options.rounds))))
         medians = list(map(statistics.median, samples))
         digits = 2 if medians[0] < 3 else 1 if medians[0] < 50 else 0
-        cells = ["{1:.{0}f} ({2:.{0}f}-{3:.{0}f})".format(digits, median, min(own), max(own)) for median, own in zip(medians, samples)]
+        cells = ["{1:.{0}f} ({2:.{0}f}-{3:.{0}f})".format(digits, median, min(values), max(values)) for median, values in zip(medians, samples)]
         print("| %s | %s | %.2f |" % (title, " | ".join(cells), medians[0] / medians[1]), flush=True)

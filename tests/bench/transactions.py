@@ -114,7 +114,7 @@ class System:
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
                 cluster = harness.Cluster(3, replicas, 60000, module=name == KEYWAY)
-                meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+                meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
                 meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
                 settings = {"workers": 1, "cross-slot": "yes", "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
@@ -224,7 +224,7 @@ def time_operation(system, operations, options):
             run_all()  # loads the scripts on the nodes
             times.clear()
             deadline = time.monotonic() + options.seconds
-            with measure.Processor(system.pids) as cpu:
+            with measure.CpuTimer(system.pids) as cpu:
                 while not times or time.monotonic() < deadline:
                     run_all()
     except socket.timeout:
@@ -267,8 +267,8 @@ def run_one_shard(run, rows):
     run.measure(rows, sample)
 
     def overhead(row, name):
-        own = run.median(row, name, "nodes_us")
-        return None if own is None else own - run.median(row, REDIS, "nodes_us")
+        total_us = run.median(row, name, "nodes_us")
+        return None if total_us is None else total_us - run.median(row, REDIS, "nodes_us")
 
     for row in rows:
         title = SHARD_ROWS[row][0]
@@ -284,9 +284,9 @@ def run_one_shard(run, rows):
 def run_small(run, rows):
     def sample(system, row):
         _, clients, command = SMALL_ROWS[row]
-        words = ["--workload", "command", "--command", command % system.digests, "--connections", clients, "--keys", 5000]
-        with measure.Processor(system.pids) as cpu:
-            result = generator.run(["--targets", "%s:%d" % (harness.HOST, system.port)], words + ["--seconds", run.options.seconds])
+        args = ["--workload", "command", "--command", command % system.digests, "--connections", clients, "--keys", 5000]
+        with measure.CpuTimer(system.pids) as cpu:
+            result = generator.run(["--targets", "%s:%d" % (harness.HOST, system.port)], args + ["--seconds", run.options.seconds])
         if result["errors"]:
             raise Failed("rejected", result["first_error"])
         return {**result, **{group: seconds * 1e6 / result["requests"] for group, seconds in cpu.spent.items()}}
@@ -359,7 +359,7 @@ def run_queues(run, rows):
 SECTIONS = [(run_sizes, SIZE_ROWS), (run_one_shard, SHARD_ROWS), (run_small, SMALL_ROWS), (run_queues, QUEUE_ROWS)]
 
 
-def parse(words):
+def parse(args):
     ids = [row for _, rows in SECTIONS for row in rows]
     epilog = "Rows:\n" + "\n".join("  " + " ".join(rows) for _, rows in SECTIONS)
     parser = argparse.ArgumentParser("./dev bench transactions", description=__doc__, epilog=epilog,
@@ -371,7 +371,7 @@ def parse(words):
     parser.add_argument("--timeout", type=float, default=15, help="Give up on a measurement after this many extra seconds (default: 15)")
     parser.add_argument("--replicas", type=int, default=0, help="Start this many replicas per shard (default: 0)")
     parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     options.rounds = options.rounds or (1 if options.quick else 5)
     options.seconds = options.seconds or (0.2 if options.quick else 0.5)
     prefixes = tuple(options.only.split(","))
@@ -382,12 +382,12 @@ def parse(words):
     return options
 
 
-def main(words):
-    options = parse(words)
+def main(args):
+    options = parse(args)
     run = Run(options)
-    print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.facts()))
+    print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()))
     pids = [os.getpid(), *(pid for system in run.systems for group in system.pids.values() for pid in group)]
-    with measure.Others(pids) as others:
+    with measure.ExternalLoad(pids) as others:
         for section, rows in SECTIONS:
             if selected := [row for row in rows if row in options.rows]:
                 section(run, selected)

@@ -20,13 +20,13 @@ RULES = ["on", "nopass", "~key:*", "+@all", "-@dangerous"]
 
 
 def gets_of(user):
-    def make(proxy):
-        talkers, units = cost_workloads.clients(lambda n: [("GET", "key:%d" % n)])(proxy)
-        for talker in talkers:
-            talker.client.ok("AUTH", user, "")
-        return talkers, units
+    def setup(proxy):
+        conns, units = cost_workloads.clients(lambda n: [("GET", "key:%d" % n)])(proxy)
+        for conn in conns:
+            conn.client.ok("AUTH", user, "")
+        return conns, units
 
-    return make
+    return setup
 
 
 def show_requests(cluster):
@@ -60,12 +60,12 @@ def show_changes(cluster, users):
     with MetaCluster(3) as meta:
         meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
         proxies = [harness.Proxy(None, {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": SECRET}) for _ in range(2)]
-        here, there = (proxy.client() for proxy in proxies)
+        writer, reader = (proxy.client() for proxy in proxies)
         samples = []
         for n in range(users):
             began = time.monotonic()
-            here.ok("ACL", "SETUSER", n, *RULES)
-            while there("ACL", "DRYRUN", n, "PING") != b"OK":
+            writer.ok("ACL", "SETUSER", n, *RULES)
+            while reader("ACL", "DRYRUN", n, "PING") != b"OK":
                 pass
             samples.append((time.monotonic() - began) * 1000)
         for name, some in (("the first 50 users", samples[:50]), ("the last 50 of %d" % users, samples[-50:])):
@@ -74,11 +74,11 @@ def show_changes(cluster, users):
             proxy.stop()
 
 
-def main(words):
+def main(args):
     parser = argparse.ArgumentParser("./dev bench users", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     parser.add_argument("--users", type=int, default=1000, help="Create this many users (default: %(default)s)")
-    options = parser.parse_args(words)
+    options = parser.parse_args(args)
     cluster = harness.Cluster(3, node_timeout=15000)
     show_requests(cluster)
     show_scripts(cluster, options.rounds)

@@ -1,10 +1,8 @@
-"""
-The workloads of `./dev bench proxies`, one row each: the words of bench_load, and the data that must be there.
+"""The workloads of `./dev bench proxies`.
 
-`fill` are bench_load's words for the data; a workload that changes it (`changes`) is preceded by a fresh fill each time,
-so that every proxy begins with the same. `seconds` is a factor on the time that a run takes. `workers` set: the row runs
-with that many instead of those of the command line, in proxies that can be told so. `floor` set: targets.FLOOR takes part, with
-replies of that many bytes.
+`load` and `fill` are the bench_load arguments for the load and its data. If `changes` is set, the data is re-created
+before each run so that every proxy starts with the same data. `seconds` scales the duration. `workers` overrides
+--workers, and limits the workload to proxies that support it. `floor` adds targets.FLOOR with that reply size in bytes.
 """
 
 
@@ -25,14 +23,14 @@ class Workload:
         self.is_script = "evalsha" in self.load
 
 
-def strings(name, title, words, keys, size=64, **more):
-    """A row over that many keys of that many bytes."""
+def strings(name, title, args, keys, size=64, **more):
+    """Returns a workload on `keys` string keys of `size` bytes."""
     data = "--keys %d --size %d" % (keys, size)
-    return Workload(name, title, "%s %s" % (words, data), "--workload set " + data, **more)
+    return Workload(name, title, "%s %s" % (args, data), "--workload set " + data, **more)
 
 
 def table(keys, idle):
-    """The rows, for that many small keys and idle connections."""
+    """Returns the workloads for the given numbers of small keys and idle connections."""
     return [
         strings("get", "GET 64 B, 50 connections", "--workload get", keys, floor=64),
         strings("set", "SET 64 B, 50 connections", "--workload set", keys, floor=64),

@@ -19,7 +19,7 @@ import harness
 from harness import ReplyError
 
 SCRIPT_S = 3
-VALUE, VALUES = 1 << 20, 100  # for each shard
+VALUE, VALUES = 1 << 20, 100  # per shard
 BURN = "while True: pass"
 
 
@@ -35,18 +35,18 @@ class Busy(failover.Run):
                     c.ok("SET", self.cluster.key(shard, "large%d" % i), bytes([i]) * VALUE)
 
     def run_scripts(self):
-        """One after the other, at any shard. Others wait for its end."""
+        """Runs long scripts on random shards, one at a time. Each blocks its node."""
         rng = random.Random(self.seed)
         while not self.stop.is_set():
             with self.proxies[0].client(timeout=60) as c:
                 reply = c("EVAL", harness.LUA_BUSY + "busy(%d)" % SCRIPT_S, 1, self.cluster.key(rng.randrange(3), "script"))
             if isinstance(reply, ReplyError):
-                self.judge.fail("a script: %r" % reply)
+                self.checker.fail("script failed: %r" % reply)
             self.scripts += 1
             self.stop.wait(rng.uniform(0, 4))
 
     def save(self):
-        """All at once. One that runs a script, or still saves, is asked next time."""
+        """Starts BGSAVE on every node. A node that is busy or still saving is skipped until the next round."""
         for node in self.cluster.nodes:
             with node.client() as c:
                 self.saves += not isinstance(c("BGSAVE"), ReplyError)
@@ -69,26 +69,26 @@ def main():
         for thread in [scripts] + run.clients:
             thread.start()
         deadline = time.monotonic() + 60 * options.minutes
-        while time.monotonic() < deadline and not run.judge.failures and not run.failovers():
+        while time.monotonic() < deadline and not run.checker.failures and not run.failovers():
             run.save()
             time.sleep(5)
         found = run.failovers()
         for line in found:
-            run.judge.fail("a failover: " + line)
+            run.checker.fail("unexpected failover: " + line)
         run.stop.set()
         scripts.join(60)
         for burner in burners:
-            harness.end_process(burner)
-        run.verdict()
+            harness.stop_process(burner)
+        run.final_check()
     except AssertionError as e:
-        run.judge.fail(str(e))
+        run.checker.fail(str(e))
         print(run.meta.tails(30))
     finally:
         run.close()
     print("%d requests, %d scripts of %d s, %d saves, %d failovers" % (
-        run.judge.requests, run.scripts, SCRIPT_S, run.saves, len(found)))
-    print("%d passed, %d failed, 0 skipped" % (not run.judge.failures, len(run.judge.failures)))
-    return 1 if run.judge.failures else 0
+        run.checker.requests, run.scripts, SCRIPT_S, run.saves, len(found)))
+    print("%d passed, %d failed, 0 skipped" % (not run.checker.failures, len(run.checker.failures)))
+    return 1 if run.checker.failures else 0
 
 
 if __name__ == "__main__":

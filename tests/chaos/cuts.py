@@ -1,26 +1,27 @@
-"""
-The partitions of `./dev chaos failover`: who loses whom. Each cut is at random in both directions or in one, and lasts from a
-moment to several times `down-after`.
+"""Network partitions for `./dev chaos failover`.
+
+Each function in SIDES returns the two sides of a partition. A partition is randomly symmetric or one-way, and lasts
+from 50 ms to several times `down-after`.
 """
 
 import time
 
 from harness import wait_until
 
-LONGEST_S = 8
-HELPED_S = 15
+MAX_PARTITION_S = 8
+FAILOVER_TIMEOUT_S = 15
 
 
-def everybody(run):
+def all_processes(run):
     return run.cluster.nodes + run.meta.nodes + run.proxies
 
 
-def some(run, things):
-    return run.rng.sample(things, run.rng.randrange(1, len(things)))
+def random_subset(run, items):
+    return run.rng.sample(items, run.rng.randrange(1, len(items)))
 
 
 def primary(run):
-    return [run.node("primary")], everybody(run)
+    return [run.node("primary")], all_processes(run)
 
 
 def primary_and_meta(run):
@@ -28,11 +29,11 @@ def primary_and_meta(run):
 
 
 def replica(run):
-    return [run.node("replica")], everybody(run)
+    return [run.node("replica")], all_processes(run)
 
 
 def bus(run):
-    return some(run, run.cluster.nodes), run.cluster.nodes
+    return random_subset(run, run.cluster.nodes), run.cluster.nodes
 
 
 def meta(run):
@@ -48,43 +49,44 @@ def proxy_and_meta(run):
 
 
 def proxy_and_nodes(run):
-    return [run.rng.choice(run.proxies)], some(run, run.cluster.nodes)
+    return [run.rng.choice(run.proxies)], random_subset(run, run.cluster.nodes)
 
 
 def in_two(run):
-    """A proxy, a primary and a metadata node are left to themselves; it may be the leader."""
-    return [run.rng.choice(run.proxies), run.node("primary"), run.rng.choice(run.meta.nodes)], everybody(run)
+    """Isolates a proxy, a primary and a metadata node, which may be the leader, from all other processes."""
+    return [run.rng.choice(run.proxies), run.node("primary"), run.rng.choice(run.meta.nodes)], all_processes(run)
 
 
-def ways(run, some_, others):
-    """Those of the one side keep each other."""
-    there = [(a.machine, b.machine) for a in some_ for b in others if b not in some_]
-    back = [(b, a) for a, b in there]
-    return run.rng.choice((there + back, there + back, there, back))
+def routes(run, isolated, others):
+    """Returns the (from, to) routes to cut, in one direction or both. The isolated processes still reach each other.
+    """
+    forward = [(a.machine, b.machine) for a in isolated for b in others if b not in isolated]
+    back = [(b, a) for a, b in forward]
+    return run.rng.choice((forward + back, forward + back, forward, back))
 
 
 def fault(sides):
     def cut(run):
-        run.net.cut(*ways(run, *sides(run)))
-        time.sleep(run.rng.choice((run.rng.uniform(0.05, 1), run.rng.uniform(1, LONGEST_S))))
+        run.net.cut(*routes(run, *sides(run)))
+        time.sleep(run.rng.choice((run.rng.uniform(0.05, 1), run.rng.uniform(1, MAX_PARTITION_S))))
         run.net.cut()
 
     return cut
 
 
 def wait_replaced(run, node):
-    """It has no data on disk: were it back sooner, its replica would drop all, too."""
+    """Waits for the failover. The node has no persistence, so an earlier restart would empty its replica too."""
 
     def replaced():
         return node.port not in [slots[2][1] for slots in run.meta.leader().keyway("SLOTS")]
 
-    wait_until(replaced, HELPED_S, "another primary in place of the dead one")
+    wait_until(replaced, FAILOVER_TIMEOUT_S, "the dead primary to be replaced")
 
 
 def kill_unseen(run):
-    """The leader does not see the death, nor the replica; another metadata node has to lead."""
+    """Kills a primary while the leader cannot reach any Redis node, so another metadata node must take over."""
     node = run.node("primary")
-    run.net.cut(*ways(run, *leader_and_nodes(run)))
+    run.net.cut(*routes(run, *leader_and_nodes(run)))
     time.sleep(run.rng.uniform(0, 4))
     node.kill()
     wait_replaced(run, node)
@@ -93,10 +95,10 @@ def kill_unseen(run):
 
 
 def cut_and_kill(run):
-    """A primary dies in the midst of another partition."""
-    some_, others = run.rng.choice(SIDES)(run)
+    """Kills a primary during a random partition."""
+    isolated, others = run.rng.choice(SIDES)(run)
     node = run.node("primary")
-    run.net.cut(*ways(run, some_, others))
+    run.net.cut(*routes(run, isolated, others))
     time.sleep(run.rng.uniform(0, 3))
     node.kill()
     time.sleep(run.rng.uniform(0, 3))
@@ -106,12 +108,13 @@ def cut_and_kill(run):
 
 
 def old_friends(run):
-    """A proxy and a primary reach each other, and the one only other Redis nodes, the other nobody: it is replaced meanwhile."""
+    """Cuts a proxy off from the metadata service, and a primary from all but the proxies, long enough for a failover.
+    """
     proxy, node = run.rng.choice(run.proxies), run.node("primary")
     lost = [(proxy, meta) for meta in run.meta.nodes]
     lost += [(node, other) for other in run.meta.nodes + run.cluster.nodes if other is not node]
-    ways = [(a.machine, b.machine) for a, b in lost]
-    run.net.cut(*ways, *[(b, a) for a, b in ways])
+    routes = [(a.machine, b.machine) for a, b in lost]
+    run.net.cut(*routes, *[(b, a) for a, b in routes])
     time.sleep(run.rng.uniform(6, 9))
     run.net.cut()
 

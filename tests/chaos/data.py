@@ -27,21 +27,22 @@ import harness  # noqa: E402
 from harness import ConnectionClosed, ReplyError  # noqa: E402
 
 WRITERS, POPPERS, TAGS = 8, 6, 24
-NODE_TIMEOUT_MS = 1500  # a freeze is shorter, so that no failover is forced
+NODE_TIMEOUT_MS = 1500  # longer than any freeze, so that freezes do not trigger a failover
 SHUTDOWN_S = 8
-ANSWER_S = 25  # request-timeout, and what a busy machine adds
+REPLY_TIMEOUT_S = 25  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
 
-RAN, DOUBT, NOT_RUN = "ran", "in doubt", "did not run"
+RAN, IN_DOUBT, NOT_RUN = "ran", "in doubt", "did not run"
 
 
-class Judge:
-    """What clients were told; `outcomes` has for each list the elements by what became of their pushes."""
+class Checker:
+    """Records the replies that clients received. `outcomes` groups the elements of each list by their push's outcome.
+    """
 
     def __init__(self):
         self.lock = threading.Lock()
         self.failures = []
-        self.outcomes = {tag: {RAN: set(), DOUBT: set(), NOT_RUN: set()} for tag in range(TAGS)}
+        self.outcomes = {tag: {RAN: set(), IN_DOUBT: set(), NOT_RUN: set()} for tag in range(TAGS)}
         self.popped = {tag: [] for tag in range(TAGS)}
         self.counts = {}  # (tag, writer) -> {outcome: increments}
         self.requests = 0
@@ -49,8 +50,8 @@ class Judge:
     def fail(self, text):
         with self.lock:
             self.failures.append(text)
-            few = len(self.failures) <= 20
-        if few:
+            should_print = len(self.failures) <= 20
+        if should_print:
             print("FAILED: " + text, flush=True)
 
     def pushed(self, tag, element, outcome):
@@ -59,31 +60,31 @@ class Judge:
 
     def counted(self, tag, writer, outcome):
         with self.lock:
-            row = self.counts.setdefault((tag, writer), {RAN: 0, DOUBT: 0, NOT_RUN: 0})
+            row = self.counts.setdefault((tag, writer), {RAN: 0, IN_DOUBT: 0, NOT_RUN: 0})
             row[outcome] += 1
 
-    def judge_list(self, tag, left):
+    def check_list(self, tag, left):
         seen = self.popped[tag] + left
         known = self.outcomes[tag]
         for element in known[RAN] - set(seen):
             self.fail("list %d lost %s, which was acknowledged" % (tag, element))
         for element in {e for e in seen if seen.count(e) > 1}:
-            self.fail("list %d gave %s %d times" % (tag, element, seen.count(element)))
+            self.fail("list %d returned %s %d times" % (tag, element, seen.count(element)))
         for element in known[NOT_RUN] & set(seen):
-            self.fail("list %d has %s, of which the client was told that it did not run" % (tag, element))
+            self.fail("list %d has %s, whose push was reported as not executed" % (tag, element))
 
-    def judge_counter(self, key, value):
+    def check_counter(self, key, value):
         row = self.counts[key]
-        if not row[RAN] <= value <= row[RAN] + row[DOUBT]:
+        if not row[RAN] <= value <= row[RAN] + row[IN_DOUBT]:
             self.fail("counter %r is %d after %r" % (key, value, row))
 
 
 class Client(threading.Thread):
-    """One connection after the other, to whichever proxy answers."""
+    """A load thread. Reconnects to a random proxy whenever its connection closes."""
 
     def __init__(self, run, number):
         super().__init__(daemon=True)
-        self.proxies, self.judge, self.stop = run.proxies, run.judge, run.stop
+        self.proxies, self.checker, self.stop = run.proxies, run.checker, run.stop
         self.number = number
         self.rng = random.Random("%d/%d" % (run.seed, number))
         self.conn = None
@@ -91,17 +92,17 @@ class Client(threading.Thread):
     def connect(self):
         while self.conn is None and not self.stop.is_set():
             try:
-                self.conn = self.rng.choice(self.proxies).client(timeout=ANSWER_S)
-            except (OSError, AttributeError):  # it is being started again
+                self.conn = self.rng.choice(self.proxies).client(timeout=REPLY_TIMEOUT_S)
+            except (OSError, AttributeError):  # the proxy is restarting
                 time.sleep(0.02)
         return self.conn
 
-    def ask(self, *commands):
-        """The replies, or None when the connection ended before they had come."""
+    def send(self, *commands):
+        """Sends a pipeline and returns its replies, or None if the connection closed first."""
         try:
             return self.conn.pipeline(commands)
         except socket.timeout:
-            self.judge.fail("no answer within %d s: %r" % (ANSWER_S, commands))
+            self.checker.fail("no reply within %d s: %r" % (REPLY_TIMEOUT_S, commands))
         except (ConnectionClosed, OSError):
             pass
         self.conn.close()
@@ -111,16 +112,16 @@ class Client(threading.Thread):
     def run(self):
         while not self.stop.is_set() and self.connect():
             self.step()
-            with self.judge.lock:
-                self.judge.requests += 1
+            with self.checker.lock:
+                self.checker.requests += 1
         if self.conn:
             self.conn.close()
 
 
 def outcome_of(reply):
     if not isinstance(reply, ReplyError):
-        return DOUBT if reply is None else RAN
-    return DOUBT if reply.code == "INDOUBT" else NOT_RUN
+        return IN_DOUBT if reply is None else RAN
+    return IN_DOUBT if reply.code == "INDOUBT" else NOT_RUN
 
 
 class Writer(Client):
@@ -129,60 +130,60 @@ class Writer(Client):
     def step(self):
         self.sequence += 1
         tag, element = self.rng.randrange(TAGS), "%d-%d" % (self.number, self.sequence)
-        self.rng.choice((self.push, self.push_in_transaction, self.count, self.write_over_slots))(tag, element)
+        self.rng.choice((self.push, self.push_in_transaction, self.count, self.write_cross_slot))(tag, element)
 
     def push(self, tag, element):
-        replies = self.ask(("RPUSH", "{t%d}list" % tag, element))
-        self.judge.pushed(tag, element, outcome_of(replies and replies[0]))
+        replies = self.send(("RPUSH", "{t%d}list" % tag, element))
+        self.checker.pushed(tag, element, outcome_of(replies and replies[0]))
 
     def push_in_transaction(self, tag, element):
-        replies = self.ask(("MULTI",), ("RPUSH", "{t%d}list" % tag, element), ("SET", "{t%d}last" % tag, element), ("EXEC",))
+        replies = self.send(("MULTI",), ("RPUSH", "{t%d}list" % tag, element), ("SET", "{t%d}last" % tag, element), ("EXEC",))
         reply = replies and replies[-1]
         if isinstance(reply, list) and (len(reply) != 2 or reply[1] != b"OK"):
-            self.judge.fail("EXEC answered %r" % reply)
-        self.judge.pushed(tag, element, outcome_of(reply))
+            self.checker.fail("EXEC returned %r" % reply)
+        self.checker.pushed(tag, element, outcome_of(reply))
 
     def count(self, tag, _element):
-        replies = self.ask(("INCR", "{t%d}count%d" % (tag, self.number)))
-        self.judge.counted(tag, self.number, outcome_of(replies and replies[0]))
+        replies = self.send(("INCR", "{t%d}count%d" % (tag, self.number)))
+        self.checker.counted(tag, self.number, outcome_of(replies and replies[0]))
 
-    def write_over_slots(self, tag, element):
-        """What is asked before and behind shows whether each reply is that of its request."""
+    def write_cross_slot(self, tag, element):
+        """Wraps a cross-slot MSET and MGET in ECHOs to detect replies that are out of order."""
         keys = ["{t%d}own%d" % ((tag + i) % TAGS, self.number) for i in range(4)]
-        replies = self.ask(("ECHO", element), ("MSET", *[w for k in keys for w in (k, element)]), ("MGET", *keys), ("ECHO", "end"))
+        replies = self.send(("ECHO", element), ("MSET", *[w for k in keys for w in (k, element)]), ("MGET", *keys), ("ECHO", "end"))
         if not replies:
             return
         if replies[0] != element.encode() or replies[3] != b"end":
-            self.judge.fail("replies of others: %r" % replies)
+            self.checker.fail("mismatched replies: %r" % replies)
         if replies[1] == b"OK" and isinstance(replies[2], list) and replies[2] != [element.encode()] * 4:
-            self.judge.fail("%s was written and %r read" % (element, replies[2]))
+            self.checker.fail("wrote %s but read %r" % (element, replies[2]))
 
 
 class Popper(Client):
     def step(self):
         tag = self.rng.randrange(TAGS)
-        replies = self.ask(("BLPOP", "{t%d}list" % tag, self.rng.choice(POP_S)))
+        replies = self.send(("BLPOP", "{t%d}list" % tag, self.rng.choice(POP_S)))
         reply = replies and replies[0]
         if isinstance(reply, list):
             if reply[0] != b"{t%d}list" % tag:
-                self.judge.fail("BLPOP of list %d answered %r" % (tag, reply))
-            with self.judge.lock:
-                self.judge.popped[tag].append(reply[1].decode())
+                self.checker.fail("BLPOP of list %d returned %r" % (tag, reply))
+            with self.checker.lock:
+                self.checker.popped[tag].append(reply[1].decode())
 
 
 def finish(run):
-    """Ends its clients. One that still waits for an answer has lost it."""
+    """Stops the clients of a run. A client that still waits for a reply counts as a failure."""
     run.stop.set()
     for client in run.clients:
-        client.join(2 * ANSWER_S)
+        client.join(2 * REPLY_TIMEOUT_S)
         if client.is_alive():
-            run.judge.fail("client %d has not come to its end" % client.number)
+            run.checker.fail("client %d did not finish" % client.number)
 
 
 class Run:
     def __init__(self, seed):
         self.seed, self.rng = seed, random.Random(seed)
-        self.judge, self.stop = Judge(), threading.Event()
+        self.checker, self.stop = Checker(), threading.Event()
         self.cluster = harness.Cluster(3, 1, node_timeout=NODE_TIMEOUT_MS)
         settings = {"workers": 2, "shutdown-timeout": SHUTDOWN_S}
         self.proxies = [harness.Proxy(self.cluster, settings) for _ in range(2)]
@@ -205,35 +206,35 @@ class Run:
         for node in self.cluster.nodes:
             node.thaw()
 
-    def drain(self, silent=None):
+    def drain(self, frozen_node=None):
         proxy = self.rng.choice(self.proxies)
-        if silent:
-            silent.freeze()
+        if frozen_node:
+            frozen_node.freeze()
         proxy.terminate()
-        if silent:
+        if frozen_node:
             time.sleep(0.05)
-            silent.thaw()
+            frozen_node.thaw()
         if proxy.wait(SHUTDOWN_S + 12) != 0:
-            self.judge.fail("a proxy ended with %r: %s" % (proxy.proc.returncode, proxy.log()[-1500:]))
+            self.checker.fail("a proxy exited with status %r: %s" % (proxy.proc.returncode, proxy.log()[-1500:]))
         proxy.start()
 
     def drain_while_silent(self):
         self.drain(self.cluster.primary_of(self.rng.randrange(3)))
 
-    def one_fault(self):
+    def inject_fault(self):
         name = self.rng.choice(list(FAULTS))
         FAULTS[name](self)
         self.done[name] += 1
         time.sleep(self.rng.uniform(0.05, 0.8))
 
-    def verdict(self):
+    def final_check(self):
         finish(self)
         self.cluster.wait_ok()
         with self.proxies[0].client() as c:
             for tag in range(TAGS):
-                self.judge.judge_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
-            for tag, writer in self.judge.counts:
-                self.judge.judge_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
+                self.checker.check_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
+            for tag, writer in self.checker.counts:
+                self.checker.check_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
         for proxy in self.proxies:
             proxy.stop()
 
@@ -262,18 +263,18 @@ def main():
         for client in run.clients:
             client.start()
         deadline = time.monotonic() + options.seconds
-        while time.monotonic() < deadline and not run.judge.failures:
-            run.one_fault()
-        run.verdict()
+        while time.monotonic() < deadline and not run.checker.failures:
+            run.inject_fault()
+        run.final_check()
     finally:
         run.close()
-    judge = run.judge
-    told = {what: sum(len(row[what]) for row in judge.outcomes.values()) for what in (RAN, DOUBT, NOT_RUN)}
+    checker = run.checker
+    totals = {what: sum(len(row[what]) for row in checker.outcomes.values()) for what in (RAN, IN_DOUBT, NOT_RUN)}
     print("%d requests; pushes: %s; %d popped; faults: %s" % (
-        judge.requests, ", ".join("%d %s" % (n, what) for what, n in told.items()), sum(map(len, judge.popped.values())),
+        checker.requests, ", ".join("%d %s" % (n, what) for what, n in totals.items()), sum(map(len, checker.popped.values())),
         ", ".join("%d %s" % (n, name) for name, n in run.done.items())))
-    print("%d passed, %d failed, 0 skipped" % (0 if judge.failures else sum(run.done.values()), len(judge.failures)))
-    return 1 if judge.failures else 0
+    print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
+    return 1 if checker.failures else 0
 
 
 if __name__ == "__main__":

@@ -32,29 +32,29 @@ import cuts  # noqa: E402
 import data  # noqa: E402
 import harness  # noqa: E402
 import net  # noqa: E402
-from data import DOUBT, RAN, TAGS, Judge  # noqa: E402
+from data import IN_DOUBT, RAN, TAGS, Checker  # noqa: E402
 from harness import ReplyError, wait_until  # noqa: E402
 from meta_harness import SECRET, MetaCluster, pairs  # noqa: E402
 
 WRITERS, READERS = 8, 2
-# Without `durable`, a proxy that the metadata service does not reach writes to an old primary until the nodes tell it better.
+# Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
-SERVED_S = 10  # after a fault: connections that were cut find that out, and are made anew
+RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
 GOSSIP_MS = 60000  # so that only the metadata service can replace a primary
 DOWN_AFTER_MS = 1000
 
 
-# Which node it was, too.
+# Also returns the port of the node that ran the script.
 COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'server'):match('tcp_port:(%d+)')}"
 
 
-class FailoverJudge(Judge):
+class FailoverChecker(Checker):
     def __init__(self, durable):
         super().__init__()
         self.durable = durable
-        self.values = {tag: {} for tag in range(TAGS)}  # of the shared counters: value -> writer
-        self.highest = dict.fromkeys(range(TAGS), 0)  # acknowledged
-        self.reigns = []  # since the last fault: (tag, node, when it was sent, when its answer came)
+        self.values = {tag: {} for tag in range(TAGS)}  # shared counters: value -> writer
+        self.highest = dict.fromkeys(range(TAGS), 0)  # highest acknowledged value
+        self.acks = []  # since the last fault: (tag, node, send time, reply time)
         self.lost = self.early = 0
 
     def incremented(self, tag, reply, writer, sent):
@@ -64,59 +64,61 @@ class FailoverJudge(Judge):
             twice = other is not writer
             self.values[tag][value] = writer
             self.highest[tag] = max(self.highest[tag], value)
-            self.reigns.append((tag, node.decode(), sent, time.monotonic()))
+            self.acks.append((tag, node.decode(), sent, time.monotonic()))
         if twice:
-            self.loses("counter %d answered %d to two clients" % (tag, value))
+            self.record_loss("counter %d returned %d to two clients" % (tag, value))
 
-    def judge_reigns(self):
-        """A node acknowledges, then another one does, then the first one again."""
+    def check_split_brain(self):
+        """Fails if a node acknowledged a write between two writes that another node acknowledged."""
         overlap = 0 if self.durable else OVERLAP_S
         with self.lock:
-            reigns, self.reigns = self.reigns, []
+            acks, self.acks = self.acks, []
         spans = {}
-        for tag, node, sent, heard in reigns:
-            first, last = spans.get((tag, node), (heard, sent))
-            spans[tag, node] = (min(first, heard), max(last, sent))
-        for tag, node, sent, heard in reigns:
+        for tag, node, sent, received in acks:
+            first, last = spans.get((tag, node), (received, sent))
+            spans[tag, node] = (min(first, received), max(last, sent))
+        for tag, node, sent, received in acks:
             for (other_tag, other), (first, last) in spans.items():
-                if other_tag == tag and other != node and first < sent and heard + overlap < last:
-                    self.fail("counter %d: %s wrote while %s did" % (tag, node, other))
+                if other_tag == tag and other != node and first < sent and received + overlap < last:
+                    self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
                     return
 
     def read(self, tag, value, acknowledged, before):
-        """`before`: what the same connection read last."""
+        """Checks a read for staleness. `before` is the previous value read on the same connection."""
         if value < acknowledged:
-            self.loses("counter %d was read as %d after %d was acknowledged" % (tag, value, acknowledged))
+            self.record_loss("counter %d was read as %d after %d was acknowledged" % (tag, value, acknowledged))
         elif value < before:
             self.early += 1
 
-    def loses(self, text):
-        """Something acknowledged is gone: a fault with durable, else what asynchronous replication means."""
+    def record_loss(self, text):
+        """Records a lost acknowledged write. It is a failure with `durable`, and expected with asynchronous
+        replication.
+        """
         if self.durable:
             self.fail(text)
         else:
             self.lost += 1
 
-    def judge_list(self, tag, left):
+    def check_list(self, tag, left):
         known = self.outcomes[tag]
-        there = set(left)
-        for element in known[RAN] - there:
-            self.loses("list %d lost %s, which was acknowledged" % (tag, element))
-        if len(there) != len(left):
-            self.fail("list %d has elements twice" % tag)
-        for element in known[data.NOT_RUN] & there:
-            self.fail("list %d has %s, of which the client was told that it did not run" % (tag, element))
+        present = set(left)
+        for element in known[RAN] - present:
+            self.record_loss("list %d lost %s, which was acknowledged" % (tag, element))
+        if len(present) != len(left):
+            self.fail("list %d has duplicate elements" % tag)
+        for element in known[data.NOT_RUN] & present:
+            self.fail("list %d has %s, whose push was reported as not executed" % (tag, element))
 
-    def judge_counter(self, key, value):
+    def check_counter(self, key, value):
         row = self.counts[key]
         if value < row[RAN]:
-            self.loses("counter %r is %d after %r" % (key, value, row))
-        elif value > row[RAN] + row[DOUBT]:
+            self.record_loss("counter %r is %d after %r" % (key, value, row))
+        elif value > row[RAN] + row[IN_DOUBT]:
             self.fail("counter %r is %d after %r" % (key, value, row))
 
 
     def summary(self):
-        pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in (RAN, DOUBT, data.NOT_RUN)}
+        pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in (RAN, IN_DOUBT, data.NOT_RUN)}
         return "pushes: %s; acknowledged and lost: %d; read before they were acknowledged, and lost: %d" % (
             ", ".join("%d %s" % (n, what) for what, n in pushes.items()), self.lost, self.early)
 
@@ -125,40 +127,40 @@ class Writer(data.Writer):
     def step(self):
         self.sequence += 1
         tag, element = self.rng.randrange(TAGS), "%d-%d" % (self.number, self.sequence)
-        self.rng.choice((self.push, self.push_in_transaction, self.count, self.count_together))(tag, element)
+        self.rng.choice((self.push, self.push_in_transaction, self.count, self.increment_shared))(tag, element)
 
-    def count_together(self, tag, element):
+    def increment_shared(self, tag, element):
         sent = time.monotonic()
-        replies = self.ask(("EVAL", COUNT, 1, "{t%d}shared" % tag))
+        replies = self.send(("EVAL", COUNT, 1, "{t%d}shared" % tag))
         if replies and isinstance(replies[0], list):
-            self.judge.incremented(tag, replies[0], element, sent)
+            self.checker.incremented(tag, replies[0], element, sent)
 
 
 class Reader(data.Client):
-    seen = None  # tag -> value, by the connection that this is about
+    seen = None  # (connection, {tag: last value read on it})
 
     def step(self):
         tag = self.rng.randrange(TAGS)
-        acknowledged = self.judge.highest[tag]
+        acknowledged = self.checker.highest[tag]
         if not self.seen or self.seen[0] is not self.conn:
             self.seen = (self.conn, {})
-        replies = self.ask(("GET", "{t%d}shared" % tag))
+        replies = self.send(("GET", "{t%d}shared" % tag))
         if replies and not isinstance(replies[0], ReplyError):
             value = int(replies[0] or 0)
-            self.judge.read(tag, value, acknowledged, self.seen[1].get(tag, 0))
+            self.checker.read(tag, value, acknowledged, self.seen[1].get(tag, 0))
             self.seen[1][tag] = value
         time.sleep(0.002)
 
 
 class Run:
-    DIRECTIVES = {}  # of the proxies
+    DIRECTIVES = {}  # proxy directives
     META_DIRECTIVES = {}
-    REPLICAS = 1  # of each shard
+    REPLICAS = 1  # per shard
 
     def __init__(self, seed, durable, network=None):
-        """`network`: each process has a host of its own, and there are faults between them."""
+        """With `network`, each process gets its own network namespace, and the faults include partitions."""
         self.seed, self.rng = seed, random.Random(seed)
-        self.judge, self.stop = self.make_judge(durable), threading.Event()
+        self.checker, self.stop = self.create_checker(durable), threading.Event()
         self.net = network
         self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
         config = {}
@@ -167,8 +169,8 @@ class Run:
             self.faults.update(power_failure=Run.power_failure, quick_restart=Run.quick_restart)
             if self.REPLICAS > durable:
                 self.faults.update(lagging_replica=Run.lagging_replica)
-        self.founders = 3 * (1 + self.REPLICAS)  # Redis nodes at the start
-        machines = [network.host() if network else harness.LOCAL for _ in range(self.founders + 5)]
+        self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
+        machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
         self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, config=config, machines=machines[:-5])
         self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
@@ -176,18 +178,18 @@ class Run:
         if durable:
             settings["durable"] = durable
         self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[-2:]]
-        self.clients = self.make_clients()
+        self.clients = self.create_clients()
         self.done = dict.fromkeys(self.faults, 0)
         self.slowest = (0, "no fault")
         self.wait_healthy()
 
-    def make_judge(self, durable):
-        return FailoverJudge(durable)
+    def create_checker(self, durable):
+        return FailoverChecker(durable)
 
-    def make_clients(self):
+    def create_clients(self):
         return [Writer(self, i) for i in range(WRITERS)] + [Reader(self, WRITERS + i) for i in range(READERS)]
 
-    # ---- what is there
+    # ---- cluster state
 
     def nodes(self):
         return [pairs(node) for node in self.meta.leader().keyway("NODES")]
@@ -206,9 +208,9 @@ class Run:
         wait_until(self.healthy, 60, "each shard to have a primary and its replicas in sync")
 
     def served(self):
-        """Each proxy writes to each shard."""
+        """Writes to every shard through every proxy. Raises an exception if a write fails."""
         for proxy in self.proxies:
-            with proxy.client(timeout=SERVED_S) as c:
+            with proxy.client(timeout=RECOVERY_TIMEOUT_S) as c:
                 for shard in range(3):
                     c.ok("INCR", self.cluster.key(shard, "served"))
         return True
@@ -217,7 +219,7 @@ class Run:
         port = int(self.rng.choice([n for n in self.nodes() if n["role"] == role])["address"].rsplit(":", 1)[1])
         return next(node for node in self.cluster.nodes if node.port == port)
 
-    # ---- the faults; each ends with everybody running
+    # ---- faults; each leaves all processes running
 
     def kill_primary(self):
         node = self.node("primary")
@@ -243,25 +245,25 @@ class Run:
         self.freeze(self.node("primary"), 3)
 
     def planned(self):
-        node, excuses = self.node("primary"), ["did not catch up", "no longer the leader"]
-        if node not in self.cluster.nodes[:self.founders]:  # of a shard that comes and goes: moves.py
-            excuses.append("the node owns no slots")
+        node, allowed_errors = self.node("primary"), ["did not catch up", "no longer the leader"]
+        if node not in self.cluster.nodes[:self.initial_nodes]:  # moves.py may be removing this shard
+            allowed_errors.append("the node owns no slots")
         with self.meta.raw() as c:
             reply = c("KEYWAY", "FAILOVER", node.addr)
-        if isinstance(reply, ReplyError) and not any(why in reply.text for why in excuses):
-            self.judge.fail("a planned failover in a healthy cluster: %r" % reply)
+        if isinstance(reply, ReplyError) and not any(why in reply.text for why in allowed_errors):
+            self.checker.fail("planned failover failed in a healthy cluster: %r" % reply)
 
     def lagging_replica(self):
-        """Only the replica that lags responds when the primary dies."""
+        """Kills a primary while only its lagging replica is responsive."""
         primary = self.node("primary")
-        behind, *others = self.cluster.replicas_of(primary)
-        behind.freeze()
-        primary("CLIENT", "KILL", "TYPE", "replica")  # or its socket would buffer the next writes
+        lagging, *others = self.cluster.replicas_of(primary)
+        lagging.freeze()
+        primary("CLIENT", "KILL", "TYPE", "replica")  # otherwise, its socket would buffer the next writes
         time.sleep(self.rng.uniform(1.2, 2))
         for node in others:
             node.freeze()
         primary.kill()
-        behind.thaw()
+        lagging.thaw()
         time.sleep(self.rng.uniform(0.3, 1.5))
         for node in others:
             node.thaw()
@@ -272,7 +274,7 @@ class Run:
         return any(n["role"] == "primary" and n["address"] == node.addr for n in self.nodes())
 
     def restart_truncated(self, nodes, sync_delay=0):
-        """Restarts primaries without the end of their append-only files."""
+        """Restarts primaries with truncated append-only files."""
         for node in nodes:
             node.kill()
         for node in nodes:
@@ -284,7 +286,7 @@ class Run:
         time.sleep(3)  # a restarted primary rejects commands for 2 seconds
 
     def power_failure(self):
-        """Two of the three primaries stop responding at the same time."""
+        """Freezes two of the three primaries at once, and restarts them with truncated append-only files."""
         nodes = self.rng.sample([node for node in self.cluster.nodes if self.is_primary(node)], 2)
         for node in nodes:
             node.freeze()
@@ -292,7 +294,7 @@ class Run:
         self.restart_truncated(nodes)
 
     def quick_restart(self):
-        """A primary is back before its replicas can be compared."""
+        """Restarts a primary before the offsets of its replicas can be compared."""
         primary = self.node("primary")
         replicas = self.cluster.replicas_of(primary)
         for node in replicas:
@@ -317,7 +319,7 @@ class Run:
         node.start()
 
     def no_majority(self):
-        """Clients must not notice."""
+        """Freezes two of the three metadata nodes. Clients must not be affected."""
         nodes = self.rng.sample(self.meta.nodes, 2)
         for node in nodes:
             node.stop()
@@ -326,29 +328,29 @@ class Run:
 
     def kill_proxy(self):
         proxy = self.rng.choice(self.proxies)
-        harness.end_process(proxy.proc)
+        harness.stop_process(proxy.proc)
         proxy.start()
 
-    def one_fault(self):
+    def inject_fault(self):
         name = self.rng.choice(list(self.faults))
         print("%8.1f %s" % (time.monotonic() - self.began, name), flush=True)
         self.faults[name](self)
         ended = time.monotonic()
-        wait_until(self.served, SERVED_S, "both proxies to serve all shards after " + name)
+        wait_until(self.served, RECOVERY_TIMEOUT_S, "both proxies to serve all shards after " + name)
         self.wait_healthy()
         self.slowest = max(self.slowest, (time.monotonic() - ended, name))
-        self.judge.judge_reigns()
+        self.checker.check_split_brain()
         self.done[name] += 1
 
-    # ---- the end
+    # ---- final checks
 
-    def verdict(self):
+    def final_check(self):
         data.finish(self)
         with self.proxies[0].client() as c:
             for tag in range(TAGS):
-                self.judge.judge_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
-            for tag, writer in self.judge.counts:
-                self.judge.judge_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
+                self.checker.check_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
+            for tag, writer in self.checker.counts:
+                self.checker.check_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
 
     def close(self):
         self.stop.set()
@@ -356,7 +358,7 @@ class Run:
             try:
                 end()
             except AssertionError as e:
-                self.judge.fail(str(e))
+                self.checker.fail(str(e))
         self.cluster.stop()
 
 
@@ -369,7 +371,7 @@ FAULTS = {
 }
 
 
-def main(run_of=Run, description=__doc__):
+def main(run_class=Run, description=__doc__):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
@@ -378,33 +380,33 @@ def main(run_of=Run, description=__doc__):
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options.add_argument("--only", help="Inject only these comma-separated faults")
     options = options.parse_args()
-    run_of.REPLICAS = options.replicas
+    run_class.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)
     try:
-        run = run_of(options.seed, options.durable, None if options.no_cuts else net.Net())
-    except net.Refused as e:
-        print("refused: %s, or leave partitions out: --no-cuts" % e)
+        run = run_class(options.seed, options.durable, None if options.no_cuts else net.Net())
+    except net.NetworkUnavailable as e:
+        print("chaos: %s. Run as root, or pass --no-cuts to skip partitions." % e)
         return 2
     if options.only:
         run.faults = {name: run.faults[name] for name in options.only.split(",")}
     run.began = time.monotonic()
-    judge = run.judge
+    checker = run.checker
     try:
         for client in run.clients:
             client.start()
-        while time.monotonic() < run.began + options.seconds and not judge.failures:
-            run.one_fault()
-        run.verdict()
+        while time.monotonic() < run.began + options.seconds and not checker.failures:
+            run.inject_fault()
+        run.final_check()
     except AssertionError as e:
-        judge.fail(str(e))
+        checker.fail(str(e))
         print(run.meta.tails(30))
     finally:
         run.close()
-    print("%d requests; %s" % (judge.requests, judge.summary()))
-    print("faults: %s; longest until all was well: %.1f s after %s" % (
+    print("%d requests; %s" % (checker.requests, checker.summary()))
+    print("faults: %s; slowest recovery: %.1f s after %s" % (
         ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
-    print("%d passed, %d failed, 0 skipped" % (0 if judge.failures else sum(run.done.values()), len(judge.failures)))
-    return 1 if judge.failures else 0
+    print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
+    return 1 if checker.failures else 0
 
 
 if __name__ == "__main__":

@@ -28,25 +28,25 @@ CLIENTS = 12
 PROXIES, PROXY_CLIENTS = 3, 6
 RETRY_TTL_MS = 4000  # outlasts a freeze and the two seconds after which an abandoned grant is withdrawn
 EXCLUSIVE, SHARED, COUNTING = "exclusive", "shared", "counting"
-# name -> how it is taken; few, so that clients meet.
+# name -> lock type. There are few locks, so that clients contend for them.
 LOCKS = {"one": EXCLUSIVE, "two": EXCLUSIVE, "three": EXCLUSIVE, "book": SHARED, "seats": COUNTING}
 LIMIT = 3
 TTLS_MS = (300, 1000, 4000)
 
 
 class Hold:
-    """What one client relied on: the lock was its own from `granted` to `until`, seconds of this process's monotonic clock."""
+    """The interval from `granted` to `until` in which a client relied on a lock, in time.monotonic() seconds."""
 
-    def __init__(self, name, writes, token, asked, granted, until):
+    def __init__(self, name, writes, token, requested, granted, until):
         self.name, self.writes, self.token = name, writes, token
-        self.asked, self.granted, self.until = asked, granted, until
+        self.requested, self.granted, self.until = requested, granted, until
 
     def __repr__(self):
-        return "token %d, asked %.4f, held %.4f to %.4f" % (self.token, self.asked, self.granted, self.until)
+        return "token %d, requested %.4f, held %.4f to %.4f" % (self.token, self.requested, self.granted, self.until)
 
 
-def collide(holds, kind):
-    """Pairs that should not have held one lock at one time. `holds` are of one name."""
+def find_overlaps(holds, kind):
+    """Returns the pairs of holds that violate mutual exclusion. All `holds` must be for the same lock."""
     found, current = [], []
     for hold in sorted(holds, key=lambda h: h.granted):
         current = [other for other in current if other.until > hold.granted]
@@ -58,48 +58,48 @@ def collide(holds, kind):
     return found
 
 
-def disorder(holds):
-    """Pairs of which the later one has a token that is not higher."""
+def find_token_inversions(holds):
+    """Returns the pairs of grants in which the later one does not have a higher fencing token."""
     found, highest = [], None
-    answered = sorted(holds, key=lambda h: h.granted)
+    granted_order = sorted(holds, key=lambda h: h.granted)
     at = 0
-    for hold in sorted(holds, key=lambda h: h.asked):
-        while at < len(answered) and answered[at].granted < hold.asked:
-            if highest is None or answered[at].token > highest.token:
-                highest = answered[at]
+    for hold in sorted(holds, key=lambda h: h.requested):
+        while at < len(granted_order) and granted_order[at].granted < hold.requested:
+            if highest is None or granted_order[at].token > highest.token:
+                highest = granted_order[at]
             at += 1
         if highest is not None and highest.token >= hold.token:
             found.append((highest, hold))
     return found
 
 
-class Judge(meta.Judge):
+class Checker(meta.Checker):
     def __init__(self):
         super().__init__()
         self.holds = []
-        self.refused = self.renewed = self.switched = 0
+        self.denied = self.renewed = self.switched = 0
 
     def held(self, hold):
         with self.lock:
             self.holds.append(hold)
 
     def summary(self):
-        return "%d grants, %d renewals, %d refusals, %d retries on another proxy" % (len(self.holds), self.renewed, self.refused, self.switched)
+        return "%d grants, %d renewals, %d denials, %d retries on another proxy" % (len(self.holds), self.renewed, self.denied, self.switched)
 
-    def look(self):
+    def check_history(self):
         for name in {hold.name for hold in self.holds}:
             kind = LOCKS.get(name, EXCLUSIVE)
-            for first, second in collide([hold for hold in self.holds if hold.name == name], kind):
+            for first, second in find_overlaps([hold for hold in self.holds if hold.name == name], kind):
                 self.fail("%s (%s) had two owners: %r, and %r" % (name, kind, first, second))
-        for first, second in disorder(self.holds):
+        for first, second in find_token_inversions(self.holds):
             self.fail("tokens out of order: %s %r, then %s %r" % (first.name, first, second.name, second))
 
 
 class Client:
-    """Takes one lock after another, each time as a new owner."""
+    """Acquires random locks in a loop, with a new owner name each time."""
 
-    def __init__(self, me, link, judge, rng, stop):
-        self.me, self.link, self.judge, self.rng, self.stop = me, link, judge, rng, stop
+    def __init__(self, me, link, checker, rng, stop):
+        self.me, self.link, self.checker, self.rng, self.stop = me, link, checker, rng, stop
         self.count = 0
 
     def run(self):
@@ -107,59 +107,60 @@ class Client:
             self.count += 1
             self.take(self.rng.choice(list(LOCKS)), "%d-%d" % (self.me, self.count))
 
-    def ask(self, *words, wait_s=0.0):
-        reply = self.link.insist(("LOCK",) + words, meta.ANSWER_S + wait_s)
+    def request(self, *args, wait_s=0.0):
+        reply = self.link.send_with_retry(("LOCK",) + args, meta.REPLY_TIMEOUT_S + wait_s)
         if isinstance(reply, Exception):
-            self.judge.fail("LOCK %s answered %s" % (" ".join(map(str, words)), reply))
+            self.checker.fail("LOCK %s returned %s" % (" ".join(map(str, args)), reply))
         return reply
 
     def take(self, name, owner):
         ttl, wait = self.rng.choice(TTLS_MS), self.rng.choice((0, 0, 200, 2000))
         writes = LOCKS[name] != SHARED or self.rng.random() < 0.3
         how = ("LIMIT", LIMIT) if LOCKS[name] == COUNTING else () if writes else ("SHARED",)
-        asked = time.monotonic()
-        token = self.ask("ACQUIRE", name, "OWNER", owner, "PX", ttl, "WAIT", wait, "REQ", owner, *how, wait_s=wait / 1000)
+        requested = time.monotonic()
+        token = self.request("ACQUIRE", name, "OWNER", owner, "PX", ttl, "WAIT", wait, "REQ", owner, *how, wait_s=wait / 1000)
         if not isinstance(token, int):
-            self.judge.refused += 1
+            self.checker.denied += 1
             time.sleep(self.rng.uniform(0, 0.02))
             return
-        hold = Hold(name, writes, token, asked, time.monotonic(), asked + ttl / 1000)
-        self.judge.wrote()
+        hold = Hold(name, writes, token, requested, time.monotonic(), requested + ttl / 1000)
+        self.checker.wrote()
         self.keep(hold, owner, ttl)
-        self.judge.held(hold)
+        self.checker.held(hold)
 
     def keep(self, hold, owner, ttl):
-        """Some work, with a look now and then; at the end it is released, or left to its lease, as by a client that died."""
+        """Holds the lock for a while, renewing or checking it. Then releases it, or abandons it like a crashed client.
+        """
         for _ in range(self.rng.choice((0, 1, 1, 3))):
             time.sleep(self.rng.uniform(0, ttl / 2500))
-            if not self.look(hold, owner, ttl):
+            if not self.renew_or_check(hold, owner, ttl):
                 return
         if self.rng.random() < 0.2:
             return
         hold.until = min(hold.until, time.monotonic())
-        self.ask("RELEASE", hold.name, "OWNER", owner, "REQ", owner)
+        self.request("RELEASE", hold.name, "OWNER", owner, "REQ", owner)
 
-    def look(self, hold, owner, ttl):
-        """Renews the lock or looks at its token. False: it is lost, or nobody knows."""
+    def renew_or_check(self, hold, owner, ttl):
+        """Renews the lock or checks its token. Returns False if the lock is lost or its state is unknown."""
         sent = time.monotonic()
         if self.rng.random() < 0.5:
-            reply, good = self.ask("RENEW", hold.name, "OWNER", owner, "PX", ttl), 1
+            reply, expected = self.request("RENEW", hold.name, "OWNER", owner, "PX", ttl), 1
         else:
-            reply, good = self.ask("CHECK", hold.name, "OWNER", owner), hold.token
+            reply, expected = self.request("CHECK", hold.name, "OWNER", owner), hold.token
         if isinstance(reply, Exception) or self.stop.is_set():
             return False
-        if reply != good:
+        if reply != expected:
             if time.monotonic() < hold.until:
-                self.judge.fail("%s was lost early (%r): %r" % (hold.name, reply, hold))
+                self.checker.fail("%s was lost early (%r): %r" % (hold.name, reply, hold))
             return False
-        if good == 1:
+        if expected == 1:
             hold.until = max(hold.until, sent + ttl / 1000)
-            self.judge.renewed += 1
+            self.checker.renewed += 1
         return True
 
 
-def client(me, link, judge, rng, stop):
-    Client(me, link, judge, rng, stop).run()
+def client(me, link, checker, rng, stop):
+    Client(me, link, checker, rng, stop).run()
 
 
 class ProxyClient:
@@ -168,8 +169,8 @@ class ProxyClient:
     wrong withdrawal. Each lock has a new name, and a rival tries to acquire it before the lease ends.
     """
 
-    def __init__(self, me, ports, judge, rng, stop):
-        self.me, self.ports, self.judge, self.rng, self.stop = me, ports, judge, rng, stop
+    def __init__(self, me, ports, checker, rng, stop):
+        self.me, self.ports, self.checker, self.rng, self.stop = me, ports, checker, rng, stop
         self.at = me % len(ports)
         self.holds = []  # not yet challenged
 
@@ -184,26 +185,26 @@ class ProxyClient:
             time.sleep(self.rng.uniform(0, 0.1))
 
     def acquire(self, name, owner, holds):
-        asked = time.monotonic()
-        token = self.ask("LOCK", "ACQUIRE", name, "OWNER", owner, "PX", RETRY_TTL_MS, "REQ", 1)
+        requested = time.monotonic()
+        token = self.request("LOCK", "ACQUIRE", name, "OWNER", owner, "PX", RETRY_TTL_MS, "REQ", 1)
         if isinstance(token, int):
-            holds.append(Hold(name, True, token, asked, time.monotonic(), asked + RETRY_TTL_MS / 1000))
-            self.judge.held(holds[-1])
+            holds.append(Hold(name, True, token, requested, time.monotonic(), requested + RETRY_TTL_MS / 1000))
+            self.checker.held(holds[-1])
         elif token is not None:
-            self.judge.fail("LOCK ACQUIRE %s through a proxy returned %s" % (name, token))
+            self.checker.fail("LOCK ACQUIRE %s through a proxy returned %s" % (name, token))
 
-    def ask(self, *words):
+    def request(self, *args):
         while not self.stop.is_set():
             try:
-                with harness.Client(self.ports[self.at], timeout=meta.ANSWER_S) as c:
-                    c.cmd(*words)
-                    reply = c.read(meta.ANSWER_S / 2)
+                with harness.Client(self.ports[self.at], timeout=meta.REPLY_TIMEOUT_S) as c:
+                    c.cmd(*args)
+                    reply = c.read(meta.REPLY_TIMEOUT_S / 2)
                 if not (isinstance(reply, Exception) and str(reply).encode().startswith(meta.RETRY)):
                     return reply
             except (OSError, harness.ConnectionClosed):
                 pass
             self.at = (self.at + 1) % len(self.ports)
-            self.judge.switched += 1
+            self.checker.switched += 1
         return None
 
 
@@ -217,7 +218,7 @@ def freeze_proxies(proxies, rng, stop):
 
 
 class Run(meta.Run):
-    judge_of = Judge
+    checker_class = Checker
     shards, proxies = None, ()
 
     def start_proxy_load(self):
@@ -227,7 +228,7 @@ class Run(meta.Run):
             self.proxies.append(harness.Proxy(self.shards.addresses(), settings))
         ports = [proxy.port for proxy in self.proxies]
         for me in range(PROXY_CLIENTS):
-            self._work(ProxyClient(me, ports, self.judge, meta.random.Random(self.rng.random()), self.stop).run)
+            self._work(ProxyClient(me, ports, self.checker, meta.random.Random(self.rng.random()), self.stop).run)
         self._work(freeze_proxies, self.proxies, meta.random, self.stop)
 
     def close(self):
@@ -244,19 +245,19 @@ class Run(meta.Run):
     def start_load(self):
         self.start_proxy_load()
         for me in range(CLIENTS):
-            self._work(client, me, meta.Follower, self.judge, meta.random, self.stop)
+            self._work(client, me, meta.LeaderClient, self.checker, meta.random, self.stop)
         self.progress("before the first fault")
 
     def progress(self, when, count=15):
         return super().progress(when, count)
 
-    def judge_records(self):
-        self.judge.look()
+    def check_records(self):
+        self.checker.check_history()
         with self.cluster.leader().raw() as c:
             for name in LOCKS:
-                words = ("ACQUIRE", name, "OWNER", "last", "PX", 1000, "WAIT", max(TTLS_MS) + 3000)
-                if not isinstance(c("LOCK", *words), int):
-                    self.judge.fail("%s cannot be had any more" % name)
+                args = ("ACQUIRE", name, "OWNER", "last", "PX", 1000, "WAIT", max(TTLS_MS) + 3000)
+                if not isinstance(c("LOCK", *args), int):
+                    self.checker.fail("%s can no longer be acquired" % name)
 
 
 if __name__ == "__main__":

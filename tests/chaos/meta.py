@@ -28,21 +28,21 @@ import meta_harness  # noqa: E402
 import relay as relays  # noqa: E402
 
 WRITERS, COUNTERS, READERS = 4, 3, 2
-ANSWER_S = 0.5  # a frozen leader does not answer: the others are asked soon
-# Errors after which nothing was done, or the same id may be sent again.
+REPLY_TIMEOUT_S = 0.5  # short, so that clients quickly give up on a frozen leader
+# Errors after which a request can safely be retried with the same ID.
 RETRY = (b"NOTLEADER", b"NOLEADER", b"NOQUORUM", b"INDOUBT", b"BUSY")
 
 
-class Judge:
-    """What must hold; threads tell it what was acknowledged."""
+class Checker:
+    """Collects the acknowledged operations and the invariant violations of all client threads."""
 
     def __init__(self):
         self.lock = threading.Lock()
         self.failures = []
         self.acked = {}  # register -> last value acknowledged
         self.tried = {}  # register -> last value attempted
-        self.increments = 0  # of the counter, acknowledged
-        self.versions = {}  # version that an increment got -> value
+        self.increments = 0  # acknowledged counter increments
+        self.versions = {}  # version returned for an increment -> value
         self.writes = self.reads = self.retries = 0
         self.longest_gap = 0.0
         self.last_write = time.monotonic()
@@ -50,8 +50,8 @@ class Judge:
     def fail(self, text):
         with self.lock:
             self.failures.append(text)
-            few = len(self.failures) <= 20
-        if few:
+            should_print = len(self.failures) <= 20
+        if should_print:
             print("FAILED: " + text, flush=True)
 
     def summary(self):
@@ -65,11 +65,11 @@ class Judge:
             self.writes += 1
 
 
-class Follower:
-    """A client that finds the leader and repeats under the same request id what it has no answer to."""
+class LeaderClient:
+    """A client that follows the leader and retries failed requests with the same request ID."""
 
-    def __init__(self, cluster, judge, rng, stop):
-        self.cluster, self.judge, self.rng, self.stop = cluster, judge, rng, stop
+    def __init__(self, cluster, checker, rng, stop):
+        self.cluster, self.checker, self.rng, self.stop = cluster, checker, rng, stop
         self.conn, self.port = None, None
 
     def close(self):
@@ -80,22 +80,24 @@ class Follower:
     def _connect(self):
         if not self.port:
             self.port = self.rng.choice(self.cluster.nodes).port
-        self.conn = harness.Client(self.port, timeout=ANSWER_S, password=self.cluster.secret)
+        self.conn = harness.Client(self.port, timeout=REPLY_TIMEOUT_S, password=self.cluster.secret)
 
-    def ask(self, *words, read=False):
-        """The reply to `KEYWAY words`, an error reply as a ReplyError; None only when the run ends before there is one."""
+    def request(self, *args, read=False):
+        """Sends a KEYWAY subcommand and returns the reply, which may be a ReplyError. Returns None if the run stops
+        first.
+        """
         prefix = ("KEYWAY", "LINEAR") if read else ("KEYWAY", "ID", "%032x" % self.rng.getrandbits(128))
-        return self.insist(prefix + words)
+        return self.send_with_retry(prefix + args)
 
-    def insist(self, words, answer_s=ANSWER_S):
-        """The reply to the words, which may be sent several times."""
+    def send_with_retry(self, args, timeout_s=REPLY_TIMEOUT_S):
+        """Sends a command until it gets a final reply. Returns None if the run stops first."""
         first = True
         while first or not self.stop.is_set():
             try:
                 if not self.conn:
                     self._connect()
-                self.conn.cmd(*words)
-                reply = self.conn.read(answer_s)
+                self.conn.cmd(*args)
+                reply = self.conn.read(timeout_s)
             except (OSError, harness.ConnectionClosed, harness.ReplyError):
                 self.close()
                 self.port = None
@@ -110,74 +112,74 @@ class Follower:
                 self.close()
                 time.sleep(0.005)
             if not first:
-                self.judge.retries += 1
+                self.checker.retries += 1
             first = False
         return None
 
 
-def writer(me, link, judge, stop):
+def writer(me, link, checker, stop):
     key = "register:%d" % me
     value, version = 0, 0
     while not stop.is_set():
         value += 1
-        judge.tried[key] = value
-        reply = link.ask("PUT", "config", key, value)
+        checker.tried[key] = value
+        reply = link.request("PUT", "config", key, value)
         if reply is None:
             return
         if not isinstance(reply, int) or reply <= version:
-            judge.fail("PUT of %s=%d answered %r after version %d" % (key, value, reply, version))
+            checker.fail("PUT of %s=%d returned %r after version %d" % (key, value, reply, version))
             return
         version = reply
-        judge.acked[key] = value
-        judge.wrote()
+        checker.acked[key] = value
+        checker.wrote()
 
 
-def counter(link, judge, stop):
+def counter(link, checker, stop):
     while not stop.is_set():
-        version = link.ask("VERSION", "config", "counter", read=True)
-        held = link.ask("GET", "config", "counter", read=True)
+        version = link.request("VERSION", "config", "counter", read=True)
+        held = link.request("GET", "config", "counter", read=True)
         if version is None or held is None and stop.is_set():
             return
         value = int(held or 0) + 1
-        reply = link.ask("PUT", "config", "counter", value, "EXPECT", version)
+        reply = link.request("PUT", "config", "counter", value, "EXPECT", version)
         if reply is None:
             return
         if isinstance(reply, Exception):
             if not str(reply).startswith("CONFLICT"):
-                judge.fail("a counted-up PUT answered %s" % reply)
+                checker.fail("a counter PUT returned %s" % reply)
             continue
-        with judge.lock:
-            judge.increments += 1
-            again = judge.versions.setdefault(reply, value)
+        with checker.lock:
+            checker.increments += 1
+            again = checker.versions.setdefault(reply, value)
         if again != value:
-            judge.fail("version %d was given to two writes, of %d and %d" % (reply, again, value))
-        judge.wrote()
+            checker.fail("version %d was given to two writes, of %d and %d" % (reply, again, value))
+        checker.wrote()
 
 
-def reader(link, judge, rng, stop):
+def reader(link, checker, rng, stop):
     while not stop.is_set():
         key = "register:%d" % rng.randrange(WRITERS)
-        least = judge.acked.get(key, 0)
-        reply = link.ask("GET", "config", key, read=True)
+        minimum = checker.acked.get(key, 0)
+        reply = link.request("GET", "config", key, read=True)
         if isinstance(reply, Exception):
-            judge.fail("a read answered %s" % reply)
-        elif reply is None and least and not stop.is_set():
-            judge.fail("%s is gone, %d was acknowledged" % (key, least))
-        elif reply is not None and int(reply) < least:
-            judge.fail("stale read of %s: %d, but %d was acknowledged before" % (key, int(reply), least))
-        judge.reads += 1
+            checker.fail("a read returned %s" % reply)
+        elif reply is None and minimum and not stop.is_set():
+            checker.fail("%s is gone, %d was acknowledged" % (key, minimum))
+        elif reply is not None and int(reply) < minimum:
+            checker.fail("stale read of %s: %d, but %d was acknowledged before" % (key, int(reply), minimum))
+        checker.reads += 1
 
 
 # ---------------------------------------------------------------------------------------------------------- faults
 
 
 class Faults:
-    """Each fault leaves a majority able to go on, or is over soon; all of them are mended by heal()."""
+    """Injects faults. Each is brief or leaves a working majority, and heal() reverts all of them."""
 
     def __init__(self, cluster, relay, disks, clocks, rng):
         self.cluster, self.relay, self.disks, self.clocks, self.rng = cluster, relay, disks, clocks, rng
-        self.guest, self.last_id = None, max(node.id for node in cluster.nodes)
-        self.leader_or_any = lambda: (rng.random() < 0.6 and cluster.leader_seen()) or rng.choice(cluster.nodes)
+        self.joined, self.last_id = None, max(node.id for node in cluster.nodes)
+        self.leader_or_any = lambda: (rng.random() < 0.6 and cluster.current_leader()) or rng.choice(cluster.nodes)
 
     def kill(self):
         node = self.leader_or_any()
@@ -192,14 +194,14 @@ class Faults:
     def end(self):
         node = self.leader_or_any()
         try:
-            node.end()
+            node.terminate()
         except subprocess.TimeoutExpired:
-            raise AssertionError("node %d does not end at SIGTERM:\n%s" % (node.id, node.log()[-4000:]))
+            raise AssertionError("node %d did not exit after SIGTERM:\n%s" % (node.id, node.log()[-4000:]))
         return "SIGTERM of node %d" % node.id
 
     def freeze(self):
         node = self.leader_or_any()
-        if not node.alive():  # its disk was bad a moment ago
+        if not node.alive():  # it may have exited after an earlier disk fault
             node.start()
         node.stop()
         return "SIGSTOP of node %d" % node.id
@@ -207,18 +209,18 @@ class Faults:
     def isolate(self):
         node = self.leader_or_any()
         self.relay.isolate(node.id)
-        return "node %d cut off" % node.id
+        return "node %d isolated" % node.id
 
     def one_way(self):
         a, b = self.rng.sample([node.id for node in self.cluster.nodes], 2)
         self.relay.cut((a, b))
-        return "nothing from node %d to node %d" % (a, b)
+        return "partition from node %d to %d" % (a, b)
 
-    def _break_disk(self, order):
+    def _break_disk(self, command):
         """Injects a disk fault into one node and returns the node. The node is designed to exit in response."""
         node = self.leader_or_any()
         node.proc.expect_exit()
-        self.disks.control(node, order)
+        self.disks.control(node, command)
         return node
 
     def disk_stall(self):
@@ -239,11 +241,11 @@ class Faults:
         self.clocks.set(node, step)
         return "clock of node %d set %s s" % (node.id, step)
 
-    def change_members(self, done, *words):
-        """KEYWAY META words, until done(ids of the voters). An election that comes between leaves it open."""
+    def change_members(self, done, *args):
+        """Sends KEYWAY META until done(voter IDs) is true. An election can interrupt a membership change."""
 
         def voters():
-            leader = self.cluster.leader_seen()
+            leader = self.cluster.current_leader()
             return [m["id"] for m in leader.status()["members"] if m["voter"]] if leader else None
 
         def changed():
@@ -251,28 +253,28 @@ class Faults:
             if now is None or done(now):
                 return now is not None
             with self.cluster.leader().raw(timeout=60) as c:
-                c("KEYWAY", "META", *words)
+                c("KEYWAY", "META", *args)
             return False
 
-        harness.wait_until(changed, 60, "META %s %s" % words[:2])
+        harness.wait_until(changed, 60, "META %s %s" % args[:2])
 
     def members(self):
-        """A fourth one joins; heal() takes it out again. Ids are never used twice."""
+        """Adds a fourth node, which heal() removes again. Node IDs are never reused."""
         self.last_id += 1
-        self.guest = self.cluster.add_node(self.last_id)
-        self.change_members(lambda voters: self.guest.id in voters, "ADD", self.guest.id, self.guest.full_addr)
-        return "node %d joins" % self.guest.id
+        self.joined = self.cluster.add_node(self.last_id)
+        self.change_members(lambda voters: self.joined.id in voters, "ADD", self.joined.id, self.joined.full_addr)
+        return "node %d joins" % self.joined.id
 
-    def part(self):
-        guest, self.guest = self.guest, None
-        guest.proc.expect_exit()  # a removed node exits
-        self.change_members(lambda voters: guest.id not in voters, "REMOVE", guest.id)
-        self.cluster.nodes.remove(guest)
-        guest.wait_end(60)
+    def remove_joined(self):
+        joined, self.joined = self.joined, None
+        joined.proc.expect_exit()  # a removed node exits
+        self.change_members(lambda voters: joined.id not in voters, "REMOVE", joined.id)
+        self.cluster.nodes.remove(joined)
+        joined.wait_exit(60)
 
     def heal(self):
-        if self.guest:
-            self.part()
+        if self.joined:
+            self.remove_joined()
         self.relay.cut()
         for node in self.cluster.nodes:
             self.disks.control(node, None)
@@ -282,7 +284,7 @@ class Faults:
         self.revive()
 
     def revive(self):
-        """Starts what has ended: a node whose disk was bad may end a moment after that was mended."""
+        """Restarts the nodes that have exited. A node can still exit shortly after its disk fault was cleared."""
         for node in self.cluster.nodes:
             if not node.alive():
                 node.start(wait=False)
@@ -292,7 +294,7 @@ NAMES = ("kill", "kill_all", "end", "freeze", "isolate", "one_way", "disk_stall"
 
 
 class Disks:
-    """The preloaded library (tools/disk_shim.c) between each node and its data folder."""
+    """Injects faults into each node's data directory with a preloaded library (tools/disk_shim.c)."""
 
     def __init__(self):
         self.shim = harness.bin_path("libdisk_shim.so")
@@ -303,17 +305,17 @@ class Disks:
     def environment(self, node):
         return {"LD_PRELOAD": self.shim, "DISK_SHIM_DIR": node.data, "DISK_SHIM_CONTROL": os.path.join(node.dir, "order")}
 
-    def control(self, node, order):
+    def control(self, node, command):
         path = os.path.join(node.dir, "order")
-        if order:
+        if command:
             with open(path, "w") as f:
-                f.write(order + "\n")
+                f.write(command + "\n")
         elif os.path.exists(path):
             os.unlink(path)
 
 
 class Clocks:
-    """The wall clock of each node (tools/clock_shim.c)."""
+    """Shifts each node's wall clock with a preloaded library (tools/clock_shim.c)."""
 
     def __init__(self):
         self.shim = harness.bin_path("libclock_shim.so")
@@ -334,7 +336,7 @@ class Clocks:
 
 
 def preloads(node, parts):
-    """One environment for several preloaded libraries."""
+    """Merges the environment variables of several preloaded libraries."""
     env = {}
     for part in parts:
         for name, value in part.environment(node).items():
@@ -343,16 +345,16 @@ def preloads(node, parts):
 
 
 def start_cluster(count, disks, clocks):
-    """A service whose nodes speak to each other through a relay."""
+    """Starts a metadata service whose Raft traffic passes through a relay. Returns (cluster, relay)."""
     cluster = meta_harness.MetaCluster(count, start=False, directives={"snapshot-entries": "500", "election-timeout": 300})
     relay = relays.Relay(
         {node.id: node.raft_port for node in cluster.nodes},
         lambda: {node.id: node.proc.pid for node in cluster.nodes if node.proc and node.alive()},
     )
-    peers = " ".join("%d=%s:%d:%d" % (n.id, harness.HOST, n.port, relay.doors[n.id]) for n in cluster.nodes)
+    peers = " ".join("%d=%s:%d:%d" % (n.id, harness.HOST, n.port, relay.listen_ports[n.id]) for n in cluster.nodes)
     for node in cluster.nodes:
         node.directives["peers"] = peers
-        node.directives["announce"] = harness.HOST  # it listens on its own port, not on the one in peers
+        node.directives["announce"] = harness.HOST  # `peers` lists the relay's port, not the node's
         clocks.set(node, "+0")
         env = preloads(node, [part for part in (disks, clocks) if part.usable()])
         node.env = {**os.environ, **env} if env else None
@@ -361,11 +363,11 @@ def start_cluster(count, disks, clocks):
 
 
 class Run:
-    judge_of, link_of = Judge, Follower
+    checker_class, client_class = Checker, LeaderClient
 
     def __init__(self, seed, names, disks, clocks, count=3):
         self.rng = random.Random(seed)
-        self.judge, self.stop = self.judge_of(), threading.Event()
+        self.checker, self.stop = self.checker_class(), threading.Event()
         self.names, self.disks = names, disks
         self.cluster, self.relay = start_cluster(count, disks, clocks)
         self.faults = Faults(self.cluster, self.relay, disks, clocks, self.rng)
@@ -375,13 +377,13 @@ class Run:
 
     def _work(self, what, *args):
         rng = random.Random(self.rng.random())
-        link = self.link_of(self.cluster, self.judge, rng, self.stop)
+        link = self.client_class(self.cluster, self.checker, rng, self.stop)
 
         def run():
             try:
-                what(*[link if a is Follower else rng if a is random else a for a in args])
-            except Exception as e:  # a thread that dies silently would make the judgement easier
-                self.judge.fail("%s ended: %r" % (what.__name__, e))
+                what(*[link if a is LeaderClient else rng if a is random else a for a in args])
+            except Exception as e:  # a thread that died unnoticed would weaken the checks
+                self.checker.fail("%s raised %r" % (what.__name__, e))
             finally:
                 link.close()
 
@@ -390,56 +392,56 @@ class Run:
 
     def start_load(self):
         for me in range(WRITERS):
-            self._work(writer, me, Follower, self.judge, self.stop)
+            self._work(writer, me, LeaderClient, self.checker, self.stop)
         for _ in range(COUNTERS):
-            self._work(counter, Follower, self.judge, self.stop)
+            self._work(counter, LeaderClient, self.checker, self.stop)
         for _ in range(READERS):
-            self._work(reader, Follower, self.judge, random, self.stop)
+            self._work(reader, LeaderClient, self.checker, random, self.stop)
         self.progress("before the first fault")
 
     def progress(self, when, count=50):
-        least = self.judge.writes + count
+        minimum = self.checker.writes + count
         began = time.monotonic()
 
-        def flowing():
+        def progressing():
             self.faults.revive()
-            return self.judge.writes >= least
+            return self.checker.writes >= minimum
 
         try:
-            harness.wait_until(flowing, 40, "writes " + when)
+            harness.wait_until(progressing, 40, "writes " + when)
         except harness.WaitTimeout:
             logs = "\n".join("--- node %d\n%s" % (node.id, node.log()[-2000:]) for node in self.cluster.nodes)
-            self.judge.fail("no writes %s\n%s" % (when, logs))
+            self.checker.fail("no writes %s\n%s" % (when, logs))
         return time.monotonic() - began
 
-    def one_fault(self, name=None):
+    def inject_fault(self, name=None):
         name = name or self.rng.choice(self.names)
-        self.judge.longest_gap = 0.0
+        self.checker.longest_gap = 0.0
         text = getattr(self.faults, name)()
-        time.sleep(self.rng.uniform(0.1, 2.5))  # how long the fault lasts is part of it
+        time.sleep(self.rng.uniform(0.1, 2.5))  # the duration of the fault
         self.faults.heal()
         again = self.progress("after " + text)
-        print("%-32s longest pause of writes %5.2f s, flowing %.2f s after it was mended" % (text, self.judge.longest_gap, again), flush=True)
+        print("%-32s longest write stall %5.2f s, recovered in %.2f s" % (text, self.checker.longest_gap, again), flush=True)
         self.done[name] += 1
 
-    def end_load(self):
+    def stop_load(self):
         self.faults.heal()
         self.progress("at the end")
         self.stop.set()
         for thread in self.threads:
             thread.join(60)
             if thread.is_alive():
-                self.judge.fail("a client hangs")
+                self.checker.fail("a client hangs")
         self.settle()
 
     def settle(self):
-        """Until all nodes are there and have applied a write of now: one whose disk was bad cannot, and ends late."""
+        """Waits until all nodes run and have applied a new write. A node with a failed disk cannot, and exits late."""
         target = 0
 
         def settled():
             nonlocal target
             self.faults.revive()
-            leader = self.cluster.leader_seen()
+            leader = self.cluster.current_leader()
             if leader is None:
                 return False
             if not target:
@@ -450,47 +452,47 @@ class Run:
             indexes = {s["applied_index"] for s in statuses}
             return target and len(statuses) == len(self.cluster.nodes) and len(indexes) == 1
 
-        harness.wait_until(settled, 60, "all nodes to be back and level")
+        harness.wait_until(settled, 60, "all nodes to restart and catch up")
 
-    def verdict(self):
-        self.judge_records()
-        self.judge_copies("config")
+    def final_check(self):
+        self.check_records()
+        self.check_replicas("config")
         if self.relay.lost_bytes == 0 and {"isolate", "one_way"} & {n for n, count in self.done.items() if count}:
-            self.judge.fail("no partition lost a byte: the relay cuts nothing")
-        return not self.judge.failures
+            self.checker.fail("the relay dropped no bytes, so the partitions had no effect")
+        return not self.checker.failures
 
-    def judge_records(self):
-        judge = self.judge
+    def check_records(self):
+        checker = self.checker
         with self.cluster.leader().raw() as c:
-            for key, value in judge.acked.items():
+            for key, value in checker.acked.items():
                 found = int(c.ok("KEYWAY", "LINEAR", "GET", "config", key) or 0)
-                if not value <= found <= judge.tried[key]:
-                    judge.fail("%s is %d; acknowledged %d, attempted %d" % (key, found, value, judge.tried[key]))
+                if not value <= found <= checker.tried[key]:
+                    checker.fail("%s is %d; acknowledged %d, attempted %d" % (key, found, value, checker.tried[key]))
             found = int(c.ok("KEYWAY", "LINEAR", "GET", "config", "counter") or 0)
-        # What was under way when the run ended may have come to pass: one increment a client.
-        if not judge.increments <= found <= judge.increments + COUNTERS:
-            judge.fail("the counter is %d after %d acknowledged increments" % (found, judge.increments))
+        # Each client may have had one increment in flight when the run stopped.
+        if not checker.increments <= found <= checker.increments + COUNTERS:
+            checker.fail("the counter is %d after %d acknowledged increments" % (found, checker.increments))
 
-    def judge_copies(self, table):
+    def check_replicas(self, table):
         records = []
         for node in self.cluster.nodes:
             with node.raw() as c:
                 cursor, items = c.ok("KEYWAY", "SCAN", table, 0, "COUNT", 100000)
                 records.append(sorted(zip(items[0::3], items[1::3], items[2::3])))
         if any(each != records[0] for each in records):
-            self.judge.fail("the nodes do not hold the same records: %r" % records)
+            self.checker.fail("the nodes do not hold the same records: %r" % records)
 
     def close(self):
         self.stop.set()
         try:
             processes.check()
         except AssertionError as e:
-            self.judge.fail(str(e))
-        self.cluster.close(check=False)  # one whose disk was bad may end with an error
+            self.checker.fail(str(e))
+        self.cluster.close(check=False)  # a node with a failed disk may exit with an error
         self.relay.close()
 
 
-def main(run_of=Run, about=__doc__):
+def main(run_class=Run, about=__doc__):
     options = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
@@ -498,7 +500,7 @@ def main(run_of=Run, about=__doc__):
     options = options.parse_args()
     names = options.only.split(",")
     if set(names) - set(NAMES):
-        raise SystemExit("chaos: there is no fault %s; there are: %s" % (", ".join(set(names) - set(NAMES)), ", ".join(NAMES)))
+        raise SystemExit("chaos: Unknown fault %s. Choose from: %s" % (", ".join(set(names) - set(NAMES)), ", ".join(NAMES)))
     disks, clocks = Disks(), Clocks()
     skipped = 0
     for part, prefix in ((disks, "disk_"), (clocks, "clock_")):
@@ -506,22 +508,22 @@ def main(run_of=Run, about=__doc__):
             skipped += sum(name.startswith(prefix) for name in names)
             names = [name for name in names if not name.startswith(prefix)]
     if not names:
-        raise SystemExit("chaos: none of these faults can be had here")
+        raise SystemExit("chaos: None of these faults is available in this build.")
     print("seed %d, faults: %s" % (options.seed, ", ".join(names)))
-    run = run_of(options.seed, names, disks, clocks)
+    run = run_class(options.seed, names, disks, clocks)
     try:
         run.start_load()
         deadline = time.monotonic() + options.seconds
-        while time.monotonic() < deadline and not run.judge.failures:
-            run.one_fault()
-        run.end_load()
-        good = run.verdict()
+        while time.monotonic() < deadline and not run.checker.failures:
+            run.inject_fault()
+        run.stop_load()
+        good = run.final_check()
     finally:
         run.close()
-    judge = run.judge
-    good = good and not judge.failures
-    print("%s, %d attempts repeated, %d bytes lost in partitions" % (judge.summary(), judge.retries, run.relay.lost_bytes))
-    print("%d passed, %d failed, %d skipped" % (sum(run.done.values()) if good else 0, len(judge.failures), skipped))
+    checker = run.checker
+    good = good and not checker.failures
+    print("%s, %d retries, %d bytes lost in partitions" % (checker.summary(), checker.retries, run.relay.lost_bytes))
+    print("%d passed, %d failed, %d skipped" % (sum(run.done.values()) if good else 0, len(checker.failures), skipped))
     return 0 if good else 1
 
 

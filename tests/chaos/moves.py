@@ -24,77 +24,77 @@ import data
 import failover
 import harness
 from harness import ReplyError, wait_until
-from meta_harness import SECRET, pairs
+from meta_harness import SECRET
 
 KEYS = 5000
-FAR_MS = 4000000000000  # when they expire, and another one for each key
-LATE_MS = 2000  # MIGRATE sends how long a key has left, so that it gains what that takes
-AGREED_S = 20
-COMMAND_S = 120
-MOST_SLOTS = 3000
-# What a client may hear while processes die: the write may have run, or did not for want of a replica.
-OF_FAULTS = {"INDOUBT", "NOREPLICAS"}
+EXPIRE_AT_MS = 4000000000000  # key i expires at this time plus i
+MAX_EXPIRY_DRIFT_MS = 2000  # MIGRATE sends a relative TTL, so the transfer time is added to it
+CONVERGE_TIMEOUT_S = 20
+COMMAND_TIMEOUT_S = 120
+MAX_SLOTS = 3000
+# Errors that are allowed during a fault: the outcome is unknown, or too few replicas were available.
+ALLOWED_ERRORS = {"INDOUBT", "NOREPLICAS"}
 
 
-class MovesJudge(failover.FailoverJudge):
-    calm_since = None  # nobody has died since then, nor will for now
+class MigrationChecker(failover.FailoverChecker):
+    fault_free_since = None  # start of the current migration if it has no fault, otherwise None
 
     def __init__(self, durable):
         super().__init__(durable)
         self.errors = collections.Counter()
         self.scans, self.latest_ms = 0, 0
 
-    def heard(self, replies, commands, sent):
-        calm = self.calm_since and sent > self.calm_since
-        if replies is None and calm:
-            self.fail("a connection ended by itself after %r" % (commands,))
+    def check_errors(self, replies, commands, sent):
+        fault_free = self.fault_free_since and sent > self.fault_free_since
+        if replies is None and fault_free:
+            self.fail("connection closed unexpectedly after %r" % (commands,))
         for reply in replies or []:
             if isinstance(reply, ReplyError):
                 self.errors[reply.code] += 1
-                if calm or reply.code not in OF_FAULTS:
-                    self.fail("%r answered %s%r" % (commands, "when nobody had died: " if calm else "", reply))
+                if fault_free or reply.code not in ALLOWED_ERRORS:
+                    self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", reply))
 
 
-class Heard:
-    """A client whose errors are judged, too."""
+class ErrorCheckingClient:
+    """A client mixin that reports errors and closed connections to the checker."""
 
-    def ask(self, *commands):
+    def send(self, *commands):
         sent = time.monotonic()
-        replies = super().ask(*commands)
+        replies = super().send(*commands)
         if not self.stop.is_set():
-            self.judge.heard(replies, commands, sent)
+            self.checker.check_errors(replies, commands, sent)
         return replies
 
 
-class Writer(Heard, failover.Writer):
+class Writer(ErrorCheckingClient, failover.Writer):
     def step(self):
         if self.rng.random() < 0.2:
             self.sequence += 1
-            self.write_over_slots(self.rng.randrange(data.TAGS), "%d-%d" % (self.number, self.sequence))
+            self.write_cross_slot(self.rng.randrange(data.TAGS), "%d-%d" % (self.number, self.sequence))
         else:
             super().step()
 
 
-class Reader(Heard, failover.Reader):
+class Reader(ErrorCheckingClient, failover.Reader):
     pass
 
 
-class Scanner(Heard, data.Client):
-    """One scan after the other. A connection that ends takes its scan with it."""
+class Scanner(ErrorCheckingClient, data.Client):
+    """Runs full scans in a loop. Abandons a scan if its connection closes."""
 
     def step(self):
         cursor, found, conn = b"0", set(), self.conn
         while not self.stop.is_set():
-            replies = self.ask(("SCAN", cursor, "MATCH", "k[0-9]*", "COUNT", self.rng.randrange(200, 2000)))
+            replies = self.send(("SCAN", cursor, "MATCH", "k[0-9]*", "COUNT", self.rng.randrange(200, 2000)))
             if self.conn is not conn or isinstance(replies[0], ReplyError):
                 return
             cursor, keys = replies[0]
             found.update(keys)
             if cursor == b"0":
-                self.judge.scans += 1
+                self.checker.scans += 1
                 missed = {b"k%d" % i for i in range(KEYS)} - found
                 if missed:
-                    self.judge.fail("a scan missed %d keys: %s" % (len(missed), sorted(missed)[:5]))
+                    self.checker.fail("a scan missed %d keys: %s" % (len(missed), sorted(missed)[:5]))
                 return
             time.sleep(0.002)
 
@@ -102,27 +102,27 @@ class Scanner(Heard, data.Client):
 class Run(failover.Run):
     def __init__(self, seed, durable):
         super().__init__(seed, durable)
-        self.judge = MovesJudge(durable)
+        self.checker = MigrationChecker(durable)
         self.clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
-        self.command = None  # the tool, as long as it runs
+        self.command = None  # the keyway-cli process
         self.faults = FAULTS
         self.changes = dict.fromkeys(CHANGES, 0)
         self.done = dict.fromkeys(FAULTS, 0)
         with self.proxies[0].client() as c:
-            written = c.pipeline([("SET", "k%d" % i, "v%d" % i, "PXAT", FAR_MS + i) for i in range(KEYS)])
+            written = c.pipeline([("SET", "k%d" % i, "v%d" % i, "PXAT", EXPIRE_AT_MS + i) for i in range(KEYS)])
             assert set(written) == {b"OK"}, written
 
     def spare(self, name):
-        folder = os.path.join(self.cluster.dir, name)
-        os.mkdir(folder)
-        return harness.Server(None, folder, self.cluster.nodes[0].config, cluster=True).start()
+        directory = os.path.join(self.cluster.dir, name)
+        os.mkdir(directory)
+        return harness.Server(None, directory, self.cluster.nodes[0].config, cluster=True).start()
 
-    # ---- what is there
+    # ---- cluster state
 
     def members(self):
-        """Rows of KEYWAY NODES with their servers."""
+        """Returns (KEYWAY NODES row, Server) pairs."""
         servers = {node.port: node for node in self.cluster.nodes}
         return [(row, servers[int(row["address"].rsplit(":", 1)[1])]) for row in self.nodes()]
 
@@ -138,64 +138,64 @@ class Run(failover.Run):
         )
 
     def has_spares(self):
-        return len(self.nodes()) > self.founders
+        return len(self.nodes()) > self.initial_nodes
 
     def node_of(self, row):
         return next(node for other, node in self.members() if other["id"] == row["id"])
 
-    # ---- changes
+    # ---- topology changes
 
     def shards(self):
         return [row for row in self.nodes() if row["role"] == "primary"]
 
     def add(self):
-        replicas = [word for spare in self.spares[1:] for word in ("--replica", spare.addr)]
+        replicas = [arg for spare in self.spares[1:] for arg in ("--replica", spare.addr)]
         return ["shard", "add", self.spares[0].addr, *replicas, "--large"]
 
     def remove(self):
-        """Of the spares whichever leads; they are empty afterwards."""
+        """Removes the spares' shard, regardless of which spare is its primary. The spares are empty afterward."""
         return ["shard", "remove", self.spares[0].addr, "--large"]
 
     def reshard(self):
         source, target = self.rng.sample(self.shards(), 2)
-        slots = self.rng.choice((1, 100, self.rng.randrange(1, MOST_SLOTS)))
+        slots = self.rng.choice((1, 100, self.rng.randrange(1, MAX_SLOTS)))
         return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"], "--large"]
 
     def rebalance(self):
         return ["rebalance", "--large"]
 
-    def cli(self, words):
+    def cli(self, args):
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
-        argv = [harness.bin_path("keyway-cli")] + words + ["--meta", ",".join(self.meta.addresses())]
+        argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
         self.command = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         try:
-            text = self.command.communicate(timeout=COMMAND_S)[0].decode()
+            text = self.command.communicate(timeout=COMMAND_TIMEOUT_S)[0].decode()
         except subprocess.TimeoutExpired:
             self.command.kill()
-            raise AssertionError("`keyway-cli %s` still runs after %d s: %r" % (" ".join(words), COMMAND_S, self.meta.leader().keyway("OPS")))
+            raise AssertionError("`keyway-cli %s` is still running after %d s: %r" % (" ".join(args), COMMAND_TIMEOUT_S, self.meta.leader().keyway("OPS")))
         return self.command.returncode, text
 
-    def carry_out(self, words):
-        """As people do: what was interrupted is typed again."""
+    def run_with_retries(self, args):
+        """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
         for attempt in range(10):
-            code, text = self.cli(words)
+            code, text = self.cli(args)
             if code == 0:
                 return
-            print("         exit code %d of `%s`: %s" % (code, " ".join(words), text.strip().rsplit("\n", 1)[-1]), flush=True)
-            if self.judge.calm_since:
-                self.judge.fail("nobody had died: " + text)
-            if words[0] in ("reshard", "rebalance"):
+            print("         exit code %d of `%s`: %s" % (code, " ".join(args), text.strip().rsplit("\n", 1)[-1]), flush=True)
+            if self.checker.fault_free_since:
+                self.checker.fail("keyway-cli failed without a fault: " + text)
+            if args[0] in ("reshard", "rebalance"):
                 return
             time.sleep(0.2)
-        self.judge.fail("`keyway-cli %s` failed %d times" % (" ".join(words), attempt + 1))
+        self.checker.fail("`keyway-cli %s` failed %d times" % (" ".join(args), attempt + 1))
 
-    # ---- faults, beside those of failover.py
+    # ---- faults in addition to those of failover.py
 
     def nothing(self):
         pass
 
     def kill_command(self):
-        """The tool only looks on, or is about to begin."""
+        """Kills keyway-cli, which has either not started the migration yet or only monitors it."""
         if self.command and self.command.poll() is None:
             self.command.kill()
 
@@ -215,12 +215,12 @@ class Run(failover.Run):
         proxy.proc.send_signal(harness.signal.SIGCONT)
 
     def pause(self):
-        for words in (["ops", "pause"], ["ops", "resume"]):
-            argv = [harness.bin_path("keyway-cli")] + words + ["--meta", ",".join(self.meta.addresses())]
+        for args in (["ops", "pause"], ["ops", "resume"]):
+            argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
             subprocess.run(argv, env=dict(os.environ, KEYWAY_SECRET=SECRET), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=60)
             time.sleep(self.rng.uniform(0, 0.5))
 
-    # ---- one change, with one fault
+    # ---- one topology change with one fault
 
     def start_load(self):
         self.began = time.monotonic()
@@ -232,35 +232,35 @@ class Run(failover.Run):
         other = "rebalance" if max(shares) - min(shares) > 1 else "reshard"
         return self.rng.choice(("reshard", other, "remove" if self.has_spares() else "add"))
 
-    def one_change(self, change, fault):
+    def migrate_with_fault(self, change, fault):
         delay = self.rng.uniform(0, self.rng.choice((0.3, 1.5)))
-        words = CHANGES[change](self)
-        print("%8.1f %s, and %s after %.2f s" % (time.monotonic() - self.began, " ".join(words), fault, delay), flush=True)
-        self.judge.calm_since = time.monotonic() if fault == "nothing" else None
-        work = harness.Worker(self.carry_out, words)
+        args = CHANGES[change](self)
+        print("%8.1f %s, and %s after %.2f s" % (time.monotonic() - self.began, " ".join(args), fault, delay), flush=True)
+        self.checker.fault_free_since = time.monotonic() if fault == "nothing" else None
+        work = harness.Worker(self.run_with_retries, args)
         time.sleep(delay)
         self.faults[fault](self)
         ended = time.monotonic()
-        work.finish(4 * COMMAND_S)
+        work.finish(4 * COMMAND_TIMEOUT_S)
         self.wait_healthy()
-        wait_until(self.served, failover.SERVED_S, "both proxies to serve all shards after " + fault)
+        wait_until(self.served, failover.RECOVERY_TIMEOUT_S, "both proxies to serve all shards after " + fault)
         self.slowest = max(self.slowest, (time.monotonic() - ended, "%s with %s" % (change, fault)))
-        self.judge.judge_reigns()
-        self.judge_slots()
-        self.judge_keys()
-        self.judge.calm_since = None
+        self.checker.check_split_brain()
+        self.check_slots()
+        self.check_keys()
+        self.checker.fault_free_since = None
         self.changes[change] += 1
         self.done[fault] += 1
 
-    # ---- the judgement
+    # ---- checks
 
     def disagreements(self):
-        """Nodes that name another owner than the metadata service, or have open slots."""
+        """Describes each node that disagrees with the metadata service's slot map or has open slots."""
         wanted, found = {}, []
         for first, last, place, *_ in self.meta.leader().keyway("SLOTS"):
             wanted.update(dict.fromkeys(range(first, last + 1), place[2].decode()))
         if len(wanted) != harness.SLOTS:
-            return ["the metadata service knows owners of %d slots only" % len(wanted)]
+            return ["the metadata service has owners for only %d slots" % len(wanted)]
         for _, node in self.members():
             named = {}
             for node_id, _, _, ranges in self.cluster.node_table(node):
@@ -275,39 +275,39 @@ class Run(failover.Run):
                 found.append("%s has open slots" % node.addr)
         return found
 
-    def judge_slots(self):
+    def check_slots(self):
         try:
-            wait_until(lambda: not self.disagreements(), AGREED_S, "everybody to agree on the slots")
+            wait_until(lambda: not self.disagreements(), CONVERGE_TIMEOUT_S, "all nodes to agree on the slot map")
         except harness.WaitTimeout:
-            self.judge.fail("; ".join(self.disagreements()))
+            self.checker.fail("; ".join(self.disagreements()))
 
-    def judge_keys(self):
+    def check_keys(self):
         with self.proxies[0].client() as c:
             values = c.pipeline([("GET", "k%d" % i) for i in range(KEYS)])
             expiries = c.pipeline([("PEXPIRETIME", "k%d" % i) for i in range(KEYS)])
         wrong = [i for i in range(KEYS) if values[i] != b"v%d" % i]
         if wrong:
-            self.judge.fail("%d keys are lost, such as k%d: %r" % (len(wrong), wrong[0], values[wrong[0]]))
+            self.checker.fail("%d keys are lost, such as k%d: %r" % (len(wrong), wrong[0], values[wrong[0]]))
             return
-        late_ms = max(abs(expiry - FAR_MS - i) for i, expiry in enumerate(expiries))
-        self.judge.latest_ms = max(self.judge.latest_ms, late_ms)
-        if late_ms > LATE_MS:
-            self.judge.fail("a key expires %d ms late" % late_ms)
+        late_ms = max(abs(expiry - EXPIRE_AT_MS - i) for i, expiry in enumerate(expiries))
+        self.checker.latest_ms = max(self.checker.latest_ms, late_ms)
+        if late_ms > MAX_EXPIRY_DRIFT_MS:
+            self.checker.fail("a key expires %d ms late" % late_ms)
         seen = {}
         for row, node in self.members():
             for key in node("KEYS", "*") if row["role"] == "primary" else []:
                 if key in seen:
-                    self.judge.fail("%r is at %s and at %s" % (key, seen[key], node.addr))
+                    self.checker.fail("%r is on both %s and %s" % (key, seen[key], node.addr))
                     return
                 seen[key] = node.addr
         for row, node in self.members():
             if row["role"] == "replica":
                 primary = self.node_of({"id": row["primary"]})
                 same = lambda: set(node("KEYS", "k[0-9]*")) == set(primary("KEYS", "k[0-9]*"))  # noqa: E731
-                wait_until(same, AGREED_S, "replica %s to have the keys of its primary" % node.addr)
+                wait_until(same, CONVERGE_TIMEOUT_S, "replica %s to have the keys of its primary" % node.addr)
         left = [key for key in seen if key.startswith(b"keyway:")]
         if left:
-            self.judge.fail("copies are left: %r" % left)
+            self.checker.fail("internal keys remain: %r" % left)
 
 
 CHANGES = {"reshard": Run.reshard, "rebalance": Run.rebalance, "add": Run.add, "remove": Run.remove}
@@ -333,25 +333,25 @@ def main():
     run = Run(options.seed, options.durable)
     if options.only:
         run.faults = {name: run.faults[name] for name in options.only.split(",")}
-    judge = run.judge
+    checker = run.checker
     try:
         run.start_load()
-        while time.monotonic() < run.began + options.seconds and not judge.failures:
-            run.one_change(run.next_change(), run.rng.choice(list(run.faults)))
-        run.verdict()
+        while time.monotonic() < run.began + options.seconds and not checker.failures:
+            run.migrate_with_fault(run.next_change(), run.rng.choice(list(run.faults)))
+        run.final_check()
     except AssertionError as e:
-        judge.fail(str(e))
+        checker.fail(str(e))
     finally:
-        if judge.failures:
+        if checker.failures:
             print(run.meta.tails(40))
         run.close()
     print("%d requests, %d scans; errors: %s; keys expire at most %d ms late" % (
-        judge.requests, judge.scans, ", ".join("%d %s" % (n, code) for code, n in judge.errors.items()) or "none", judge.latest_ms))
-    print("changes: %s; faults: %s; longest until all was well: %.1f s after %s" % (
+        checker.requests, checker.scans, ", ".join("%d %s" % (n, code) for code, n in checker.errors.items()) or "none", checker.latest_ms))
+    print("changes: %s; faults: %s; slowest recovery: %.1f s after %s" % (
         ", ".join("%d %s" % (n, name) for name, n in run.changes.items()),
         ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
-    print("%d passed, %d failed, 0 skipped" % (0 if judge.failures else sum(run.done.values()), len(judge.failures)))
-    return 1 if judge.failures else 0
+    print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
+    return 1 if checker.failures else 0
 
 
 if __name__ == "__main__":

@@ -1,14 +1,15 @@
-"""
-Hosts of one's own, for partitions: each has a network namespace with an address, and all that they say to each other goes
-through this process's namespace, which drops what it is told to, in one direction or both, as a pulled cable does.
+"""A virtual network for partition tests.
 
-    net = Net()                            from the main thread, before others are started
-    a, b = net.host(), net.host()          machines for the classes of harness.py
-    net.cut((a, b))                        what a sends to b is lost; nothing else is
-    net.cut()                              nothing is
+Each host has its own network namespace and address. All traffic between hosts is routed through this process's
+namespace, where blackhole rules silently drop packets in one direction or both.
 
-This process itself reaches every host at any time. The namespaces are held by open files only, so that nothing is left when the
-process ends, however it does. Needs root, or a system that lets everybody make user namespaces; else Refused.
+    net = Net()                            call from the main thread, before starting other threads
+    a, b = net.host(), net.host()          machines for the classes in harness.py
+    net.cut((a, b))                        drops the packets from a to b, and no others
+    net.cut()                              heals the partition
+
+This process can always reach every host. Only file descriptors keep the namespaces alive, so they disappear when the
+process exits. Raises NetworkUnavailable without root or unprivileged user namespaces.
 """
 
 import ctypes
@@ -18,11 +19,11 @@ import subprocess
 import harness
 
 NEW_USER, NEW_NET = 0x10000000, 0x40000000  # linux/sched.h
-RULE = "priority 10"  # before all tables but that of the own addresses
+RULE = "priority 10"  # takes precedence over all routing tables except the local one
 
 
-class Refused(Exception):
-    """This process may not make a network."""
+class NetworkUnavailable(Exception):
+    """This process is not permitted to create network namespaces."""
 
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -31,7 +32,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def _call(function, *args):
     if function(*args) != 0:
         number = ctypes.get_errno()
-        raise Refused("no network of its own: %s. Run it as root" % os.strerror(number))
+        raise NetworkUnavailable("Cannot create a network namespace: %s" % os.strerror(number))
 
 
 def _write(path, text):
@@ -39,11 +40,11 @@ def _write(path, text):
         with open(path, "w") as f:
             f.write(text)
     except OSError as e:
-        raise Refused("no network of its own: %s" % e)
+        raise NetworkUnavailable("Cannot set up a network namespace: %s" % e)
 
 
 def _become_root():
-    """In a user namespace: whoever is root already stays what he is."""
+    """Becomes root in a new user namespace, unless the process is already root."""
     user, group = os.geteuid(), os.getegid()
     if user == 0:
         return
@@ -53,14 +54,14 @@ def _become_root():
     _write("/proc/self/gid_map", "0 %d 1" % group)
 
 
-def _own_namespace():
+def _open_current_namespace():
     return os.open("/proc/self/ns/net", os.O_RDONLY)
 
 
 def _ip(*lines):
     done = subprocess.run(["ip", "-batch", "-"], input="\n".join(lines), capture_output=True, text=True)
     if done.returncode != 0:
-        raise Refused("ip: %s" % done.stderr.strip())
+        raise NetworkUnavailable("ip: %s" % done.stderr.strip())
 
 
 class Host(harness.Machine):
@@ -69,7 +70,7 @@ class Host(harness.Machine):
         self.host = "10.77.%d.2" % number
         router = "10.77.%d.1" % number
         _call(_libc.unshare, NEW_NET)
-        self.namespace = _own_namespace()
+        self.namespace = _open_current_namespace()
         _call(_libc.setns, net.namespace, NEW_NET)
         inside = "/proc/%d/fd/%d" % (os.getpid(), self.namespace)
         _ip(
@@ -80,7 +81,7 @@ class Host(harness.Machine):
         self._inside(_ip, "link set lo up", "address add %s/24 dev eth0" % self.host, "link set eth0 up", "route add default via " + router)
 
     def _inside(self, work, *args, **kw):
-        """Of this thread only."""
+        """Calls work() in this host's network namespace. Affects only the calling thread."""
         _call(_libc.setns, self.namespace, NEW_NET)
         try:
             return work(*args, **kw)
@@ -95,12 +96,12 @@ class Net:
     def __init__(self):
         _become_root()
         _call(_libc.unshare, NEW_NET)
-        self.namespace = _own_namespace()
+        self.namespace = _open_current_namespace()
         self.hosts = []
         self.cuts = frozenset()
         _write("/proc/sys/net/ipv4/ip_forward", "1")
         for name in ("all", "default"):
-            # A packet whose answer would be dropped is not dropped itself.
+            # Disable reverse path filtering, so that one-way partitions stay one-way.
             _write("/proc/sys/net/ipv4/conf/%s/rp_filter" % name, "0")
         _ip("link set lo up")
 
@@ -108,11 +109,11 @@ class Net:
         self.hosts.append(Host(self, len(self.hosts) + 1))
         return self.hosts[-1]
 
-    def cut(self, *ways):
-        """Only these (from, to) are cut from now on."""
+    def cut(self, *routes):
+        """Replaces the set of blocked (from, to) routes."""
         lines = []
-        for cuts, word in ((self.cuts - set(ways), "delete"), (set(ways) - self.cuts, "add")):
-            lines += ["rule %s %s from %s to %s type blackhole" % (word, RULE, a.host, b.host) for a, b in cuts]
+        for cuts, action in ((self.cuts - set(routes), "delete"), (set(routes) - self.cuts, "add")):
+            lines += ["rule %s %s from %s to %s type blackhole" % (action, RULE, a.host, b.host) for a, b in cuts]
         if lines:
             _ip(*lines)
-        self.cuts = frozenset(ways)
+        self.cuts = frozenset(routes)

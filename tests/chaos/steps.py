@@ -23,44 +23,44 @@ FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "repla
 
 
 class Breakpoint:
-    """The process halts when it has done so many steps, until release()."""
+    """Uses gdb to halt a process after a number of migration steps, until release() is called."""
 
     def __init__(self, process, steps):
-        orders = ["break kw_moves_done_step", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
-        orders += ["shell echo halted; read line", "detach"]
+        commands = ["break kw_moves_done_step", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
+        commands += ["shell echo halted; read line", "detach"]
         argv = ["timeout", "60", "gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
-        argv += [word for order in orders for word in ("-ex", order)]
+        argv += [arg for command in commands for arg in ("-ex", command)]
         self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        said = self.hear("attached")
-        assert "Breakpoint 1 at" in said and "ptrace" not in said, said
+        output = self.read_until("attached")
+        assert "Breakpoint 1 at" in output and "ptrace" not in output, output
 
-    def hear(self, word):
-        """Answers what gdb has said before."""
-        return "".join(itertools.takewhile(lambda line: line.strip() != word, self.gdb.stdout))
+    def read_until(self, marker):
+        """Returns gdb's output up to the given line."""
+        return "".join(itertools.takewhile(lambda line: line.strip() != marker, self.gdb.stdout))
 
     def wait(self):
-        said = self.hear("halted")
-        assert "Breakpoint 1" in said, "the move has not come so far: " + said
+        output = self.read_until("halted")
+        assert "Breakpoint 1" in output, "the migration did not reach the breakpoint: " + output
 
     def release(self):
         self.gdb.communicate()
 
 
 class Run(moves.Run):
-    META_DIRECTIVES = {"election-timeout": 3000}  # the leader stands still while gdb attaches
+    META_DIRECTIVES = {"election-timeout": 3000}  # the leader is paused while gdb attaches
 
     def __init__(self):
         super().__init__(0, 1)
         with self.proxies[0].client() as c:
-            c.ok("MSET", *(word for name in NAMES for word in (name, name)))
+            c.ok("MSET", *(arg for name in NAMES for arg in (name, name)))
 
     def wait_moved(self):
-        wait_until(lambda: not self.meta.leader().keyway("OPS"), moves.COMMAND_S, "the end of the move")
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), moves.COMMAND_TIMEOUT_S, "the migration to finish")
 
     def wait_replaced(self, node):
         wait_until(lambda: node.addr not in [row["address"] for row in self.shards()], 30, "the failover")
 
-    # ---- each fault begins while the leader is halted; behind its `yield` that goes on
+    # ---- faults; each starts while the leader is halted, and the leader resumes at its `yield`
 
     def kill(self, node, *_):
         node.proc.kill()
@@ -71,7 +71,7 @@ class Run(moves.Run):
         node.start()
 
     def freeze(self, node, *_):
-        """It wakes up as a primary of the past, with commands in its sockets."""
+        """Freezes a node until it is replaced. It resumes as a stale primary with commands pending in its sockets."""
         node.freeze()
         yield
         self.wait_replaced(node)
@@ -79,15 +79,15 @@ class Run(moves.Run):
         log = pathlib.Path(node.log_path)
         logged = log.stat().st_size
         node.thaw()
-        wait_until(lambda: node.info("replication")["role"] == "slave", 30, "the old primary to give way")
-        assert b"New configEpoch" not in log.read_bytes()[logged:], "it has tried to outbid its successor"
+        wait_until(lambda: node.info("replication")["role"] == "slave", 30, "the old primary to step down")
+        assert b"New configEpoch" not in log.read_bytes()[logged:], "the old primary bumped its config epoch"
 
     def replace(self, node, leader, target):
-        target("CLIENT", "PAUSE", 200, "WRITE")  # or the next steps would overtake the failover
+        target("CLIENT", "PAUSE", 200, "WRITE")  # otherwise, the next steps would overtake the failover
         leader.cmd("KEYWAY", "FAILOVER", node.addr)
         yield
         reply = leader.read()
-        assert node.info("replication")["role"] == "slave", "the old primary has not given way: %r" % reply
+        assert node.info("replication")["role"] == "slave", "the old primary did not step down: %r" % reply
 
     def fault_after(self, steps, fault):
         leader, slot, (how, who) = self.meta.leader(), harness.slot_of(TAG), fault.split("_")
@@ -97,19 +97,19 @@ class Run(moves.Run):
         source, target = shards[at], shards[at - 1]
         victim = {"source": self.node_of(source), "target": self.node_of(target), "leader": leader}[who]
         with leader.raw() as first, leader.raw() as second:
-            doing = getattr(self, how)(victim, second, self.node_of(target))
+            injection = getattr(self, how)(victim, second, self.node_of(target))
             halt = Breakpoint(leader.proc, steps)
             first.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", target["id"])
             halt.wait()
-            next(doing)
+            next(injection)
             halt.release()
-            next(doing, None)
+            next(injection, None)
         self.wait_healthy()
         assert " moved=1 " in self.meta.leader().keyway("GET", "operations", "move").decode(), "the slot has not moved"
-        self.judge_slots()
-        self.judge_keys()
+        self.check_slots()
+        self.check_keys()
         with self.proxies[0].client() as c:
-            assert c.ok("MGET", *NAMES) == NAMES, "keys of the slot are lost"
+            assert c.ok("MGET", *NAMES) == NAMES, "the slot lost keys"
 
 
 def main():
@@ -123,18 +123,18 @@ def main():
         for steps, fault in itertools.product(options.steps, options.only):
             print("%8.1f %s after step %d, %s" % (time.monotonic() - run.began, fault, steps, STEPS[steps - 1]), flush=True)
             run.fault_after(steps, fault)
-            if run.judge.failures:
+            if run.checker.failures:
                 break
             passed += 1
-        run.verdict()
+        run.final_check()
     except AssertionError as e:
-        run.judge.fail(str(e))
+        run.checker.fail(str(e))
     finally:
-        if run.judge.failures:
+        if run.checker.failures:
             print(run.meta.tails(40))
         run.close()
-    print("%d passed, %d failed, 0 skipped" % (passed, len(run.judge.failures)))
-    return 1 if run.judge.failures else 0
+    print("%d passed, %d failed, 0 skipped" % (passed, len(run.checker.failures)))
+    return 1 if run.checker.failures else 0
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 import data  # noqa: E402
 import failover  # noqa: E402
-from data import DOUBT, NOT_RUN, RAN, outcome_of  # noqa: E402
+from data import IN_DOUBT, NOT_RUN, RAN, outcome_of  # noqa: E402
 from harness import ReplyError, slot_of, wait_until  # noqa: E402
 
 GROUPS, PAIRS, BALANCE = 4, 5, 1000
@@ -58,7 +58,7 @@ def multi(*commands):
     return [("MULTI",), *commands, ("EXEC",)]
 
 
-class Judge(data.Judge):
+class Checker(data.Checker):
     def __init__(self):
         super().__init__()
         self.operations = collections.Counter()
@@ -73,7 +73,7 @@ class Judge(data.Judge):
             self.fail("the lists have %r" % lists)
 
     def summary(self):
-        transfers = {outcome: sum(row[outcome] for row in self.counts.values()) for outcome in (RAN, DOUBT, NOT_RUN)}
+        transfers = {outcome: sum(row[outcome] for row in self.counts.values()) for outcome in (RAN, IN_DOUBT, NOT_RUN)}
         sections = {"transfers": transfers, "succeeded": self.operations, "errors": self.errors}
         return "\n".join(
             "%s: %s" % (title, ", ".join("%d %s" % (n, name) for name, n in sorted(counts.items())) or "none")
@@ -84,18 +84,18 @@ class Judge(data.Judge):
 class Client(data.Client):
     def request(self, name, commands, expected_errors=()):
         """Returns the last command's reply, or None if the connection was closed."""
-        replies = self.ask(*commands)
+        replies = self.send(*commands)
         reply = replies and replies[-1]
         if isinstance(reply, ReplyError):
-            with self.judge.lock:
-                self.judge.errors[reply.code] += 1
+            with self.checker.lock:
+                self.checker.errors[reply.code] += 1
             if reply.code not in UNAVAILABLE + expected_errors:
-                self.judge.fail("%s failed: %r" % (name, reply))
+                self.checker.fail("%s failed: %r" % (name, reply))
         elif isinstance(reply, list) and any(isinstance(element, ReplyError) for element in reply):
-            self.judge.fail("%s ran in part: %r" % (name, reply))
+            self.checker.fail("%s was partially applied: %r" % (name, reply))
         elif replies:
-            with self.judge.lock:
-                self.judge.operations[name] += 1
+            with self.checker.lock:
+                self.checker.operations[name] += 1
         return reply
 
 
@@ -115,10 +115,10 @@ class Teller(Client):
             # After some runs in one slot, a new script no longer takes the token. With few accounts, deadlocks are likely.
             source, target = self.rng.sample(ACCOUNTS[0][:4:2], 2)
             script = "%s -- %d" % (UNDECLARED_TRANSFER, self.rng.getrandbits(48))
-            if not self.ask(*[("EVAL", script, 1, target + "x", 0, target + "x", target + "x")] * WARM_UP_RUNS):
+            if not self.send(*[("EVAL", script, 1, target + "x", 0, target + "x", target + "x")] * WARM_UP_RUNS):
                 return
             commands = [("EVAL", script, 1, source, amount, target, counter)]
-        self.judge.counted(0, self.number, outcome_of(self.request(kind, commands, ("DEADLOCK",))))
+        self.checker.counted(0, self.number, outcome_of(self.request(kind, commands, ("DEADLOCK",))))
 
 
 class Auditor(Client):
@@ -126,14 +126,14 @@ class Auditor(Client):
         group = self.rng.choice(ACCOUNTS)
         kind = self.rng.choice(("EVAL", "EVAL_RO", "MULTI", "lists"))
         if kind == "lists":
-            reply = self.request("whole read", multi(*[("LRANGE", key, 0, -1) for key in LISTS]))
+            reply = self.request("atomic read", multi(*[("LRANGE", key, 0, -1) for key in LISTS]))
             if isinstance(reply, list):
-                self.judge.check_jobs(reply)
+                self.checker.check_jobs(reply)
             return
         commands = multi(*[("GET", key) for key in group]) if kind == "MULTI" else [(kind, READ, len(group), *group)]
-        reply = self.request("whole read", commands)
+        reply = self.request("atomic read", commands)
         if isinstance(reply, list):
-            self.judge.check_balances(group, reply)
+            self.checker.check_balances(group, reply)
 
 
 class JobMover(Client):
@@ -156,29 +156,29 @@ class SingleSlotClient(Client):
             [("INCRBY", a, 0)], [("EVAL", LOCAL_TRANSFER, 2, a, b)], multi(("DECR", a), ("INCR", b)))))  # fmt: skip
         values = self.conn and self.request("single slot", [("MGET", a, b)])
         if isinstance(values, list) and None in values:
-            self.judge.fail("account %s or %s is missing: %r" % (a, b, values))
+            self.checker.fail("account %s or %s is missing: %r" % (a, b, values))
         time.sleep(0.002)
 
 
 class Run(failover.Run):
-    META_DIRECTIVES = {"move-together-for": 0}  # or the accounts would end up on one shard
+    META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the accounts would be co-located on one shard
 
     def __init__(self, *args):
         super().__init__(*args)
         with self.proxies[0].client() as c:
-            c.ok("MSET", *[word for group in ACCOUNTS for key in group for word in (key, BALANCE)])
+            c.ok("MSET", *[arg for group in ACCOUNTS for key in group for arg in (key, BALANCE)])
             c.ok("RPUSH", LISTS[0], *JOBS)
 
-    def make_judge(self, durable):
-        return Judge()
+    def create_checker(self, durable):
+        return Checker()
 
-    def make_clients(self):
+    def create_clients(self):
         kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient]
         return [kind(self, number) for number, kind in enumerate(kinds)]
 
-    def one_fault(self):
-        self.judge.judge_reigns = lambda: None
-        super().one_fault()
+    def inject_fault(self):
+        self.checker.check_split_brain = lambda: None
+        super().inject_fault()
         time.sleep(self.rng.uniform(0, 0.8))  # lets the clients get past the locks that the fault has left
 
     def kill_primary_ahead(self):
@@ -194,7 +194,8 @@ class Run(failover.Run):
         node.start()
 
     def freeze_proxy(self):
-        """The other proxy recovers its transactions, and it must not repeat their steps afterward."""
+        """Freezes a proxy. The other proxy recovers its transactions, whose steps it must not repeat when it resumes.
+        """
         proxy = self.rng.choice(self.proxies)
         proxy.proc.send_signal(signal.SIGSTOP)
         time.sleep(self.rng.uniform(0.5, 3))
@@ -221,15 +222,15 @@ class Run(failover.Run):
                 found += [myself] if "[" in myself else []
         return found
 
-    def verdict(self):
+    def final_check(self):
         data.finish(self)
         wait_until(lambda: not self.leftovers(), 40, "all transactions to finish: %r" % self.leftovers()[:5])
         with self.proxies[0].client() as c:
             for group in ACCOUNTS:
-                self.judge.check_balances(group, [c.ok("GET", key) for key in group])
-            self.judge.check_jobs([c.ok("LRANGE", key, 0, -1) for key in LISTS])
-            for _, number in self.judge.counts:
-                self.judge.judge_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
+                self.checker.check_balances(group, [c.ok("GET", key) for key in group])
+            self.checker.check_jobs([c.ok("LRANGE", key, 0, -1) for key in LISTS])
+            for _, number in self.checker.counts:
+                self.checker.check_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
 
 
 for name in ("kill_primary_ahead", "freeze_proxy", "move_slots"):

@@ -1,8 +1,9 @@
 'use strict';
 /*
- * BullMQ: scripts of many keys, blocking BZPOPMIN, streams of events. Version 5, and 6 with each of the clients that it
- * knows. In database 0 its keys are in one slot by a {prefix}, as it asks for with Redis Cluster; bullmq_database.js runs
- * the same in a numbered database, with an ordinary prefix.
+ * Tests BullMQ 5, and BullMQ 6 with each client that it supports: multi-key scripts, BZPOPMIN and event streams.
+ *
+ * In database 0, a {prefix} keeps the keys in one slot, as BullMQ requires for Redis Cluster. bullmq_database.js runs
+ * the same tests in a numbered database with a plain prefix.
  */
 
 const { assert, test, host, port, range, until } = require('./support');
@@ -30,25 +31,25 @@ for (const { name, bull, connection } of variants) {
   const word = name.replace(/ /g, '-');
   const prefix = process.env.KEYWAY_DATABASE ? word : `{${word}}`;
 
-  async function make(Class, queue, ...args) {
+  async function create(Class, queue, ...args) {
     const options = typeof args.at(-1) === 'object' ? args.pop() : {};
     const one = new Class(...(queue ? [queue] : []), ...args, { prefix, connection: await connection(), ...options });
     one.on('error', () => {});
     opened.push(one);
     return one;
   }
-  const makeQueue = (queue, options = {}) => make(bull.Queue, queue, options);
-  async function makeEvents(queue) {
-    const events = await make(bull.QueueEvents, queue, {});
+  const createQueue = (queue, options = {}) => create(bull.Queue, queue, options);
+  async function createEvents(queue) {
+    const events = await create(bull.QueueEvents, queue, {});
     await events.waitUntilReady();
     return events;
   }
-  const makeWorker = (queue, work, options = {}) => make(bull.Worker, queue, work, options);
+  const createWorker = (queue, work, options = {}) => create(bull.Worker, queue, work, options);
   const counts = (queue, ...types) => queue.getJobCounts(...types);
 
-  test(`${name}: 300 jobs, four workers, each job once, results and events`, async () => {
-    const queue = await makeQueue('many');
-    const events = await makeEvents('many');
+  test(`${name}: four workers process 300 jobs exactly once, with results and events`, async () => {
+    const queue = await createQueue('many');
+    const events = await createEvents('many');
     const completed = new Map();
     events.on('completed', ({ jobId, returnvalue }) => completed.set(jobId, returnvalue));
     const seen = [];
@@ -57,7 +58,7 @@ for (const { name, bull, connection } of variants) {
       await job.updateProgress(50);
       return { squared: job.data.n ** 2 };
     };
-    for (const _ of range(4)) await makeWorker('many', work, { concurrency: 5 });
+    for (const _ of range(4)) await createWorker('many', work, { concurrency: 5 });
     const jobs = await queue.addBulk(range(300).map((n) => ({ name: 'square', data: { n } })));
     await until(() => completed.size === 300, '300 completed');
     assert.deepEqual([...seen].sort((a, b) => a - b), range(300));
@@ -70,12 +71,12 @@ for (const { name, bull, connection } of variants) {
     assert.equal(await queue.count(), 0);
   });
 
-  test(`${name}: retries with backoff, then failed with its reason; retry by hand`, async () => {
-    const queue = await makeQueue('retry');
-    const events = await makeEvents('retry');
+  test(`${name}: retries with backoff, failure reasons and manual retry`, async () => {
+    const queue = await createQueue('retry');
+    const events = await createEvents('retry');
     let healed = false;
     const attempts = [];
-    await makeWorker('retry', async (job) => {
+    await createWorker('retry', async (job) => {
       attempts.push(job.data.id);
       if (job.data.id === 'bad' && !healed) throw new Error('no luck');
       if (job.data.id === 'once' && job.attemptsMade === 0) throw new Error('first time');
@@ -95,34 +96,34 @@ for (const { name, bull, connection } of variants) {
     await until(async () => (await failed.getState()) === 'completed', 'the retried job');
   });
 
-  test(`${name}: delayed jobs in the order of their time, priorities in theirs, LIFO`, async () => {
-    const delayed = await makeQueue('delayed');
+  test(`${name}: ordering of delayed, prioritized and LIFO jobs`, async () => {
+    const delayed = await createQueue('delayed');
     const began = Date.now();
     const order = [];
     await delayed.addBulk([90, 30, 60].map((delay) => ({ name: 'd', data: { delay }, opts: { delay, timestamp: began } })));
     assert.equal((await counts(delayed, 'delayed')).delayed, 3);
-    await makeWorker('delayed', async (job) => order.push([job.data.delay, Date.now() - began]));
+    await createWorker('delayed', async (job) => order.push([job.data.delay, Date.now() - began]));
     await until(() => order.length === 3, 'the delayed jobs');
     assert.deepEqual(order.map(([delay]) => delay), [30, 60, 90]);
     assert.ok(order.every(([delay, at]) => at >= delay - 5), JSON.stringify(order));
 
-    const ranked = await makeQueue('ranked');
+    const ranked = await createQueue('ranked');
     await ranked.addBulk([5, 1, 9, 3].map((priority) => ({ name: 'p', data: { priority }, opts: { priority } })));
     await ranked.add('p', { priority: 'none' });
     await ranked.add('p', { priority: 'lifo' }, { lifo: true });
     assert.equal((await counts(ranked, 'prioritized')).prioritized, 4);
     const taken = [];
-    await makeWorker('ranked', async (job) => taken.push(job.data.priority), { concurrency: 1 });
+    await createWorker('ranked', async (job) => taken.push(job.data.priority), { concurrency: 1 });
     await until(() => taken.length === 6, 'the jobs with priorities');
     assert.deepEqual(taken, ['lifo', 'none', 1, 3, 5, 9]);
   });
 
   test(`${name}: pause, resume, drain, promote, remove, deduplicated ids`, async () => {
-    const queue = await makeQueue('control');
+    const queue = await createQueue('control');
     await queue.pause();
     assert.equal(await queue.isPaused(), true);
     const done = [];
-    await makeWorker('control', async (job) => done.push(job.data.n));
+    await createWorker('control', async (job) => done.push(job.data.n));
     for (const n of range(5)) await queue.add('job', { n });
     assert.equal(await queue.count(), 5);
     const later = await queue.add('job', { n: 'later' }, { delay: 3600000 });
@@ -144,11 +145,11 @@ for (const { name, bull, connection } of variants) {
     assert.equal(await queue.count(), 0);
   });
 
-  test(`${name}: a flow: children first, their values at the parent`, async () => {
-    const flow = await make(bull.FlowProducer, null, {});
-    const events = await makeEvents('parents');
-    await makeWorker('children', async (job) => job.data.n * 2, { concurrency: 4 });
-    await makeWorker('parents', async (job) => {
+  test(`${name}: a flow runs children first and passes their results to the parent`, async () => {
+    const flow = await create(bull.FlowProducer, null, {});
+    const events = await createEvents('parents');
+    await createWorker('children', async (job) => job.data.n * 2, { concurrency: 4 });
+    await createWorker('parents', async (job) => {
       const values = Object.values(await job.getChildrenValues());
       return values.reduce((sum, n) => sum + n, 0);
     });
@@ -168,21 +169,21 @@ for (const { name, bull, connection } of variants) {
     assert.equal(await deep.job.waitUntilFinished(events), 42);
   });
 
-  test(`${name}: at most 5 jobs in 200 ms, over two workers`, async () => {
-    const queue = await makeQueue('limited');
+  test(`${name}: two workers share a rate limit of 5 jobs per 200 ms`, async () => {
+    const queue = await createQueue('limited');
     const starts = [];
     const options = { concurrency: 10, limiter: { max: 5, duration: 200 } };
-    for (const _ of range(2)) await makeWorker('limited', async () => starts.push(Date.now()), options);
+    for (const _ of range(2)) await createWorker('limited', async () => starts.push(Date.now()), options);
     const began = Date.now();
     await queue.addBulk(range(20).map((n) => ({ name: 'job', data: { n } })));
     await until(() => starts.length === 20, 'the limited jobs');
     assert.ok(starts[19] - began >= 3 * 200 - 5, `20 jobs in ${starts[19] - began} ms`);
   });
 
-  test(`${name}: job schedulers: every few ms, by cron, changed and removed`, async () => {
-    const queue = await makeQueue('schedule');
+  test(`${name}: job schedulers: interval, cron and removal`, async () => {
+    const queue = await createQueue('schedule');
     const runs = [];
-    await makeWorker('schedule', async (job) => runs.push(job.name));
+    await createWorker('schedule', async (job) => runs.push(job.name));
     await queue.upsertJobScheduler('ticker', { every: 50 }, { name: 'tick', data: { k: 1 } });
     await queue.upsertJobScheduler('nightly', { pattern: '0 3 29 2 *' }, { name: 'night' });
     await until(() => runs.length >= 4, 'four ticks');
@@ -191,23 +192,23 @@ for (const { name, bull, connection } of variants) {
     assert.deepEqual(schedulers.map(({ key }) => key).sort(), ['nightly', 'ticker']);
     assert.equal(await queue.removeJobScheduler('ticker'), true);
     assert.equal(await queue.removeJobScheduler('ticker'), false);
-    // a tick that began before is still on its way
+    // An earlier tick may still be in flight.
     const delayed = async () => (await queue.getDelayed()).map((job) => job.name).join();
     await until(async () => (await delayed()) === 'night', 'the nightly job to be the only one');
   });
 
-  test(`${name}: a stalled job is taken over, a job's lock keeps others away`, async () => {
-    const queue = await makeQueue('stalled');
+  test(`${name}: a stalled job is reassigned, and its old worker cannot complete it`, async () => {
+    const queue = await createQueue('stalled');
     const fast = { lockDuration: 200, stalledInterval: 100, maxStalledCount: 3 };
-    const alive = { ...fast, lockDuration: 30000 }; // it must not lose its own job where the machine is slow
+    const alive = { ...fast, lockDuration: 30000 }; // must not expire on a slow host
     let taken = 0;
-    // it takes the job and never tells anything again, as a process that was killed
-    const dead = await makeWorker('stalled', undefined, { ...fast, autorun: false });
+    // Simulate a killed process: this worker takes the job and never renews its lock.
+    const dead = await createWorker('stalled', undefined, { ...fast, autorun: false });
     await queue.add('job', { n: 1 });
     const token = 'dead-process';
     const job = await dead.getNextJob(token);
     assert.equal(await job.getState(), 'active');
-    await makeWorker('stalled', async (again) => {
+    await createWorker('stalled', async (again) => {
       taken += 1;
       return again.id;
     }, alive);

@@ -1,5 +1,5 @@
 'use strict';
-/* BullMQ in database 3, as anybody sets it up in front of one Redis. */
+/* Tests BullMQ in database 3, configured as for a standalone Redis. */
 
 process.env.KEYWAY_DATABASE = '3';
 require('./bullmq');

@@ -1,4 +1,4 @@
-"""Celery in database 3, as anybody sets it up in front of one Redis: queues, results, chords, and what it says to its workers."""
+"""Tests Celery in database 3, configured as for a standalone Redis: queues, results, chords and control messages."""
 
 import unittest
 
@@ -52,12 +52,12 @@ class Jobs(unittest.TestCase):
         nested = chain(add.s(1, 1), group(add.s(n) for n in range(5)), total.s())
         self.assertEqual(nested.delay().get(WAIT), 20)
 
-    def test_a_task_that_is_tried_again(self):
+    def test_task_retry(self):
         self.assertEqual(third_time.delay().get(WAIT), 2)
 
-    def test_the_worker_hears(self):
-        heard = app.control.broadcast("ping", reply=True, limit=1, timeout=WAIT)
-        self.assertEqual([list(one.values()) for one in heard], [[{"ok": "pong"}]])
+    def test_worker_replies_to_broadcast(self):
+        replies = app.control.broadcast("ping", reply=True, limit=1, timeout=WAIT)
+        self.assertEqual([list(entry.values()) for entry in replies], [[{"ok": "pong"}]])
 
 
 if __name__ == "__main__":

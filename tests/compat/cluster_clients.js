@@ -1,7 +1,7 @@
 'use strict';
 /*
- * Clients that speak the cluster protocol, pointed at the cluster port: ioredis.Cluster and node-redis' createCluster must
- * find a cluster there that owns every slot, and must work as with any.
+ * Tests ioredis.Cluster and node-redis's createCluster on the proxy's cluster port. They must discover a cluster that
+ * covers every slot, and work as they do with Redis Cluster.
  */
 
 const { assert, test, host, clusterPort: port, range, until, inbox, script } = require('./support');
@@ -19,7 +19,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
   };
   const named = (key) => `${name.replace(/ /g, '-')}:${key}`;
 
-  test(`${name} Cluster: finds its nodes, serves keys of all slots`, async () => {
+  test(`${name} Cluster: discovers the nodes and serves keys in all slots`, async () => {
     const cluster = connect();
     assert.equal(await cluster.set(named('one'), '1'), 'OK');
     assert.ok(cluster.nodes('master').length >= 1);
@@ -34,7 +34,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.equal(await cluster.quit(), 'OK');
   });
 
-  test(`${name} Cluster: pipelines over slots, MULTI, scripts, streams, blocking pops`, async () => {
+  test(`${name} Cluster: cross-slot pipelines, MULTI, scripts, streams, blocking pops`, async () => {
     const cluster = connect({ scripts: { bucket: { numberOfKeys: 1, lua: script('limiter_bucket') } } });
     await cluster.get(named('first'));
     const replies = await cluster.pipeline(range(200).map((i) => ['incrby', named(`{s${i % 50}}n`), i])).exec();
@@ -91,7 +91,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
   };
   const named = (key) => `cluster-${name.replace(/ /g, '-')}:${key}`;
 
-  test(`${name} createCluster: keys of all slots, MULTI, scripts`, async () => {
+  test(`${name} createCluster: keys in all slots, MULTI, scripts`, async () => {
     const cluster = await connect();
     assert.ok(cluster.masters.length >= 1);
     assert.equal(cluster.slots.filter(Boolean).length, slots);
@@ -103,7 +103,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     assert.deepEqual({ ...(await cluster.hSet(named('h'), 'f', 'v').then(() => cluster.hGetAll(named('h')))) }, { f: 'v' });
   });
 
-  test(`${name} createCluster: pub/sub, sharded channels, reads of replicas`, async () => {
+  test(`${name} createCluster: pub/sub, sharded channels, replica reads`, async () => {
     const [publisher, subscriber] = [await connect({ useReplicas: true }), await connect()];
     const [plain, sharded] = [inbox(), inbox()];
     await subscriber.subscribe(named('a'), plain.push);

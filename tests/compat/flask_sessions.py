@@ -1,4 +1,4 @@
-"""Flask with Flask-Session keeping its sessions in Redis: log in and out, expiry, many users, one session a user."""
+"""Tests Flask-Session with Redis storage: login, logout, expiration, concurrent users and one session per user."""
 
 import datetime
 import unittest
@@ -12,8 +12,8 @@ import support
 PREFIX = "flask:"
 
 
-def make_app(r, lifetime=datetime.timedelta(hours=1), signer=False):
-    """A small site: a basket in the session, and a login that ends the user's earlier sessions."""
+def create_app(r, lifetime=datetime.timedelta(hours=1), signer=False):
+    """Creates a small site that keeps a basket in the session. /login-once revokes the user's previous session."""
     app = flask.Flask("site")
     app.config.update(
         SECRET_KEY="only for this test",
@@ -72,60 +72,60 @@ class FlaskSessions(unittest.TestCase):
         self.addCleanup(self.r.connection_pool.disconnect)
         for key in self.r.scan_iter(PREFIX + "*"):
             self.r.delete(key)
-        self.app = make_app(self.r)
+        self.app = create_app(self.r)
 
-    def kept(self):
-        """The keys of all sessions there are."""
+    def session_keys(self):
+        """Returns the keys of all sessions."""
         return set(self.r.scan_iter(PREFIX + "*", count=1000))
 
     def test_login_and_logout(self):
-        browser, stranger = self.app.test_client(), self.app.test_client()
+        browser, anonymous = self.app.test_client(), self.app.test_client()
         self.assertEqual(browser.get("/me").text, "nobody")
         self.assertEqual(browser.post("/login/ann").text, "hello ann")
-        self.assertEqual((browser.get("/me").text, stranger.get("/me").text), ("ann", "nobody"))
-        before = self.kept()
+        self.assertEqual((browser.get("/me").text, anonymous.get("/me").text), ("ann", "nobody"))
+        before = self.session_keys()
         self.assertEqual(browser.post("/logout").text, "bye")
         self.assertEqual(browser.get("/me").text, "nobody")
-        self.assertEqual(len(before - self.kept()), 1)
+        self.assertEqual(len(before - self.session_keys()), 1)
 
-    def test_a_session_outlives_the_program(self):
+    def test_session_survives_app_restart(self):
         browser = self.app.test_client()
         browser.post("/login/bob")
         browser.post("/basket/tea")
         name = self.app.config["SESSION_COOKIE_NAME"]
         value = next(c.value for c in browser.cookie_jar if c.name == name)
-        again = make_app(redis.Redis(support.HOST, support.PORT)).test_client()
+        again = create_app(redis.Redis(support.HOST, support.PORT)).test_client()
         again.set_cookie("localhost", name, value)
         self.assertEqual(again.get("/me").text, "bob")
         self.assertEqual(again.post("/basket/milk").text, "tea,milk")
         self.assertEqual(browser.post("/basket/sugar").text, "tea,milk,sugar")
 
     def test_expiry(self):
-        app = make_app(self.r, datetime.timedelta(seconds=60))
+        app = create_app(self.r, datetime.timedelta(seconds=60))
         browser = app.test_client()
         browser.post("/login/cat")
-        (key,) = self.kept()
+        (key,) = self.session_keys()
         self.assertTrue(0 < self.r.pttl(key) <= 60000)
         self.r.pexpire(key, 1)
         support.wait_until(lambda: not self.r.exists(key), "the session to expire")
         self.assertEqual(browser.get("/me").text, "nobody")
 
-    def test_every_request_renews_the_lifetime(self):
+    def test_every_request_renews_ttl(self):
         browser = self.app.test_client()
         browser.post("/login/dan")
-        key = next(key for key in self.kept() if b"dan" in self.r.get(key))
+        key = next(key for key in self.session_keys() if b"dan" in self.r.get(key))
         self.r.expire(key, 10)
         browser.get("/me")
         self.assertGreater(self.r.ttl(key), 3500)
 
     def test_signed_cookies(self):
-        app = make_app(self.r, signer=True)
+        app = create_app(self.r, signer=True)
         browser = app.test_client()
         browser.post("/login/eve")
         self.assertEqual(browser.get("/me").text, "eve")
-        (sid,) = [key[len(PREFIX) :].decode() for key in self.kept() if b"eve" in (self.r.get(key) or b"")]
+        (sid,) = [key[len(PREFIX) :].decode() for key in self.session_keys() if b"eve" in (self.r.get(key) or b"")]
         forger = app.test_client()
-        forger.set_cookie("localhost", app.config["SESSION_COOKIE_NAME"], sid)  # known, but without the signature
+        forger.set_cookie("localhost", app.config["SESSION_COOKIE_NAME"], sid)  # a valid ID without a signature
         self.assertEqual(forger.get("/me").text, "nobody")
 
     def test_big_sessions(self):
@@ -134,7 +134,7 @@ class FlaskSessions(unittest.TestCase):
             browser.post("/blob/%d" % size)
             self.assertTrue(browser.get("/blob").data == support.pattern(size))
 
-    def test_many_users_at_once(self):
+    def test_concurrent_users(self):
         def use(first):
             for i in range(first, first + 40):
                 browser = self.app.test_client()
@@ -149,10 +149,10 @@ class FlaskSessions(unittest.TestCase):
         with support.Threads() as threads:
             for part in range(6):
                 threads.start(use, part * 40)
-        users = sorted(int(self.r.get(key).split(b"user")[-1].split(b"\x94")[0]) for key in self.kept())
+        users = sorted(int(self.r.get(key).split(b"user")[-1].split(b"\x94")[0]) for key in self.session_keys())
         self.assertEqual(users, [i for i in range(240) if i % 4])
 
-    def test_one_session_a_user(self):
+    def test_one_session_per_user(self):
         browsers = [self.app.test_client() for _ in range(6)]
         user = "solo-" + uuid.uuid4().hex
 

@@ -1,5 +1,5 @@
 'use strict';
-/* graphql-redis-subscriptions: events of a GraphQL server that go through publish and subscribe. */
+/* Tests graphql-redis-subscriptions, which delivers a GraphQL server's events through pub/sub. */
 
 const { assert, test, host, port, range, until, inbox } = require('./support');
 const nodeTest = require('node:test');
@@ -46,7 +46,7 @@ test('patterns', async () => {
   assert.deepEqual(await box.wait(2), [[{ id: 7 }], [{ id: 8 }]]);
 });
 
-test('triggers made from arguments, a prefix, own serializer, given clients', async () => {
+test('trigger transform, custom serializer and existing clients', async () => {
   const subscriber = new Redis({ host, port });
   const publisher = new Redis({ host, port });
   const pubsub = connect({
@@ -63,7 +63,7 @@ test('triggers made from arguments, a prefix, own serializer, given clients', as
   assert.deepEqual(await box.wait(1), [[{ n: 1 }]]);
 });
 
-test('asyncIterator over two triggers, and its end', async () => {
+test('asyncIterator on two triggers unsubscribes when closed', async () => {
   const pubsub = connect();
   const observer = new Redis({ host, port });
   const iterator = pubsub.asyncIterator(['ADDED', 'REMOVED']);
@@ -76,7 +76,7 @@ test('asyncIterator over two triggers, and its end', async () => {
   for (const n of range(50)) await pubsub.publish(n % 2 ? 'ADDED' : 'REMOVED', { n });
   for (const n of range(50)) assert.deepEqual((await iterator.next()).value, { n });
   assert.deepEqual(await iterator.return(), { value: undefined, done: true });
-  await until(async () => (await subscribers()) === '0,0', 'the end of both');
+  await until(async () => (await subscribers()) === '0,0', 'both subscriptions to close');
   observer.disconnect();
 });
 
@@ -107,7 +107,7 @@ test('a GraphQL subscription with a filter', async () => {
   observer.disconnect();
 });
 
-test('40 servers hear every one of 200 events, in order', async () => {
+test('40 servers receive all 200 events in order', async () => {
   const servers = range(40).map(() => connect());
   const boxes = servers.map(() => inbox());
   await Promise.all(servers.map((server, i) => server.subscribe('ALL', boxes[i].push)));

@@ -1,5 +1,7 @@
 'use strict';
-/* ioredis 5: what applications do with it. ioredis_edges.js has connections, errors, size and load. */
+/*
+ * Tests common application workloads on ioredis 5. ioredis_edges.js covers connections, errors, large values and load.
+ */
 
 const { test, before, after } = require('node:test');
 const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis');
@@ -56,7 +58,7 @@ test('sessions: HSET, HGETALL, EXPIRE, DEL', async () => {
   );
 });
 
-test('counters in pipelines over all shards', async () => {
+test('pipelined counters across all shards', async () => {
   for (let round = 1; round <= 5; round++) {
     const pipeline = redis.pipeline();
     for (const i of range(100)) pipeline.incr(`count:${i}`).incrby(`count:by:${i}`, 10).hincrby(`count:h:${i}`, 'f', 3);
@@ -87,7 +89,7 @@ test('leaderboard: ranks, top, the page around a member', async () => {
   assert.deepEqual(await redis.zrange('board', '(1100', 1120, 'BYSCORE'), ['player111', 'player112']);
 });
 
-test('sliding-window limiter by defineCommand', async () => {
+test('sliding-window limiter with defineCommand', async () => {
   await redis.script('FLUSH');
   const now = 1700000000000;
   const hits = await Promise.all(range(10).map((i) => redis.limitWindow('limit:w', now + i, 60000, 4, `id${i}`)));
@@ -96,16 +98,16 @@ test('sliding-window limiter by defineCommand', async () => {
 });
 
 /*
- * ioredis sends EVAL once a connection and EVALSHA from then on; after NOSCRIPT it tries once more. That is enough with
- * one server, where EVAL makes the script known for every key, so it must be enough here.
+ * ioredis sends EVAL once per connection and EVALSHA after that, with one retry on NOSCRIPT. That works on a single
+ * server, where EVAL caches the script for every key, so it must also work through the proxy.
  */
-test('a script that EVAL made known on one shard is known on all', async () => {
+test('EVAL on one shard makes EVALSHA work on all shards', async () => {
   await redis.script('FLUSH');
   const many = await Promise.all(range(60).map((i) => redis.limitWindow(`limit:all:${i}`, 1700000000000, 1000, 1, 'a')));
   assert.ok(many.every(([allowed]) => allowed === 1));
 });
 
-test('token bucket in a pipeline, with the script unknown to the nodes', async () => {
+test('token bucket in a pipeline, with an uncached script', async () => {
   await redis.script('FLUSH');
   const now = 1700000000000;
   const pipeline = redis.pipeline();
@@ -116,7 +118,7 @@ test('token bucket in a pipeline, with the script unknown to the nodes', async (
   assert.deepEqual(await redis.limitBucket('limit:b', now + 2000, 5, 1, 1), [1, 1]);
 });
 
-test('EVALSHA and SCRIPT by hand', async () => {
+test('explicit EVALSHA and SCRIPT', async () => {
   const text = "return {KEYS[1], ARGV[1], redis.call('GET', KEYS[1])}";
   const sha = await redis.script('LOAD', text);
   assert.match(sha, /^[0-9a-f]{40}$/);
@@ -149,7 +151,7 @@ test('streams with a consumer group', async () => {
   assert.equal(await redis.xlen('jobs'), 10);
 });
 
-test('XREADGROUP and XREAD that block until an entry comes', async () => {
+test('XREADGROUP and XREAD block until an entry arrives', async () => {
   const reader = connect();
   await redis.xgroup('CREATE', 'feed', 'g', '$', 'MKSTREAM');
   const group = reader.xreadgroup('GROUP', 'g', 'c', 'COUNT', 1, 'BLOCK', 8000, 'STREAMS', 'feed', '>');
@@ -186,18 +188,18 @@ test('queue: LPUSH and BRPOP from two connections', async () => {
   assert.deepEqual(await redis.bzpopmin('prio', 1), ['prio', 'soon', '1']);
 });
 
-test('a blocked connection delays nobody, and its own commands wait behind the block', async () => {
+test('a blocked connection delays only its own later commands', async () => {
   const blocked = connect();
   const pop = blocked.blpop('slowqueue', 10);
-  const behind = blocked.set('behind', '1');
+  const queued = blocked.set('behind', '1');
   for (const i of range(200)) assert.equal(await redis.set(`free:${i}`, i), 'OK');
   assert.equal(await redis.get('behind'), null);
   await redis.rpush('slowqueue', 'x');
   assert.deepEqual(await pop, ['slowqueue', 'x']);
-  assert.equal(await behind, 'OK');
+  assert.equal(await queued, 'OK');
 });
 
-test('MGET, MSET, DEL, UNLINK, EXISTS, TOUCH over all slots', async () => {
+test('cross-slot MGET, MSET, DEL, UNLINK, EXISTS and TOUCH', async () => {
   const keys = range(300).map((i) => `multi:${i}`);
   assert.equal(await redis.mset(new Map(keys.map((key, i) => [key, `v${i}`]))), 'OK');
   assert.deepEqual(await redis.mget(...keys, 'multi:none'), [...range(300).map((i) => `v${i}`), null]);

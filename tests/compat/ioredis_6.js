@@ -1,5 +1,5 @@
 'use strict';
-/* ioredis 6, with the protocol that it asks for by itself: the cases of ioredis 5. */
+/* Runs the ioredis 5 tests on ioredis 6 with its default protocol. */
 process.env.KEYWAY_IOREDIS = 'ioredis6';
 require('./ioredis');
 require('./ioredis_edges');

@@ -1,5 +1,5 @@
 'use strict';
-/* ioredis 5: connecting and leaving, passwords, errors, big values and many operations at once. */
+/* Tests ioredis 5: connecting and disconnecting, passwords, errors, large values and concurrency. */
 
 const { test, before, after } = require('node:test');
 const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis');
@@ -19,7 +19,7 @@ before(() => {
 });
 after(() => opened.forEach((client) => client.disconnect()));
 
-test('ready check by INFO, connection name, select', async () => {
+test('ready check with INFO, connection name, select', async () => {
   const client = connect({ connectionName: 'app', enableReadyCheck: true, db: 0 });
   await once(client, 'ready');
   assert.match(await client.info('persistence'), /\r\nloading:0\r\n/);
@@ -30,7 +30,7 @@ test('ready check by INFO, connection name, select', async () => {
   assert.equal(await client.select(0), 'OK');
 });
 
-test('quit answers what was asked before, says OK and ends; a later command fails at once', async () => {
+test('QUIT delivers pending replies and closes, and later commands fail immediately', async () => {
   const client = connect({ retryStrategy: null });
   const before = range(100).map((i) => client.set(`quit:${i}`, i));
   const ended = once(client, 'end');
@@ -40,7 +40,7 @@ test('quit answers what was asked before, says OK and ends; a later command fail
   await assert.rejects(client.get('quit:1'), /Connection is closed/);
 });
 
-test('a client that was disconnected connects again', async () => {
+test('a disconnected client reconnects', async () => {
   const client = connect({ retryStrategy: () => 1 });
   await client.ping();
   client.disconnect(true);
@@ -48,7 +48,7 @@ test('a client that was disconnected connects again', async () => {
   assert.equal(await client.ping(), 'PONG');
 });
 
-test('password: by URL, by option, wrong, missing', async () => {
+test('passwords: in the URL, wrong and missing', async () => {
   const options = { maxRetriesPerRequest: 0, retryStrategy: null, lazyConnect: true };
   for (const user of ['', 'default']) {
     const client = new Redis(`redis://${user}:${auth.password}@${host}:${auth.port}`, options);
@@ -63,15 +63,15 @@ test('password: by URL, by option, wrong, missing', async () => {
   wrong.disconnect();
   assert.match(seen.join('\n'), errors.wrongPassword);
   const none = new Redis({ ...options, host, port: auth.port, enableReadyCheck: false });
-  const told = [];
-  none.on('error', (e) => told.push(e.message));
-  // with RESP3 it is already HELLO that is refused, and the connection ends
-  const refused = await none.connect().then(() => none.get('auth:k')).catch((e) => e);
-  assert.match([...told, refused.message].join('\n'), /NOAUTH /);
+  const emitted = [];
+  none.on('error', (e) => emitted.push(e.message));
+  // With RESP3, HELLO itself is rejected and the connection closes.
+  const rejected = await none.connect().then(() => none.get('auth:k')).catch((e) => e);
+  assert.match([...emitted, rejected.message].join('\n'), /NOAUTH /);
   none.disconnect();
 });
 
-test('error objects, and going on after them', async () => {
+test('errors are reported, and the connection stays usable', async () => {
   await redis.set('err:s', 'x');
   const wrong = await redis.lpush('err:s', 'y').catch((e) => e);
   assert.equal(wrong.name, 'ReplyError');
@@ -84,14 +84,14 @@ test('error objects, and going on after them', async () => {
   assert.equal(await redis.get('err:s'), 'x');
 });
 
-test('an error in a pipeline stays at its place', async () => {
+test('an error in a pipeline keeps its position', async () => {
   const replies = await redis.pipeline().set('err:p', '1').lpush('err:p', 'x').rename('err:p', 'err:q').get('err:p').exec();
   assert.deepEqual([replies[0], replies[3]], [[null, 'OK'], [null, '1']]);
   assert.match(replies[1][0].message, errors.wrongType);
   assert.match(replies[2][0].message, errors.crossSlot);
 });
 
-test('what is not served says so, and the connection stays usable', async () => {
+test('unsupported commands fail, and the connection stays usable', async () => {
   const client = connect();
   for (const call of [['REPLICAOF', host, '1'], ['MIGRATE', host, '1', 'a', '0', '9'], ['SWAPDB', '0', '1']]) {
     const raw = new Redis.Command(call[0], call.slice(1), { replyEncoding: 'utf8' });
@@ -103,7 +103,7 @@ test('what is not served says so, and the connection stays usable', async () => 
   assert.equal(await client.ping(), 'PONG');
 });
 
-test('binary values of 1 MB and 20 MB, alone and in the middle of small ones', async () => {
+test('binary values of 1 MB and 20 MB, interleaved with small ones', async () => {
   for (const size of [1 << 20, 20 << 20]) {
     const value = bytes(size);
     const [, , before, stored, length, after] = await Promise.all([
@@ -121,7 +121,7 @@ test('binary values of 1 MB and 20 MB, alone and in the middle of small ones', a
   assert.equal(digest(halves[2]), digest(bytes(20 << 20)));
 });
 
-test('keys and fields of any bytes', async () => {
+test('binary and empty keys and values', async () => {
   const key = Buffer.from([0, 13, 10, 255, 123, 125, 36]);
   const value = Buffer.from(range(256));
   assert.equal(await redis.set(key, value), 'OK');
@@ -133,7 +133,7 @@ test('keys and fields of any bytes', async () => {
 });
 
 for (const count of [2000, 50000]) {
-  test(`${count} operations at once on one connection`, async () => {
+  test(`${count} concurrent operations on one connection`, async () => {
     const set = await Promise.all(range(count).map((i) => redis.set(`many:${i}`, `value ${i}`)));
     assert.ok(set.every((reply) => reply === 'OK'));
     const got = await Promise.all(range(count).map((i) => redis.get(`many:${i}`)));
@@ -148,7 +148,7 @@ test('one pipeline of 50,000 commands', async () => {
   assert.ok(replies.every(([error, n], i) => error === null && n === Math.floor(i / 100) + 1));
 });
 
-test('2,000 operations at once over 100 connections', async () => {
+test('2,000 concurrent operations on 100 connections', async () => {
   const clients = range(100).map(() => connect());
   const sums = await Promise.all(range(2000).map((i) => clients[i % 100].incr(`shared:${i % 7}`)));
   assert.equal(sums.length, 2000);
@@ -157,7 +157,7 @@ test('2,000 operations at once over 100 connections', async () => {
   assert.deepEqual(await Promise.all(clients.map((client) => client.quit())), clients.map(() => 'OK'));
 });
 
-test('cluster-wide answers: DBSIZE, KEYS, SCAN, CONFIG GET, COMMAND, SLOWLOG, FLUSHALL', async () => {
+test('cluster-wide commands: DBSIZE, KEYS, SCAN, CONFIG GET, COMMAND, SLOWLOG, FLUSHALL', async () => {
   assert.equal(await redis.flushall(), 'OK');
   await redis.mset(Object.fromEntries(range(90).map((i) => [`wide:${i}`, i])));
   assert.equal(await redis.dbsize(), 90);

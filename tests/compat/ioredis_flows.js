@@ -1,15 +1,15 @@
 'use strict';
-/* What ioredis users do beside plain commands: MULTI, WATCH, blocking, scanning, scripts, auto-pipelining. */
+/* Tests multi-step ioredis features: MULTI, WATCH, blocking commands, scans, scripts and auto-pipelining. */
 
 const { createHash } = require('node:crypto');
-const { assert, test, script, range, until, ioredisMaker, blockedCounter } = require('./support');
+const { assert, test, script, range, until, ioredisFactory, blockedCounter } = require('./support');
 
 for (const { name, Redis, options } of require('./ioredis_versions')) {
-  const maker = ioredisMaker(Redis);
-  const connect = (more = {}) => maker({ ...options, ...more });
+  const factory = ioredisFactory(Redis);
+  const connect = (more = {}) => factory({ ...options, ...more });
   const named = (key) => `${name.replace(/ /g, '-')}:${key}`;
 
-  test(`${name}: MULTI in its three forms, an error inside, one before, DISCARD`, async () => {
+  test(`${name}: three forms of MULTI, runtime and queueing errors, DISCARD`, async () => {
     const redis = connect();
     const [s, h, n] = [named('{t}s'), named('{t}h'), named('{t}n')];
     const none = named('{t}none');
@@ -50,7 +50,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.ok((await large.exec()).every(([error, length], i) => error === null && length === i + 1));
   });
 
-  test(`${name}: WATCH: null after a change, also by expiry and by the watcher itself`, async () => {
+  test(`${name}: WATCH: EXEC returns null after a write, an expiration or the client's own write`, async () => {
     const [redis, other] = [connect(), connect()];
     const key = named('{w}k');
     const commit = () => redis.multi().set(key, 'mine').get(key).exec();
@@ -97,10 +97,10 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.equal(await clients[0].get(key), '60');
   });
 
-  test(`${name}: blocking: first come, first served; several keys; moves; scores; timeouts`, async () => {
+  test(`${name}: blocking: FIFO order, multiple keys, BLMOVE, sorted sets and timeouts`, async () => {
     const redis = connect();
     const workers = range(30).map(() => connect());
-    const blocked = blockedCounter(maker);
+    const blocked = blockedCounter(factory);
     const order = [];
     for (const [i, worker] of workers.entries()) {
       worker.brpop(named('fair'), 20).then(([, element]) => order.push([i, element]));
@@ -129,7 +129,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     await assert.rejects(workers[0].blpop(b, -1), /ERR timeout is negative/);
   });
 
-  test(`${name}: a client that leaves while it is blocked takes nothing with it`, async () => {
+  test(`${name}: no element is lost when a blocked client disconnects`, async () => {
     const redis = connect();
     for (const i of range(10)) {
       const leaving = connect({ retryStrategy: null });
@@ -138,10 +138,10 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
       await until(async () => /cmd=blpop/.test(await redis.client('LIST', 'ID', id)), 'the block');
       leaving.disconnect();
       assert.ok((await pop) instanceof Error);
-      await until(async () => !/id=/.test(await redis.client('LIST', 'ID', id)), 'the end of the connection');
+      await until(async () => !/id=/.test(await redis.client('LIST', 'ID', id)), 'the connection to close');
       await redis.rpush(named(`leave:${i}`), 'kept');
-      // what its node gave it in the moment of leaving is put back
-      await until(async () => (await redis.llen(named(`leave:${i}`))) === 1, 'the element to be there');
+      // If the node popped the element during the disconnect, the proxy pushes it back.
+      await until(async () => (await redis.llen(named(`leave:${i}`))) === 1, 'the element to be in the list');
       assert.equal(await redis.lpop(named(`leave:${i}`)), 'kept');
     }
   });
@@ -159,7 +159,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.equal(await redis.client('UNBLOCK', id), 0);
   });
 
-  test(`${name}: streams of SCAN, HSCAN, SSCAN and ZSCAN are complete`, async () => {
+  test(`${name}: SCAN, HSCAN, SSCAN and ZSCAN streams are complete`, async () => {
     const redis = connect();
     const keys = range(2000).map((i) => named(`scan:${i}`));
     await redis.mset(Object.fromEntries(keys.map((key) => [key, 'v'])));
@@ -181,7 +181,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.equal(await redis.unlink(...keys), 2000);
   });
 
-  test(`${name}: scripts by the scripts option, with a prefix, in pipelines and in MULTI`, async () => {
+  test(`${name}: scripts from the scripts option, with a prefix, in pipelines and in MULTI`, async () => {
     const scripts = {
       bucket: { numberOfKeys: 1, lua: script('limiter_bucket') },
       move: { lua: "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1])); return {KEYS[1], KEYS[2], ARGV[1]}" },
@@ -198,7 +198,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.deepEqual(atomic, [[null, [1, 4]], [null, 'value']]);
   });
 
-  test(`${name}: EVALSHA after EVAL elsewhere is known and keeps its place between other commands`, async () => {
+  test(`${name}: EVALSHA works after EVAL on another shard and keeps its pipeline order`, async () => {
     const redis = connect();
     const text = `return redis.call('INCRBY', KEYS[1], ARGV[1]) -- ${name}`;
     const sha = createHash('sha1').update(text).digest('hex');
@@ -208,7 +208,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.deepEqual(await pipeline.exec(), range(30).flatMap(() => [[null, 'OK'], [null, 3], [null, '3']]));
   });
 
-  test(`${name}: auto-pipelining, with transactions and scripts between`, async () => {
+  test(`${name}: auto-pipelining, mixed with transactions and scripts`, async () => {
     const scripts = { bump: { numberOfKeys: 1, lua: "return redis.call('INCRBY', KEYS[1], 2)" } };
     const redis = connect({ enableAutoPipelining: true, scripts });
     await Promise.all(

@@ -1,14 +1,14 @@
 'use strict';
-/* Publish and subscribe, keyspace notifications and MONITOR through ioredis. */
+/* Tests pub/sub, keyspace notifications and MONITOR with ioredis. */
 
-const { assert, test, bytes, range, until, once, inbox, ioredisMaker } = require('./support');
+const { assert, test, bytes, range, until, once, inbox, ioredisFactory } = require('./support');
 
 for (const { name, Redis, options } of require('./ioredis_versions')) {
-  const maker = ioredisMaker(Redis);
-  const connect = (more = {}) => maker({ ...options, ...more });
+  const factory = ioredisFactory(Redis);
+  const connect = (more = {}) => factory({ ...options, ...more });
   const named = (key) => `${name.replace(/ /g, '-')}:${key}`;
 
-  test(`${name}: message, pmessage and smessage, the counts of subscriptions and of receivers`, async () => {
+  test(`${name}: message, pmessage and smessage, with subscription and receiver counts`, async () => {
     const [publisher, subscriber] = [connect(), connect()];
     const [plain, pattern, sharded] = [inbox(), inbox(), inbox()];
     subscriber.on('message', plain.push);
@@ -39,7 +39,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.equal(await subscriber.set(named('usable'), '1'), 'OK');
   });
 
-  test(`${name}: PUBSUB counts what several clients subscribed to`, async () => {
+  test(`${name}: PUBSUB counts the subscriptions of several clients`, async () => {
     const [redis, ...others] = range(6).map(() => connect());
     const channels = range(20).map((i) => named(`ps:${i}`));
     for (const other of others) await other.subscribe(...channels);
@@ -54,11 +54,11 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.ok((await redis.pubsub('NUMPAT')) >= 2);
     assert.equal(await redis.publish(channels[0], 'x'), 7);
     await Promise.all(others.map((other) => other.quit()));
-    await until(async () => (await redis.publish(channels[0], 'x')) === 0, 'the last to leave');
+    await until(async () => (await redis.publish(channels[0], 'x')) === 0, 'all subscribers to disconnect');
     await until(async () => (await redis.pubsub('CHANNELS', named('ps:*'))).length === 0, 'its other channels to be gone');
   });
 
-  test(`${name}: messages of any bytes and of 2 MB, as Buffers`, async () => {
+  test(`${name}: binary and 2 MB messages as Buffers`, async () => {
     const [publisher, subscriber] = [connect(), connect()];
     const box = inbox();
     subscriber.on('messageBuffer', box.push);
@@ -70,7 +70,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.ok(got.every(([on, message], i) => channel.equals(on) && messages[i].equals(message)));
   });
 
-  test(`${name}: publish in pipelines and in MULTI and in scripts; 3,000 messages in order`, async () => {
+  test(`${name}: 3,000 messages from pipelines, MULTI and scripts arrive in order`, async () => {
     const [publisher, subscriber] = [connect(), connect()];
     const box = inbox();
     subscriber.on('message', (_, message) => box.push(message));
@@ -86,7 +86,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     assert.deepEqual(got.map(([message]) => message), [...range(3000).map(String), 'scripted']);
   });
 
-  test(`${name}: a subscriber that lost its connection is subscribed again`, async () => {
+  test(`${name}: a subscriber resubscribes after losing its connection`, async () => {
     const [publisher, subscriber] = [connect(), connect({ retryStrategy: () => 1 })];
     const [plain, pattern] = [inbox(), inbox()];
     subscriber.on('message', plain.push);
@@ -100,7 +100,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     await Promise.all([plain.wait(1), pattern.wait(1)]);
   });
 
-  test(`${name}: keyspace notifications: set, del, expired of keys in all slots, each once`, async () => {
+  test(`${name}: keyspace notifications: set, del and expired events from all slots arrive once`, async () => {
     const [redis, subscriber] = [connect(), connect()];
     const before = (await redis.config('GET', 'notify-keyspace-events'))[1];
     assert.equal(await redis.config('SET', 'notify-keyspace-events', 'KEA'), 'OK');
@@ -113,26 +113,26 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     const keys = range(60).map((i) => `${mine}${i}`);
     for (const key of keys) await redis.set(key, 'v', 'PX', 30);
     const expected = keys.flatMap((key) => ['set', 'expire', 'expired'].map((event) => `${event} ${key}`));
-    // a key that nobody asks for expires when the server gets to it
+    // Access the keys, because active expiration can take a while to find them.
     const text = () => box.calls.map((call) => call.join(' '));
     await until(async () => (await redis.exists(...keys)) === 0 && box.calls.length >= 180, 'every event');
     await redis.hset(`${mine}hash`, 'f', 'v');
     await redis.del(`${mine}hash`);
     await box.wait(182);
     assert.deepEqual(text().sort(), [...expected, `hset ${mine}hash`, `del ${mine}hash`].sort());
-    const space = connect();
+    const keyspace = connect();
     const ofKey = inbox();
-    space.on('message', ofKey.push);
-    await space.subscribe(`__keyspace@0__:${mine}one`);
+    keyspace.on('message', ofKey.push);
+    await keyspace.subscribe(`__keyspace@0__:${mine}one`);
     await redis.set(`${mine}one`, '1');
     await redis.incr(`${mine}one`);
     assert.deepEqual((await ofKey.wait(2)).map(([, event]) => event), ['set', 'incrby']);
     assert.equal(await redis.config('SET', 'notify-keyspace-events', before), 'OK');
   });
 
-  test(`${name}: monitor() sees what others send, once and in order`, async () => {
+  test(`${name}: monitor() reports other clients' commands once and in order`, async () => {
     const [redis, source, watcher] = [connect(), connect(), connect()];
-    // ioredis takes a line that comes together with the OK for a reply to nothing: no client may be greeting yet
+    // ioredis treats a MONITOR line that arrives with the OK as an unexpected reply, so finish all handshakes first.
     await Promise.all([redis, source, watcher].map((client) => client.ping()));
     const monitor = await watcher.monitor();
     const box = inbox();

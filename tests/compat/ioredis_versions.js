@@ -1,5 +1,5 @@
 'use strict';
-/* Every ioredis of package.json, in each protocol that it speaks: what the programs loop over. */
+/* The test matrix for ioredis: each version in package.json with each protocol that it supports. */
 
 module.exports = [
   { name: 'ioredis 5', Redis: require('ioredis'), options: {} },

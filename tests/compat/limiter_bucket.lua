@@ -1,5 +1,6 @@
--- Token bucket: `capacity` tokens, refilled at `per_second`. KEYS[1] a hash; ARGV now_ms, capacity, per_second, cost.
--- Answers {allowed 0|1, whole tokens left}.
+-- Token bucket that holds `capacity` tokens and refills at `per_second`.
+-- KEYS[1]: a hash. ARGV: now_ms, capacity, per_second, cost.
+-- Returns {allowed (0 or 1), remaining tokens rounded down}.
 local now, capacity, rate, cost = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local state = redis.call('HMGET', KEYS[1], 'tokens', 'at')
 local tokens = tonumber(state[1]) or capacity

@@ -1,5 +1,6 @@
--- Sliding window: at most `limit` hits in the last `window_ms`. KEYS[1] a sorted set; ARGV now_ms, window_ms, limit, id.
--- Answers {allowed 0|1, hits in the window}.
+-- Sliding window that allows at most `limit` hits in the last `window_ms`.
+-- KEYS[1]: a sorted set. ARGV: now_ms, window_ms, limit, id.
+-- Returns {allowed (0 or 1), hits in the window}.
 local now, window, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now - window)
 local hits = redis.call('ZCARD', KEYS[1])

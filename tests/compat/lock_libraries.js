@@ -1,10 +1,13 @@
 'use strict';
 /*
- * Lock libraries, unmodified, on the lock prefix: five clients of each library take one lock in turn, through the proxies
- * whose ports are the arguments, and two are never inside at once. test_recipes.py runs it, and may end
- * metadata nodes meanwhile. A line for each library, JSON: name, how often its lock was taken, how often two were inside,
- * how often it threw, and after how many ms one that was not given back was free. The libraries of Debian's packages are in
- * lock_libraries.py and lock_libraries.php, which answer alike.
+ * Checks mutual exclusion with unmodified npm lock libraries on the lock prefix.
+ *
+ * Usage: node lock_libraries.js PORT PORT [ROUNDS [LIBRARY]]
+ *
+ * Five clients per library contend for one lock through the two proxies. The test that runs this program may kill
+ * metadata nodes at the same time. Prints one JSON line per library: `taken` (acquisitions), `together` (mutual
+ * exclusion violations), `thrown` (exceptions) and `expired` (ms until an abandoned lock became free).
+ * lock_libraries.py and lock_libraries.php do the same for the libraries that Debian packages.
  */
 
 const crypto = require('node:crypto');
@@ -15,7 +18,7 @@ const ports = process.argv.slice(2, 4).map(Number);
 const rounds = Number(process.argv[4] || 4);
 const only = process.argv[5];
 const CLIENTS = 5;
-const LEASE = 20000; // ms; nobody has a lock for so long
+const LEASE = 20000; // ms; longer than any client holds a lock
 const SHORT = 1000;
 const opened = [];
 
@@ -26,7 +29,7 @@ function connect(nth) {
   return client;
 }
 
-/* The same with node-redis; `ready` is a promise. */
+/* Like connect(), but for node-redis 4. `client.ready` resolves once it is connected. */
 function connect4(nth) {
   const client = require('redis4').createClient({ url: `redis://127.0.0.1:${ports[nth % ports.length]}` });
   client.on('error', () => {});
@@ -37,7 +40,10 @@ function connect4(nth) {
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/* Each makes the nth client's way to take the lock `name` for `lease` ms, and to extend it; that answers what gives it back. */
+/*
+ * Each entry returns an acquire function for the nth client. That function takes the lock `name` for `lease` ms,
+ * extends it if the library can, and returns a release function.
+ */
 const libraries = {
   redlock4(nth, name, lease) {
     const locker = new (require('redlock'))([connect(nth)], { retryCount: 1000, retryDelay: 10, retryJitter: 10 });
@@ -128,7 +134,7 @@ const libraries = {
     for (const client of [redisson.redis, redisson.subscribeRedis]) if (client) opened.push(() => client.disconnect());
     return async () => {
       const lock = redisson.getLock(name);
-      // not lock(): that can miss a message, and then waits for the rest of the lease
+      // Avoid lock(), which can miss the unlock message and then waits for the rest of the lease.
       while (!(await lock.tryLock(0n, BigInt(lease)))) await pause(10);
       return () => lock.unlock();
     };
@@ -145,7 +151,7 @@ const libraries = {
 
 const newName = (library) => `lock:${library}:${crypto.randomUUID()}`;
 
-/* How long another client has to wait, in ms, for a lock that is not given back: not less than SHORT. */
+/* Returns how many ms another client waits for an abandoned lock. The result must be at least SHORT. */
 async function expire(library) {
   const name = newName(library);
   const take = libraries[library](0, name, SHORT);

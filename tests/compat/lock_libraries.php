@@ -1,7 +1,11 @@
 <?php
 /*
- * Lock libraries of Debian's PHP packages on the lock prefix, as lock_libraries.js runs those of npm, whose arguments and
- * lines these are: php lock_libraries.php PORT PORT ROUNDS. Each client is a process; they count in keys off the prefix.
+ * Checks mutual exclusion with Debian's PHP lock libraries on the lock prefix.
+ *
+ * Usage: php lock_libraries.php PORT PORT ROUNDS
+ *
+ * The output matches that of lock_libraries.js. Each client is a process, so the counters are Redis keys outside the
+ * lock prefix.
  */
 
 error_reporting(E_ALL & ~E_DEPRECATED);
@@ -21,7 +25,7 @@ function connect(int $nth): Redis
     return $redis;
 }
 
-/* Each makes the nth client's way to take the lock; what that answers gives it back. */
+/* Each entry returns an acquire function for the nth client. That function returns a release function. */
 $libraries = [
     'symfony' => function (int $nth, string $name, int $lease): Closure {
         $factory = new Symfony\Component\Lock\LockFactory(new Symfony\Component\Lock\Store\RedisStore(connect($nth)));
@@ -64,7 +68,7 @@ function client(Closure $take, string $count, int $rounds, Redis $redis): void
     }
 }
 
-/* How long another client has to wait, in ms, for a lock that is not given back. */
+/* Returns how many ms another client waits for an abandoned lock. */
 function expire(Closure $library, string $name): int
 {
     $take = $library(0, $name, SHORT);

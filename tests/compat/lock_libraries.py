@@ -1,7 +1,9 @@
 #!/usr/bin/python3
-"""
-Lock libraries of Debian's Python packages on the lock prefix, as lock_libraries.js runs those of npm, whose arguments and
-lines these are: lock_libraries.py PORT PORT ROUNDS. `expired` is 0 where the library's lease cannot be made short.
+"""Checks mutual exclusion with Debian's Python lock libraries on the lock prefix.
+
+Usage: lock_libraries.py PORT PORT ROUNDS
+
+The output matches that of lock_libraries.js. `expired` is 0 for a library whose lease cannot be shortened.
 """
 
 import contextlib
@@ -31,16 +33,16 @@ def connect(nth):
     return redis.Redis(port=PORTS[nth % len(PORTS)], socket_timeout=20)
 
 
-def poll(take):
-    """What `take` answers, once that is something."""
+def poll(acquire):
+    """Calls `acquire` until it returns a true value, and returns that value."""
     while True:
-        taken = take()
+        taken = acquire()
         if taken:
             return taken
         time.sleep(0.01)
 
 
-# Each takes the lock for the nth client, and answers what gives it back.
+# Each of these acquires the lock for the nth client and returns a release function.
 def django(nth, name, lease):
     lock = caches[str(nth % len(PORTS))].lock(name, timeout=lease, sleep=0.01)
     lock.acquire()
@@ -55,17 +57,17 @@ def django_add(nth, name, lease):
 
 
 def kombu(nth, name, lease):
-    """The mutex of Celery's workers."""
+    """Uses the mutex of Celery's workers."""
     stack, client = contextlib.ExitStack(), connect(nth)
 
-    def take():
+    def try_acquire():
         try:
             stack.enter_context(Mutex(client, name, lease))
             return True
         except MutexHeld:
             return False
 
-    poll(take)
+    poll(try_acquire)
     return stack.close
 
 
@@ -81,18 +83,18 @@ def new_name(library):
 
 
 def expire(library):
-    """How long another client has to wait, in ms, for a lock that is not given back."""
+    """Returns how many ms another client waits for an abandoned lock."""
     name, began = new_name(library), time.monotonic()
-    kept = library(0, name, SHORT)
+    abandoned = library(0, name, SHORT)
     release = library(1, name, LEASE)
     waited = time.monotonic() - began
     release()
-    del kept
+    del abandoned
     return round(waited * 1000 + 0.5)
 
 
 def contend(library):
-    name, inside = new_name(library), []
+    name, holders = new_name(library), []
     count = {"library": library.__name__, "taken": 0, "together": 0, "thrown": 0, "why": "", "expired": 0}
 
     def client(nth):
@@ -100,12 +102,12 @@ def contend(library):
         while done < ROUNDS:
             try:
                 release = library(nth, name, LEASE)
-                inside.append(nth)
-                count["together"] += len(inside) > 1
+                holders.append(nth)
+                count["together"] += len(holders) > 1
                 time.sleep(0.005)
                 count["taken"] += 1
                 done += 1
-                inside.remove(nth)
+                holders.remove(nth)
                 release()
             except Exception as e:
                 count["thrown"] += 1

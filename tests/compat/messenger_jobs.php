@@ -1,5 +1,5 @@
 <?php
-/* Sends messages by Symfony Messenger's transport for Redis, and receives them: php messenger_jobs.php URL */
+/* Sends and receives messages through Symfony Messenger's Redis transport. Usage: php messenger_jobs.php URL */
 
 use Symfony\Component\Messenger\Bridge\Redis\Transport\{Connection, RedisTransport};
 use Symfony\Component\Messenger\Envelope;

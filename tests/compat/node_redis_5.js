@@ -1,3 +1,3 @@
 'use strict';
-/* node-redis 5, RESP2 as it is by default. */
+/* node-redis 5 with its default protocol, RESP2. */
 require('./node_redis_suite')(require('redis5'));

@@ -1,3 +1,3 @@
 'use strict';
-/* node-redis 6, with the protocol that it asks for by itself; its limit of 5 s a command is not for a machine that tests. */
+/* node-redis 6 with its default protocol. Its default 5 s command timeout is too short for a busy test host. */
 require('./node_redis_suite')(require('redis'), { commandOptions: { timeout: 60000 } });

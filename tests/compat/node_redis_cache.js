@@ -1,7 +1,7 @@
 'use strict';
-/* Client-side caching of node-redis 5 and 6 (RESP3, CLIENT TRACKING): what others change is never served from the cache. */
+/* Tests client-side caching in node-redis 5 and 6 (RESP3, CLIENT TRACKING). Every write must invalidate the cache. */
 
-const { assert, test, host, port, range, until, inbox, nodeRedisMaker } = require('./support');
+const { assert, test, host, port, range, until, inbox, nodeRedisFactory } = require('./support');
 
 const libraries = [
   { name: 'node-redis 5', redis: require('redis5'), client: require('redis5/node_modules/@redis/client') },
@@ -9,8 +9,8 @@ const libraries = [
 ];
 
 for (const { name, redis: library, client: core } of libraries) {
-  const plain = nodeRedisMaker(library);
-  const tracking = nodeRedisMaker(library, { RESP: 3 });
+  const plain = nodeRedisFactory(library);
+  const tracking = nodeRedisFactory(library, { RESP: 3 });
   const named = (key) => `${name.replace(/ /g, '-')}:${key}`;
   const newCache = () => new core.BasicClientSideCache({ ttl: 0, maxEntries: 0, evictPolicy: 'LRU', recordStats: true });
 
@@ -30,7 +30,7 @@ for (const { name, redis: library, client: core } of libraries) {
     await until(async () => (await client.get(key)) === null, 'the removal');
   });
 
-  test(`${name}: keys of all slots: every one is cached, every one is invalidated`, async () => {
+  test(`${name}: keys in all slots are cached and invalidated`, async () => {
     const cache = newCache();
     const [client, other] = await Promise.all([tracking({ clientSideCache: cache }), plain()]);
     const keys = range(200).map((i) => named(`cache:all:${i}`));
@@ -53,12 +53,12 @@ for (const { name, redis: library, client: core } of libraries) {
     await other.hSet(hash, { f: '1' });
     await other.zAdd(board, { score: 1, value: 'a' });
     await other.set(counter, '1');
-    const look = async () => [{ ...(await client.hGetAll(hash)) }.f, await client.zScore(board, 'a'), await client.get(counter)];
-    assert.deepEqual(await look(), ['1', 1, '1']);
+    const readAll = async () => [{ ...(await client.hGetAll(hash)) }.f, await client.zScore(board, 'a'), await client.get(counter)];
+    assert.deepEqual(await readAll(), ['1', 1, '1']);
     await other.hIncrBy(hash, 'f', 1);
     await other.zIncrBy(board, 1, 'a');
     await other.eval("return redis.call('INCR', KEYS[1])", { keys: [counter] });
-    const same = (expected) => async () => JSON.stringify(await look()) === JSON.stringify(expected);
+    const same = (expected) => async () => JSON.stringify(await readAll()) === JSON.stringify(expected);
     await until(same(['2', 2, '2']), 'the changes');
     await other.pExpire(counter, 20);
     await until(same(['2', 2, null]), 'the expiry');
@@ -66,7 +66,7 @@ for (const { name, redis: library, client: core } of libraries) {
     await until(same([undefined, null, null]), 'the flush');
   });
 
-  test(`${name}: the client's own writes, also in MULTI, are seen at once`, async () => {
+  test(`${name}: the client reads its own writes, including those in MULTI`, async () => {
     const client = await tracking({ clientSideCache: newCache() });
     for (const i of range(50)) {
       assert.equal(await client.set(named('cache:own'), String(i)), 'OK');

@@ -1,10 +1,10 @@
 'use strict';
-/* What node-redis users do beside plain commands: blocking, WATCH, scanning, consumer groups. Every version and protocol. */
+/* Tests blocking commands, WATCH, scans and consumer groups with every node-redis version and protocol. */
 
-const { assert, test, host, port, range, until, nodeRedisMaker } = require('./support');
+const { assert, test, host, port, range, until, nodeRedisFactory } = require('./support');
 
 for (const { name, redis: library, options, old } of require('./node_redis_versions')) {
-  const connect = nodeRedisMaker(library, options);
+  const connect = nodeRedisFactory(library, options);
   const prefix = name.replace(/ /g, '-');
   const named = (key) => `${prefix}:${key}`;
   const duplicate = async (client) => {
@@ -13,9 +13,9 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await other.connect();
     return other;
   };
-  const leave = (client) => (client.close ?? client.quit).call(client);
+  const closeClient = (client) => (client.close ?? client.quit).call(client);
 
-  /* A connection of its own for one piece of work: a pool beside the client in 5, in the client in 4. */
+  /* Runs tasks on dedicated connections. Version 4 has a built-in pool, and later versions use a separate one. */
   async function isolating(maximum) {
     if (old) {
       const client = await connect({ isolationPoolOptions: { min: 1, max: maximum } });
@@ -27,7 +27,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     return { run: (work) => pool.execute(work), end: () => pool.destroy() };
   }
 
-  test(`${name}: blocking pops on duplicates, each element to one of 20`, async () => {
+  test(`${name}: blocking pops on 20 duplicates deliver each element once`, async () => {
     const client = await connect();
     const workers = await Promise.all(range(20).map(() => duplicate(client)));
     const key = named('jobs');
@@ -42,15 +42,15 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await client.rPush(named('{m}a'), 'x');
     assert.equal(await moved, 'x');
     assert.deepEqual(await client.lRange(named('{m}b'), 0, -1), ['x']);
-    const least = other.bzPopMin([named('{z}1'), named('{z}2')], 20);
+    const lowest = other.bzPopMin([named('{z}1'), named('{z}2')], 20);
     await client.zAdd(named('{z}2'), [{ score: 2.5, value: 'late' }, { score: 1.5, value: 'soon' }]);
-    assert.deepEqual({ ...(await least) }, { key: named('{z}2'), value: 'soon', score: 1.5 });
+    assert.deepEqual({ ...(await lowest) }, { key: named('{z}2'), value: 'soon', score: 1.5 });
     assert.equal(await worker.blPop(named('nothing'), 0.02), null);
     assert.equal(await worker.blmPop(0.02, named('nothing'), 'LEFT'), null);
-    await Promise.all(workers.map(leave));
+    await Promise.all(workers.map(closeClient));
   });
 
-  test(`${name}: isolated connections: a block holds up neither the client nor the others`, async () => {
+  test(`${name}: isolated connections: a blocked one delays neither the client nor the pool`, async () => {
     const client = await connect();
     const { run, end } = await isolating(4);
     const blocked = run((isolated) => isolated.blPop(named('slow'), 20));
@@ -60,7 +60,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await end();
   });
 
-  test(`${name}: WATCH: a change ends in WatchError, none in EXEC, UNWATCH forgets`, async () => {
+  test(`${name}: WATCH: a change throws WatchError, and UNWATCH clears the watch`, async () => {
     const [client, other] = await Promise.all([connect(), connect()]);
     const key = named('{w}stock');
     await client.set(key, '10');
@@ -93,7 +93,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
           await isolated.watch(key);
           const seen = Number(await isolated.get(key));
           readers += 1;
-          await until(() => readers > 1, 'a second one that has read'); // so that there is a conflict
+          await until(() => readers > 1, 'a second reader'); // force a conflict
           try {
             return await isolated.multi().set(key, String(seen + 1)).exec();
           } catch (e) {
@@ -108,7 +108,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await end();
   });
 
-  test(`${name}: MULTI: replies of all kinds, one that fails in EXEC, one that is refused before`, async () => {
+  test(`${name}: MULTI: all reply types, a runtime error and a queueing error`, async () => {
     const client = await connect();
     const key = (k) => named(`{t}${k}`);
     const replies = await client
@@ -133,7 +133,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     assert.deepEqual(await many.exec(), range(2000).map((i) => i + 1));
   });
 
-  test(`${name}: scanIterator meets every key once at least, and those of fields and members`, async () => {
+  test(`${name}: scan iterators return every key, field and member at least once`, async () => {
     const client = await connect();
     const keys = range(3000).map((i) => named(`scan:${i}`));
     await client.mSet(keys.map((key) => [key, 'v']));
@@ -159,18 +159,18 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await client.unlink([...keys, named('scan:hash'), named('scan:set'), named('scan:zset')]);
   });
 
-  /* node-redis 5 leaves the entries of RESP3 as they came. */
+  /* With RESP3, node-redis 5 returns stream entries unparsed. */
   const entriesOf = (reply, stream) => {
     if (reply === null) return [];
     if (Array.isArray(reply)) return reply[0].messages.map(({ id, message }) => [id, message.n]);
     return reply[stream].map(([id, [, n]]) => [id, n]);
   };
 
-  test(`${name}: a consumer group of 3 that blocks takes 300 entries, each once`, async () => {
+  test(`${name}: 3 blocking consumers receive 300 entries exactly once`, async () => {
     const client = await connect();
     const stream = named('orders');
     assert.equal(await client.xGroupCreate(stream, 'workers', '$', { MKSTREAM: true }), 'OK');
-    // to Redis 7.0 a consumer that comes too late for any entry is none
+    // Redis 7.0 does not create a consumer that never receives an entry.
     for (const w of range(3)) await client.xGroupCreateConsumer(stream, 'workers', `w${w}`);
     const seen = [];
     const connections = await Promise.all(range(3).map(() => duplicate(client)));
@@ -183,7 +183,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
           if (Number(n) % 10) assert.equal(await client.xAck(stream, 'workers', id), 1);
         }
       }
-      await leave(connection);
+      await closeClient(connection);
     });
     for (const i of range(300)) await client.xAdd(stream, '*', { n: String(i) });
     await Promise.all(workers);
@@ -203,7 +203,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     assert.equal(await client.xLen(stream), 100);
   });
 
-  test(`${name}: CLIENT UNBLOCK wakes a blocked one, and a killed one loses no element`, async () => {
+  test(`${name}: CLIENT UNBLOCK wakes a client, and CLIENT KILL loses no element`, async () => {
     const client = await connect();
     const [blocked, dying] = await Promise.all([duplicate(client), duplicate(client)]);
     const ids = await Promise.all([blocked, dying].map((one) => one.sendCommand(['CLIENT', 'ID'])));
@@ -214,10 +214,10 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
     await until(async () => /cmd=blpop/.test(await client.sendCommand(['CLIENT', 'LIST', 'ID', String(ids[1])])), 'the block');
     assert.equal(await client.sendCommand(['CLIENT', 'KILL', 'ID', String(ids[1])]), 1);
     await client.rPush(named('kill'), 'x');
-    // what its node gave it in the moment of its end is put back
-    await until(async () => (await client.lLen(named('kill'))) === 1, 'the element to be there');
+    // If the node popped the element during the kill, the proxy pushes it back.
+    await until(async () => (await client.lLen(named('kill'))) === 1, 'the element to be in the list');
     assert.equal(await client.lPop(named('kill')), 'x');
     assert.ok((await lost) instanceof Error);
-    await leave(blocked);
+    await closeClient(blocked);
   });
 }

@@ -1,17 +1,17 @@
 'use strict';
-/* Publish and subscribe through node-redis, every version and protocol. */
+/* Tests pub/sub with every node-redis version and protocol. */
 
-const { assert, test, host, port, bytes, range, until, inbox, nodeRedisMaker } = require('./support');
+const { assert, test, host, port, bytes, range, until, inbox, nodeRedisFactory } = require('./support');
 
 const anyBytes = Buffer.from(range(256));
 
 for (const { name, redis: library, options } of require('./node_redis_versions')) {
-  const connect = nodeRedisMaker(library, options);
+  const connect = nodeRedisFactory(library, options);
   const prefix = name.replace(/ /g, '-');
   const named = (channel) => `${prefix}:${channel}`;
   const resp3 = options?.RESP === 3;
 
-  test(`${name}: subscribe, the count of receivers, unsubscribe one listener and the channel`, async () => {
+  test(`${name}: subscribe, receiver counts, and unsubscribing a listener or a channel`, async () => {
     const [publisher, one, two] = await Promise.all([connect(), connect(), connect()]);
     const channel = named('news');
     assert.equal(await publisher.publish(channel, 'to nobody'), 0);
@@ -24,13 +24,13 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     await Promise.all([first.wait(2), also.wait(2), second.wait(1)]);
     await one.unsubscribe(channel, also.push);
     assert.equal(await publisher.publish(channel, 'c'), 2);
-    await first.wait(3); // it may be on its way still when the publisher has its answer
+    await first.wait(3); // the message can arrive after the reply to PUBLISH
     await one.unsubscribe(channel);
     assert.equal(await publisher.publish(channel, 'd'), 1);
     assert.deepEqual(await second.wait(3), [['b', channel], ['c', channel], ['d', channel]]);
     assert.deepEqual(first.calls, [['a', channel], ['b', channel], ['c', channel]]);
     assert.deepEqual(also.calls, [['a', channel], ['b', channel]]);
-    // node-redis 5 and 6 answer Buffers after RESP2's subscriptions
+    // node-redis 5 and 6 return Buffers on a RESP2 connection that has been subscribed.
     assert.equal(String(await one.set(named('usable'), '1')), 'OK');
     assert.equal(String(await one.get(named('usable'))), '1');
   });
@@ -59,7 +59,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     assert.equal(await publisher.pubSubNumPat(), others);
   });
 
-  test(`${name}: sharded channels in all slots are apart from the others`, async () => {
+  test(`${name}: sharded channels in all slots are separate from regular channels`, async () => {
     const [publisher, subscriber] = await Promise.all([connect(), connect()]);
     const [sharded, plain] = [inbox(), inbox()];
     const channels = range(40).map((i) => named(`shard:${i}`));
@@ -89,8 +89,8 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     const channels = range(300).map((i) => named(`many:${i}`));
     await subscriber.subscribe(channels, box.push);
     assert.deepEqual((await publisher.pubSubChannels(named('many:*'))).sort(), [...channels].sort());
-    const asked = [channels[0], channels[299], named('none')];
-    assert.deepEqual({ ...(await publisher.pubSubNumSub(asked)) }, { [channels[0]]: 1, [channels[299]]: 1, [named('none')]: 0 });
+    const queried = [channels[0], channels[299], named('none')];
+    assert.deepEqual({ ...(await publisher.pubSubNumSub(queried)) }, { [channels[0]]: 1, [channels[299]]: 1, [named('none')]: 0 });
     const counts = await Promise.all(range(3000).map((i) => publisher.publish(channels[i % 300], String(i))));
     assert.ok(counts.every((count) => count === 1));
     const got = await box.wait(3000);
@@ -103,7 +103,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     await (subscriber.close ?? subscriber.quit).call(subscriber);
   });
 
-  test(`${name}: messages and channels of any bytes, empty, and of 2 MB`, async () => {
+  test(`${name}: binary, empty and 2 MB messages`, async () => {
     const [publisher, subscriber] = await Promise.all([connect(), connect()]);
     const box = inbox();
     const channel = named('Größe 漢字');
@@ -129,7 +129,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     }
   });
 
-  test(`${name}: a subscriber whose connection is killed is subscribed again`, async () => {
+  test(`${name}: a subscriber resubscribes after its connection is killed`, async () => {
     const publisher = await connect();
     const subscriber = await connect({ socket: { host, port, reconnectStrategy: () => 1 } });
     const id = await subscriber.sendCommand(['CLIENT', 'ID']);
@@ -144,7 +144,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
   });
 
   if (resp3) {
-    test(`${name}: commands on the connection that is subscribed`, async () => {
+    test(`${name}: commands on a subscribed connection`, async () => {
       const client = await connect();
       const box = inbox();
       await client.subscribe(named('same'), box.push);

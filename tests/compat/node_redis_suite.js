@@ -1,7 +1,7 @@
 'use strict';
 /*
- * node-redis, one suite for 4, 5 and 6: the same calls, except where a version has another name for one. It is given the
- * module, so that all versions stand side by side in one node_modules, and options such as the protocol.
+ * The shared test suite for node-redis 4, 5 and 6. The caller passes the module, so that all versions can coexist in
+ * one node_modules, and client options such as the protocol.
  */
 
 const { test, before, after } = require('node:test');
@@ -22,7 +22,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     }),
   };
 
-  /* RECONNECT off: a lost connection is a failure of the test, not something to hide. */
+  /* Reconnection is off, so that a lost connection fails the test. */
   async function connect(options = {}) {
     const client = createClient({ socket: { host, port, reconnectStrategy: false }, scripts, ...defaults, ...options });
     client.on('error', () => {});
@@ -35,7 +35,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     isFive
       ? client.withTypeMapping({ [RESP_TYPES.BLOB_STRING]: Buffer }).get(key)
       : client.get(commandOptions({ returnBuffers: true }), key);
-  /* node-redis 5 hands out a stream's messages as they come in RESP3, where every other has them made into objects. */
+  /* With RESP3, node-redis 5 returns stream messages unparsed. The other configurations return objects. */
   const messagesOf = (reply, stream) =>
     Array.isArray(reply)
       ? (assert.equal(reply[0].name, stream), reply[0].messages)
@@ -73,7 +73,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     );
   });
 
-  test('counters in pipelines over all shards', async () => {
+  test('pipelined counters across all shards', async () => {
     for (let round = 1; round <= 5; round++) {
       const pipeline = redis.multi();
       for (const i of range(100)) pipeline.incr(`count:${i}`).incrBy(`count:by:${i}`, 10).hIncrBy(`count:h:${i}`, 'f', 3);
@@ -94,7 +94,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     assert.equal(await redis.zScore('board', 'nobody'), null);
   });
 
-  test('token bucket by defineScript, which falls back from NOSCRIPT', async () => {
+  test('token bucket with defineScript, which retries after NOSCRIPT', async () => {
     await redis.scriptFlush();
     const now = 1700000000000;
     const replies = [];
@@ -151,7 +151,7 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     assert.deepEqual({ ...messagesOf(entry, 'feed')[0].message }, { k: 'v' });
   });
 
-  test('mGet, mSet, del, unlink, exists over all slots', async () => {
+  test('cross-slot mGet, mSet, del, unlink and exists', async () => {
     const keys = range(300).map((i) => `multi:${i}`);
     assert.equal(await redis.mSet(keys.map((key, i) => [key, `v${i}`])), 'OK');
     assert.deepEqual(await redis.mGet([...keys, 'multi:none']), [...range(300).map((i) => `v${i}`), null]);
@@ -177,14 +177,14 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
   });
 
   for (const count of [2000, 50000]) {
-    test(`${count} operations at once`, async () => {
+    test(`${count} concurrent operations`, async () => {
       await Promise.all(range(count).map((i) => redis.set(`many:${i}`, `value ${i}`)));
       const got = await Promise.all(range(count).map((i) => redis.get(`many:${i}`)));
       assert.ok(got.every((value, i) => value === `value ${i}`));
     });
   }
 
-  test('name, INFO, passwords by URL, wrong and missing', async () => {
+  test('client name, INFO, and correct, wrong and missing passwords', async () => {
     const named = await connect({ name: 'app' });
     assert.equal(await named.clientGetName(), 'app');
     assert.match(await named.info(), /\r\nredis_version:\d+\.\d+\.\d+\r\n/);
@@ -197,11 +197,11 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     }
     const socket = { host, port: auth.port, reconnectStrategy: false };
     await assert.rejects(connect({ socket, password: 'nope' }), errors.wrongPassword);
-    // with RESP3 it is already HELLO that is refused, in other words
+    // With RESP3, HELLO itself is rejected, with a different message.
     await assert.rejects(connect({ socket }).then((none) => none.get('auth:k')), /NOAUTH /);
   });
 
-  test('error objects, and going on after them', async () => {
+  test('errors are reported, and the connection stays usable', async () => {
     await redis.set('err:s', 'x');
     const wrong = await redis.lPush('err:s', 'y').catch((e) => e);
     assert.ok(wrong instanceof Error);
@@ -217,11 +217,11 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
     assert.equal(await redis.ping(), 'PONG');
   });
 
-  test('leaving in order: everything asked before is answered', async () => {
+  test('a graceful close delivers all pending replies', async () => {
     const client = await connect();
-    const asked = range(100).map((i) => client.set(`quit:${i}`, String(i)));
+    const pending = range(100).map((i) => client.set(`quit:${i}`, String(i)));
     await (isFive ? client.close() : client.quit());
-    assert.deepEqual(await Promise.all(asked), range(100).map(() => 'OK'));
+    assert.deepEqual(await Promise.all(pending), range(100).map(() => 'OK'));
     assert.equal(client.isOpen, false);
   });
 };

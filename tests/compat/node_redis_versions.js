@@ -1,7 +1,7 @@
 'use strict';
-/* Every node-redis of package.json, in each protocol that it speaks: what the programs loop over. */
+/* The test matrix for node-redis: each version in package.json with each protocol that it supports. */
 
-/* The limit of 5 s that version 6 sets for a command is not for a machine that runs many tests at once. */
+/* The default 5 s command timeout of version 6 is too short for a host that runs tests in parallel. */
 const commandOptions = { timeout: 60000 };
 
 module.exports = [

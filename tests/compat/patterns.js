@@ -1,13 +1,13 @@
 'use strict';
 /*
- * What applications build from the commands of Redis, each pattern whole and checked against a model, through ioredis and
- * through node-redis. db(...) sends one command, db.multi([...]) a transaction (null when WATCH saw a change).
+ * Runs common Redis application patterns through ioredis and node-redis, and checks the results against a model.
+ * db(...) sends one command. db.multi([...]) runs a transaction, and returns null if a watched key changed.
  */
 
-const { assert, test, script, range, until, ioredisMaker, nodeRedisMaker } = require('./support');
+const { assert, test, script, range, until, ioredisFactory, nodeRedisFactory } = require('./support');
 
 function ioredisDriver(Redis, options) {
-  const make = ioredisMaker(Redis);
+  const make = ioredisFactory(Redis);
   return async () => {
     const client = make(options);
     const db = (...args) => client.call(...args.map(String));
@@ -20,7 +20,7 @@ function ioredisDriver(Redis, options) {
 }
 
 function nodeRedisDriver(library, options) {
-  const make = nodeRedisMaker(library, options);
+  const make = nodeRedisFactory(library, options);
   return async () => {
     const client = await make();
     const db = (...args) => client.sendCommand(args.map(String));
@@ -41,7 +41,7 @@ const drivers = [
 
 const sha = (text) => require('node:crypto').createHash('sha1').update(text).digest('hex');
 
-/* EVALSHA first, EVAL when the server does not know the script. */
+/* Tries EVALSHA, and falls back to EVAL on NOSCRIPT. */
 async function run(db, text, keys, args) {
   try {
     return await db('EVALSHA', sha(text), keys.length, ...keys, ...args);
@@ -57,7 +57,7 @@ const connections = (connect, n) => Promise.all(range(n).map(() => connect()));
 for (const { name, connect } of drivers) {
   const at = (key) => `${name.replace(/ /g, '-')}:${key}`;
 
-  test(`${name}: tournament ranking: 3,000 results at once, ranks, ties, pages, a season from its rounds`, async () => {
+  test(`${name}: tournament ranking: 3,000 concurrent updates, ranks, ties, pages and a union of rounds`, async () => {
     const db = await connect();
     const players = range(150).map((i) => `p${String(i).padStart(3, '0')}`);
     const totals = new Map(players.map((player) => [player, 0]));
@@ -71,7 +71,7 @@ for (const { name, connect } of drivers) {
       })
     );
     assert.equal(await db('ZUNIONSTORE', at('{cup}season'), 3, ...rounds), 150);
-    // highest first, equal scores by name backwards, as ZREVRANGE has it
+    // Sort like ZREVRANGE: by descending score, then by descending name.
     const model = [...totals].sort(([a, x], [b, y]) => y - x || (a < b ? 1 : -1));
     const board = await db('ZREVRANGE', at('{cup}season'), 0, -1, 'WITHSCORES');
     assert.deepEqual(board, model.flatMap(([player, points]) => [player, String(points)]));
@@ -103,7 +103,7 @@ for (const { name, connect } of drivers) {
           const batch = entries(await own('XREADGROUP', 'GROUP', 'billing', `w${w}`, 'COUNT', 10, 'BLOCK', 30, 'STREAMS', stream, '>'));
           if (!batch.length) return;
           for (const [id, order] of batch) {
-            // the poison order is never acknowledged
+            // The poison message is never acknowledged.
             if (order === '120') continue;
             billed.push(order);
             assert.equal(await own('XACK', stream, 'billing', id), 1);
@@ -143,11 +143,11 @@ for (const { name, connect } of drivers) {
     assert.equal((await db('XRANGE', stream, '-', '+'))[0][0], ids[190]);
   });
 
-  test(`${name}: sliding window and token bucket in Lua: exactly as many as allowed, over all shards`, async () => {
+  test(`${name}: sliding window and token bucket in Lua: exact limits across all shards`, async () => {
     const clients = await connections(connect, 4);
     await clients[0]('SCRIPT', 'FLUSH');
     const now = 1700000000000;
-    // the keys expire by the real clock, so that a window is longer than any pause of the machine
+    // Keys expire in real time, so the window must be longer than any host stall.
     const passes = async (attempts) => (await Promise.all(attempts)).filter(([allowed]) => allowed === 1).length;
     for (const u of range(20)) {
       const window = range(12).map((i) => run(clients[i % 4], script('limiter_window'), [at(`window:${u}`)], [now, 60000, 5, `id${i}`]));
@@ -161,7 +161,7 @@ for (const { name, connect } of drivers) {
     assert.equal(await passes(next), 5);
   });
 
-  test(`${name}: limiter by MULTI: INCR and EXPIRE NX together`, async () => {
+  test(`${name}: limiter with INCR and EXPIRE NX in MULTI`, async () => {
     const clients = await connections(connect, 5);
     const hit = async (db, key) => {
       const [count, ttl] = await db.multi([['INCR', key], ['EXPIRE', key, 30, 'NX'], ['TTL', key]]).then((r) => [r[0], r[2]]);
@@ -174,7 +174,7 @@ for (const { name, connect } of drivers) {
     }
   });
 
-  test(`${name}: a lock by SET NX PX, released by WATCH and MULTI only by its owner`, async () => {
+  test(`${name}: a SET NX PX lock that only its owner can release with WATCH and MULTI`, async () => {
     const [mine, other] = await connections(connect, 2);
     const key = at('lock:report');
     const take = (db, token) => db('SET', key, token, 'NX', 'PX', 20000);
@@ -220,7 +220,7 @@ for (const { name, connect } of drivers) {
   });
 
   for (const [move, ...direction] of [['BRPOPLPUSH'], ['BLMOVE', 'RIGHT', 'LEFT']]) {
-    test(`${name}: jobs by list with a processing list (${move}): nothing is lost with a worker that dies`, async () => {
+    test(`${name}: reliable queue with a processing list (${move}): a dead worker loses no jobs`, async () => {
       const db = await connect();
       const [queue, processing] = [at(`{jobs-${move}}`), at(`{jobs-${move}}:processing`)];
       const done = [];
@@ -228,7 +228,7 @@ for (const { name, connect } of drivers) {
         for (let handled = 0; ; handled++) {
           const job = await own(move, queue, processing, ...direction, 20);
           if (job.startsWith('stop')) return own('LREM', processing, 1, job);
-          // two of the four die with a job in hand
+          // Two of the four workers die while holding a job.
           if (w < 2 && handled === 5) return job;
           done.push(job);
           assert.equal(await own('LREM', processing, 1, job), 1);
@@ -238,7 +238,7 @@ for (const { name, connect } of drivers) {
       const lost = [await workers[0], await workers[1]];
       assert.deepEqual((await db('LRANGE', processing, 0, -1)).filter((job) => lost.includes(job)).sort(), lost.sort());
       await until(() => done.length === 98, 'the others to do the rest');
-      await until(async () => (await db('LLEN', processing)) === 2, 'what is left');
+      await until(async () => (await db('LLEN', processing)) === 2, 'only the abandoned jobs to remain');
       for (const _ of lost) assert.ok(lost.includes(await db('LMOVE', processing, queue, 'RIGHT', 'RIGHT')));
       await until(() => done.length === 100, 'the jobs that were left');
       await db('LPUSH', queue, 'stop1', 'stop2');
@@ -248,7 +248,7 @@ for (const { name, connect } of drivers) {
     });
   }
 
-  test(`${name}: delayed jobs by sorted set, taken by one of many`, async () => {
+  test(`${name}: delayed jobs in a sorted set are each claimed by one worker`, async () => {
     const clients = await connections(connect, 5);
     const key = at('{later}');
     await Promise.all(range(60).map((i) => clients[0]('ZADD', key, i < 50 ? i : 1e15, `job${i}`)));
@@ -265,7 +265,7 @@ for (const { name, connect } of drivers) {
     assert.equal(await clients[0]('ZCARD', key), 10);
   });
 
-  test(`${name}: sessions, one a user: the login before is ended`, async () => {
+  test(`${name}: one session per user: a login revokes the previous session`, async () => {
     const clients = await connections(connect, 5);
     const login = async (db, user, id) => {
       await db.multi([['HSET', at(`{s:${id}}`), 'user', user, 'at', 1], ['EXPIRE', at(`{s:${id}}`), 1800]]);
@@ -282,7 +282,7 @@ for (const { name, connect } of drivers) {
     }
   });
 
-  test(`${name}: cache-aside without a stampede, emptied by a key version`, async () => {
+  test(`${name}: cache-aside without a stampede, invalidated by a key version`, async () => {
     const clients = await connections(connect, 10);
     let loads = 0;
     const read = async (db, id) => {
@@ -292,7 +292,7 @@ for (const { name, connect } of drivers) {
         const hit = await db('GET', key);
         if (hit !== null) return hit;
         if ((await db('SET', `${key}:loading`, '1', 'NX', 'PX', 5000)) === 'OK') {
-          // another may have loaded it between the look and the lock
+          // Another client may have loaded the value between the GET and the lock.
           const late = await db('GET', key);
           if (late === null) {
             loads += 1;
@@ -310,7 +310,7 @@ for (const { name, connect } of drivers) {
     assert.equal(loads, 40);
   });
 
-  test(`${name}: write-behind counters: what is flushed and what is left add up`, async () => {
+  test(`${name}: write-behind counters: the flushed totals match the increments`, async () => {
     const clients = await connections(connect, 6);
     const key = at('{views}');
     const stored = new Map();
@@ -332,7 +332,7 @@ for (const { name, connect } of drivers) {
     assert.deepEqual(new Map([...stored].sort()), new Map([...expected].sort()));
   });
 
-  test(`${name}: a shop's stock by WATCH: never sold twice`, async () => {
+  test(`${name}: inventory with WATCH is never oversold`, async () => {
     const clients = await connections(connect, 8);
     await clients[0]('SET', at('{stock}left'), 20);
     const buy = async (db, who) => {
@@ -353,7 +353,7 @@ for (const { name, connect } of drivers) {
     assert.deepEqual([await clients[0]('GET', at('{stock}left')), await clients[0]('SCARD', at('{stock}buyers'))], ['0', 20]);
   });
 
-  test(`${name}: daily visitors by bitmap and HyperLogLog, places by distance`, async () => {
+  test(`${name}: daily visitors with bitmaps and HyperLogLog, and geospatial search`, async () => {
     const db = await connect();
     await Promise.all(range(500).map((i) => db('SETBIT', at(`{day}${i % 2}`), i, 1)));
     assert.equal(await db('BITCOUNT', at('{day}0')), 250);
@@ -366,13 +366,13 @@ for (const { name, connect } of drivers) {
     assert.deepEqual(await db('GEOSEARCH', at('places'), 'FROMLONLAT', 15, 37, 'BYRADIUS', 200, 'km', 'ASC'), ['Catania', 'Palermo']);
   });
 
-  test(`${name}: 50,000 operations at once, every reply right`, async () => {
+  test(`${name}: 50,000 concurrent operations return the correct replies`, async () => {
     const clients = await connections(connect, 10);
     const replies = await Promise.all(
       range(50000).map((i) => {
         const db = clients[i % 10];
         const key = at(`op:${i % 5000}`);
-        // of one key all come by one connection, so their order is known
+        // All operations on a key use the same connection, so their order is known.
         const round = Math.floor(i / 5000);
         if (round === 0) return db('SET', key, i);
         if (round === 9) return db('GET', key);

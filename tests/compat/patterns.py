@@ -1,4 +1,4 @@
-"""What people build on Redis, whole and from several threads at once, each result checked against a model of it."""
+"""Runs common Redis application patterns from several threads, and checks the results against a model."""
 
 import collections
 import random
@@ -23,8 +23,8 @@ class Pattern(unittest.TestCase):
         self.addCleanup(r.connection_pool.disconnect)
         return r
 
-    def by_threads(self, n, function):
-        """function(connection, number of the thread) in n threads."""
+    def run_threads(self, n, function):
+        """Calls function(connection, thread number) in n threads."""
         with support.Threads() as threads:
             for i in range(n):
                 threads.start(function, self.connect(), i)
@@ -32,7 +32,7 @@ class Pattern(unittest.TestCase):
 
 class Ranking(Pattern):
     def test_tournament(self):
-        """Scores come in from everywhere; equal scores rank by who was there first; brackets are merged."""
+        """Updates scores concurrently, then checks ranks, ties, score ranges and a weighted union."""
         played = [(self.random.randrange(300), self.random.randrange(50)) for _ in range(4000)]
         totals, best = collections.Counter(), collections.Counter()
         for player, points in played:
@@ -46,7 +46,7 @@ class Ranking(Pattern):
                     p.zincrby("{cup}total", points, "p%03d" % player).zadd("{cup}best", {"p%03d" % player: points}, gt=True)
                 p.execute()
 
-        self.by_threads(4, play)
+        self.run_threads(4, play)
         expected = sorted(("p%03d" % p for p in totals), key=lambda name: (-totals[int(name[1:])], [-ord(c) for c in name]))
         self.assertEqual(self.r.zrevrange("{cup}total", 0, -1), expected)
         stored = dict(self.r.zrange("{cup}best", 0, -1, withscores=True))
@@ -75,10 +75,10 @@ class Orders(Pattern):
         self.r.delete("orders")
         self.r.xgroup_create("orders", "workers", "0", mkstream=True)
 
-    def test_orders_survive_a_worker(self):
-        """One of three workers takes orders and is never seen again. Each order is done once all the same."""
+    def test_orders_survive_worker_failure(self):
+        """One consumer reads orders and dies. Every order is still processed exactly once."""
         done = collections.Counter()
-        guard = threading.Lock()
+        mutex = threading.Lock()
 
         def place(r, part):
             for i in range(150):
@@ -86,11 +86,11 @@ class Orders(Pattern):
 
         def finish(r, entries):
             for entry, fields in entries:
-                with guard:
+                with mutex:
                     done[int(fields["order"])] += 1
                 self.assertEqual(r.xack("orders", "workers", entry), 1)
 
-        self.by_threads(2, place)
+        self.run_threads(2, place)
         ((_, lost),) = self.r.xreadgroup("workers", "lost", {"orders": ">"}, count=40)
 
         def work(r, number):
@@ -100,7 +100,7 @@ class Orders(Pattern):
                     return
                 finish(r, got[0][1])
 
-        self.by_threads(3, work)
+        self.run_threads(3, work)
         pending = self.r.xpending("orders", "workers")
         self.assertEqual((pending["pending"], pending["consumers"]), (40, [{"name": "lost", "pending": 40}]))
         self.assertEqual((pending["min"], pending["max"]), (lost[0][0], lost[-1][0]))
@@ -139,7 +139,7 @@ class Orders(Pattern):
         deleted = self.r.execute_command("XAUTOCLAIM", "orders", "workers", "x", 0, "0-0")
         self.assertEqual((deleted[1], deleted[2]), ([], ids[200:210]))
 
-    def test_orders_that_nobody_can_finish(self):
+    def test_dead_letter_queue(self):
         bad = self.r.xadd("orders", {"order": "bad"})
         self.r.xreadgroup("workers", "w", {"orders": ">"})
         for _ in range(3):
@@ -154,14 +154,14 @@ class Orders(Pattern):
 
 class Limiters(Pattern):
     def test_sliding_window_and_token_bucket(self):
-        """From many threads at one moment of time exactly the limit may pass."""
+        """Concurrent requests with the same timestamp are admitted exactly up to the limit."""
         now = 1700000000000
         for name, arguments in (
             ("limiter_window", lambda i: [now, 60000, 25, uuid.uuid4().hex]),
             ("limiter_bucket", lambda i: [now, 25, 1, 1]),
         ):
             passed = collections.Counter()
-            guard = threading.Lock()
+            mutex = threading.Lock()
             self.r.script_flush()
 
             def call(r, number):
@@ -169,13 +169,13 @@ class Limiters(Pattern):
                 for i in range(30):
                     for user in range(3):
                         allowed = limiter(["limit:%s:%d" % (name, user)], arguments(i))[0]
-                        with guard:
+                        with mutex:
                             passed[user] += allowed
 
-            self.by_threads(6, call)
+            self.run_threads(6, call)
             self.assertEqual(passed, {0: 25, 1: 25, 2: 25}, name)
 
-    def test_fixed_window_by_multi(self):
+    def test_fixed_window_with_multi(self):
         passed = []
 
         def call(r, number):
@@ -185,11 +185,11 @@ class Limiters(Pattern):
                 if count <= 100:
                     passed.append(count)
 
-        self.by_threads(5, call)
+        self.run_threads(5, call)
         self.assertEqual(sorted(passed), list(range(1, 101)))
         self.assertTrue(0 < self.r.ttl("{limit}minute") <= 60)
 
-    def test_sliding_log_by_multi(self):
+    def test_sliding_log_with_multi(self):
         def allowed(now):
             with self.r.pipeline() as p:
                 p.zremrangebyscore("limit:log", "-inf", now - 1000).zcard("limit:log")
@@ -201,7 +201,7 @@ class Limiters(Pattern):
 
 
 class Locks(Pattern):
-    def test_release_by_watch(self):
+    def test_release_with_watch(self):
         def release(r, key, token):
             with r.pipeline() as p:
                 while True:
@@ -227,16 +227,16 @@ class Locks(Pattern):
             for i in range(15):
                 token = "%d:%d" % (number, i)
                 support.wait_until(lambda: r.set("lock:w", token, nx=True, px=20000), "the lock")
-                self.assertTrue(inside.acquire(blocking=False), "two are inside")
+                self.assertTrue(inside.acquire(blocking=False), "two threads hold the lock")
                 done.append(token)
                 inside.release()
                 self.assertTrue(release(r, "lock:w", token))
 
-        self.by_threads(5, work)
+        self.run_threads(5, work)
         self.assertEqual(len(set(done)), 75)
 
-    def test_release_loses_to_a_change(self):
-        """The lock passes to another between reading it and deleting it: the delete must not happen."""
+    def test_release_aborts_when_owner_changes(self):
+        """If another owner takes the lock between the GET and the DEL, the DEL must not run."""
         self.r.set("lock:late", "mine")
         with self.r.pipeline() as p:
             p.watch("lock:late")
@@ -247,16 +247,16 @@ class Locks(Pattern):
             self.assertRaises(redis.WatchError, p.execute)
         self.assertEqual(self.r.get("lock:late"), "another's")
 
-    def test_deploys(self):
-        """SETNX with a TTL, a number that only grows for each holder, and scripts that compare before they act."""
+    def test_deploy_lock_with_fencing_token(self):
+        """Uses SET NX with a TTL, a fencing token, and scripts that check the owner before they extend or release."""
         release, extend = self.r.register_script(RELEASE), self.r.register_script(EXTEND)
-        numbers, refused = [], []
+        numbers, rejected = [], []
 
         def deploy(r, number):
             for _ in range(20):
                 token = uuid.uuid4().hex
                 if not r.set("deploy:site", token, nx=True, ex=30):
-                    refused.append(number)
+                    rejected.append(number)
                     continue
                 fence = r.incr("deploy:fence")
                 numbers.append(fence)
@@ -264,9 +264,9 @@ class Locks(Pattern):
                 self.assertEqual(release(["deploy:site"], ["another's"], client=r), 0)
                 self.assertEqual(release(["deploy:site"], [token], client=r), 1)
 
-        self.by_threads(6, deploy)
+        self.run_threads(6, deploy)
         self.assertEqual(numbers, list(range(1, len(numbers) + 1)))
-        self.assertEqual(len(numbers) + len(refused), 120)
+        self.assertEqual(len(numbers) + len(rejected), 120)
         self.assertTrue(self.r.setnx("deploy:old", "1"))
         self.assertFalse(self.r.setnx("deploy:old", "2"))
         self.assertTrue(self.r.expire("deploy:old", 1))
@@ -275,20 +275,20 @@ class Locks(Pattern):
 
 class Queues(Pattern):
     def test_reliable_list(self):
-        """Jobs move to the worker's own list and leave it when done; what a dead worker kept goes back."""
+        """Each worker keeps its current job in a processing list. The jobs of a dead worker are requeued."""
         done = collections.Counter()
-        guard = threading.Lock()
+        mutex = threading.Lock()
 
         def work(r, number):
-            own = "{jobs}busy:%d" % number
+            processing = "{jobs}busy:%d" % number
             while True:
-                job = r.blmove("{jobs}waiting", own, 20, "RIGHT", "LEFT")
+                job = r.blmove("{jobs}waiting", processing, 20, "RIGHT", "LEFT")
                 if job == "end":
-                    self.assertEqual(r.lrem(own, 1, job), 1)
+                    self.assertEqual(r.lrem(processing, 1, job), 1)
                     return
-                with guard:
+                with mutex:
                     done[job] += 1
-                self.assertEqual(r.lrem(own, 1, job), 1)
+                self.assertEqual(r.lrem(processing, 1, job), 1)
 
         self.r.lpush("{jobs}waiting", *["job%d" % i for i in range(10)])
         for _ in range(5):
@@ -308,13 +308,13 @@ class Queues(Pattern):
     def test_stream(self):
         self.r.xgroup_create("jobs", "g", mkstream=True)
         done = collections.Counter()
-        guard = threading.Lock()
+        mutex = threading.Lock()
 
         def work(r, number):
             while True:
                 for _, entries in r.xreadgroup("g", "w%d" % number, {"jobs": ">"}, count=5, block=10000):
                     for entry, fields in entries:
-                        with guard:
+                        with mutex:
                             done[fields["n"]] += 1
                         with r.pipeline() as p:
                             self.assertEqual(p.xack("jobs", "g", entry).xdel("jobs", entry).execute(), [1, 1])
@@ -327,9 +327,9 @@ class Queues(Pattern):
             for i in range(400):
                 self.r.xadd("jobs", {"n": i})
             support.wait_until(lambda: len(done) == 400, "all jobs to be done")
-            for i in range(4):  # one at a time, so that each worker gets its own
+            for i in range(4):  # one at a time, so that each worker receives one
                 self.r.xadd("jobs", {"n": "end"})
-                support.wait_until(lambda: done["end"] == i + 1, "worker %d to end" % i)
+                support.wait_until(lambda: done["end"] == i + 1, "worker %d to exit" % i)
         self.assertEqual(sum(done.values()), 404)
         self.assertEqual((self.r.xlen("jobs"), self.r.xpending("jobs", "g")["pending"]), (0, 0))
 
@@ -348,7 +348,7 @@ class Queues(Pattern):
 
 
 class Sessions(Pattern):
-    def test_sessions_slide_and_end(self):
+    def test_sliding_expiration(self):
         def use(r, number):
             for i in range(30):
                 key = "session:%d:%d" % (number, i)
@@ -361,55 +361,55 @@ class Sessions(Pattern):
                 self.assertGreater(r.ttl(key), 1700)
                 self.assertEqual(r.delete(key) if i % 2 else 1, 1)
 
-        self.by_threads(5, use)
+        self.run_threads(5, use)
         self.assertEqual(len(set(self.r.scan_iter("session:*", count=500))), 75)
         self.r.hset("session:short", "user", 1)
         self.r.pexpire("session:short", 50)
         support.wait_until(lambda: self.r.hgetall("session:short") == {}, "the session to expire")
 
-    def test_one_session_a_user(self):
-        """Whoever logs in ends the session before; of all that were ever made exactly one a user is left."""
+    def test_one_session_per_user(self):
+        """Each login revokes the previous session, so exactly one session per user remains."""
         login = self.r.register_script(
             "local old = redis.call('GET', KEYS[1]) if old then redis.call('DEL', KEYS[2] .. old) end "
             "redis.call('SET', KEYS[2] .. ARGV[1], ARGV[2]) redis.call('SET', KEYS[1], ARGV[1]) return old"
         )
 
-        def enter(r, number):
+        def log_in(r, number):
             for i in range(40):
                 user = i % 8
                 tag = "{user:%d}" % user
                 login([tag + "current", tag + "session:"], ["%d-%d" % (number, i), user], client=r)
 
-        self.by_threads(5, enter)
+        self.run_threads(5, log_in)
         for user in range(8):
             tag = "{user:%d}" % user
             self.assertEqual(self.r.keys(tag + "session:*"), [tag + "session:" + self.r.get(tag + "current")])
 
-    def test_one_session_a_user_without_scripts(self):
-        ended = []
+    def test_one_session_per_user_without_scripts(self):
+        revoked = []
 
-        def enter(r, number):
+        def log_in(r, number):
             for i in range(30):
                 mine = "%d-%d" % (number, i)
                 r.set("solo:session:" + mine, "user", ex=1000)
                 old = r.set("solo:current", mine, get=True)
                 if old:
-                    ended.append(old)
+                    revoked.append(old)
                     self.assertEqual(r.delete("solo:session:" + old), 1)
 
-        self.by_threads(5, enter)
-        self.assertEqual((len(ended), len(set(ended))), (149, 149))
+        self.run_threads(5, log_in)
+        self.assertEqual((len(revoked), len(set(revoked))), (149, 149))
         self.assertEqual(list(self.r.scan_iter("solo:session:*", count=1000)), ["solo:session:" + self.r.get("solo:current")])
 
 
 class Caches(Pattern):
     def test_cache_aside_without_a_stampede(self):
-        """Many readers miss at once: one of them loads, the others wait for what it finds."""
+        """When many readers miss at once, one loads the value and the others wait for it."""
         loads = collections.Counter()
-        guard = threading.Lock()
+        mutex = threading.Lock()
 
         def load(key):
-            with guard:
+            with mutex:
                 loads[key] += 1
             return "" if key.endswith("7") else "row of " + key
 
@@ -417,7 +417,7 @@ class Caches(Pattern):
             value = r.get("cache:" + key)
             if value is None:
                 if r.set("loading:" + key, 1, nx=True, ex=30):
-                    value = r.get("cache:" + key)  # another may just have put it there
+                    value = r.get("cache:" + key)  # another thread may have just loaded it
                     if value is None:
                         value = load(key)
                         r.set("cache:" + key, value, ex=60 if value == "" else 300)
@@ -432,46 +432,46 @@ class Caches(Pattern):
                 key = "k%d" % i
                 self.assertEqual(read(r, key), "" if key.endswith("7") else "row of " + key)
 
-        self.by_threads(8, work)
+        self.run_threads(8, work)
         self.assertEqual(loads, collections.Counter("k%d" % i for i in range(60)))
         self.assertEqual(self.r.unlink(*["cache:k%d" % i for i in range(0, 60, 2)]), 30)
         self.assertEqual(self.r.mget(["cache:k%d" % i for i in range(4)]), [None, "row of k1", None, "row of k3"])
 
     def test_write_behind_counters(self):
-        """Hits are counted in Redis and carried to the database by several writers; none is lost or carried twice."""
+        """Several writers flush hit counts from Redis to a database. No hit is lost or counted twice."""
         database = collections.Counter()
-        guard = threading.Lock()
-        over = threading.Event()
+        mutex = threading.Lock()
+        finished = threading.Event()
 
         def hit(r, number):
             for i in range(400):
                 page = "page%d" % ((i * (number + 1)) % 40)
                 r.pipeline().hincrby("{hits}counts", page, 1).sadd("{hits}dirty", page).execute()
 
-        def carry(r, number):
+        def flush(r, number):
             while True:
-                last = over.is_set()
+                last = finished.is_set()
                 pages = r.spop("{hits}dirty", 10)
                 for page in pages:
                     with r.pipeline() as p:
                         value, _ = p.hget("{hits}counts", page).hdel("{hits}counts", page).execute()
-                    with guard:
+                    with mutex:
                         database[page] += int(value or 0)
                 if last and not pages:
                     return
 
         with support.Threads() as writers:
             for i in range(2):
-                writers.start(carry, self.connect(), i)
+                writers.start(flush, self.connect(), i)
             try:
-                self.by_threads(4, hit)
+                self.run_threads(4, hit)
             finally:
-                over.set()
+                finished.set()
         expected = collections.Counter("page%d" % ((i * (n + 1)) % 40) for n in range(4) for i in range(400))
         self.assertEqual(database, expected)
         self.assertEqual(self.r.exists("{hits}counts", "{hits}dirty"), 0)
 
-    def test_taking_counters_by_getdel(self):
+    def test_drain_counters_with_getdel(self):
         taken = []
 
         def count(r, number):
@@ -480,12 +480,12 @@ class Caches(Pattern):
                 if i % 10 == number:
                     taken.append(int(r.getdel("taken:%d" % (i % 5)) or 0))
 
-        self.by_threads(5, count)
+        self.run_threads(5, count)
         rest = [int(v) for v in self.r.mget(["taken:%d" % i for i in range(5)]) if v]
         self.assertEqual(sum(taken) + sum(rest), 1500)
 
-    def test_versions_of_keys(self):
-        """One INCR makes everything of a namespace old at once."""
+    def test_versioned_keys(self):
+        """One INCR invalidates an entire namespace."""
         for generation in range(1, 4):
             version = self.r.incr("catalog:version")
             self.assertEqual(version, generation)
@@ -497,8 +497,8 @@ class Caches(Pattern):
         self.assertEqual((len(old), self.r.unlink(*old)), (100, 100))
         self.assertEqual(len(self.r.keys("catalog:v*:*")), 50)
 
-    def test_versions_of_values(self):
-        """Write only over the version that was read."""
+    def test_compare_and_swap(self):
+        """Compare-and-swap: a write succeeds only if the version is unchanged."""
         swap = self.r.register_script(
             "if (redis.call('HGET', KEYS[1], 'v') or '0') ~= ARGV[1] then return 0 end "
             "redis.call('HSET', KEYS[1], 'v', ARGV[1] + 1, 'data', ARGV[2]) return 1"
@@ -513,16 +513,16 @@ class Caches(Pattern):
                         wins.append(int(version))
                         break
 
-        self.by_threads(4, write)
+        self.run_threads(4, write)
         self.assertEqual((sorted(wins), self.r.hget("doc", "v")), (list(range(160)), "160"))
 
 
 class Load(Pattern):
-    def test_50000_operations_at_once(self):
-        """20 threads with 2,500 operations each over strings, hashes, lists, sets and sorted sets; each reply is compared."""
+    def test_50000_concurrent_operations(self):
+        """Runs 2,500 string, hash and list operations in each of 20 threads, and checks every reply."""
 
         def step(p, model, rnd, tag):
-            """Queues one operation; answers the reply that a single server gives."""
+            """Queues one operation, and returns the reply that a standalone server would give."""
             key, n = "%s:%d" % (tag, rnd.randrange(40)), rnd.randrange(1000)
             kind = rnd.randrange(10)
             if kind < 2:
@@ -565,11 +565,11 @@ class Load(Pattern):
                 self.assertEqual(got[:-1], expected)
                 self.assertGreater(got[-1], batch)
 
-        self.by_threads(20, work)
+        self.run_threads(20, work)
         self.assertEqual(self.r.get("load:everyone"), "5000")
 
-    def test_single_operations_of_many_clients(self):
-        """Without pipelines: every request waits for its reply, 50 connections."""
+    def test_many_clients_without_pipelining(self):
+        """Uses 50 connections without pipelining."""
 
         def work(r, number):
             for i in range(60):
@@ -578,7 +578,7 @@ class Load(Pattern):
                 self.assertEqual(r.get("single:%d" % number), value)
                 self.assertEqual(r.append("single:%d" % number, "!"), len(value) + 1)
 
-        self.by_threads(50, work)
+        self.run_threads(50, work)
 
 
 if __name__ == "__main__":

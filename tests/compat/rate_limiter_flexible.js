@@ -1,7 +1,7 @@
 'use strict';
-/* rate-limiter-flexible on ioredis and node-redis: what is allowed is counted exactly, also by many at once. */
+/* Tests rate-limiter-flexible on ioredis and node-redis. Limits must be exact, even with concurrent requests. */
 
-const { assert, test, range, until, ioredisMaker, nodeRedisMaker } = require('./support');
+const { assert, test, range, until, ioredisFactory, nodeRedisFactory } = require('./support');
 const {
   RateLimiterRedis,
   RateLimiterMemory,
@@ -11,28 +11,28 @@ const {
   RateLimiterRes,
 } = require('rate-limiter-flexible');
 
-const ioredis5 = ioredisMaker(require('ioredis'));
-const ioredis6 = ioredisMaker(require('ioredis6'));
+const ioredis5 = ioredisFactory(require('ioredis'));
+const ioredis6 = ioredisFactory(require('ioredis6'));
 const clients = [
   { name: 'ioredis 5', connect: async () => ({ storeClient: ioredis5() }) },
   { name: 'ioredis 6', connect: async () => ({ storeClient: ioredis6() }) },
-  { name: 'node-redis 4', make: nodeRedisMaker(require('redis4')) },
-  { name: 'node-redis 5', make: nodeRedisMaker(require('redis5')) },
-  { name: 'node-redis 6', make: nodeRedisMaker(require('redis')) },
+  { name: 'node-redis 4', make: nodeRedisFactory(require('redis4')) },
+  { name: 'node-redis 5', make: nodeRedisFactory(require('redis5')) },
+  { name: 'node-redis 6', make: nodeRedisFactory(require('redis')) },
 ].map(({ name, make, connect }) => ({ name, connect: connect ?? (async () => ({ storeClient: await make(), useRedisPackage: true })) }));
 
-/* How many of the attempts at once passed; each refusal must be the limiter's own. */
+/* Returns how many of the concurrent attempts succeeded. Every rejection must come from the limiter. */
 async function passed(attempts) {
   const settled = await Promise.allSettled(attempts);
-  const refused = settled.filter(({ status }) => status === 'rejected');
-  assert.ok(refused.every(({ reason }) => reason instanceof RateLimiterRes), String(refused[0]?.reason));
-  return settled.length - refused.length;
+  const rejections = settled.filter(({ status }) => status === 'rejected');
+  assert.ok(rejections.every(({ reason }) => reason instanceof RateLimiterRes), String(rejections[0]?.reason));
+  return settled.length - rejections.length;
 }
 
 for (const { name, connect } of clients) {
   const keyPrefix = (what) => `${name.replace(/ /g, '-')}:${what}`;
 
-  test(`${name}: exactly N of many at once, for each of 30 keys`, async () => {
+  test(`${name}: exactly N concurrent requests pass for each of 30 keys`, async () => {
     const options = { points: 7, duration: 30, keyPrefix: keyPrefix('exact') };
     const limiters = await Promise.all(range(4).map(async () => new RateLimiterRedis({ ...(await connect()), ...options })));
     const sums = await Promise.all(range(30).map((k) => passed(range(20).map((i) => limiters[i % 4].consume(`user${k}`)))));
@@ -42,15 +42,15 @@ for (const { name, connect } of clients) {
     assert.ok(result.msBeforeNext > 20000 && result.msBeforeNext <= 30000);
   });
 
-  test(`${name}: points, penalty, reward, delete, set, and the window that ends`, async () => {
+  test(`${name}: points, penalty, reward, delete, set, and window expiration`, async () => {
     const store = await connect();
     const limiter = new RateLimiterRedis({ ...store, points: 10, duration: 60, keyPrefix: keyPrefix('points') });
     assert.equal((await limiter.consume('a', 4)).remainingPoints, 6);
     assert.equal((await limiter.penalty('a', 3)).consumedPoints, 7);
     assert.equal((await limiter.reward('a', 2)).consumedPoints, 5);
     assert.equal((await limiter.consume('a', 5)).remainingPoints, 0);
-    const refused = await limiter.consume('a').catch((e) => e);
-    assert.ok(refused instanceof RateLimiterRes && refused.msBeforeNext > 0 && refused.msBeforeNext <= 60000);
+    const rejection = await limiter.consume('a').catch((e) => e);
+    assert.ok(rejection instanceof RateLimiterRes && rejection.msBeforeNext > 0 && rejection.msBeforeNext <= 60000);
     // End the window early instead of waiting for it.
     const { storeClient } = store;
     await (storeClient.pExpire ?? storeClient.pexpire).call(storeClient, limiter.getKey('a'), 1);
@@ -61,7 +61,7 @@ for (const { name, connect } of clients) {
     assert.equal(await limiter.get('b'), null);
   });
 
-  test(`${name}: a key is blocked, by hand and after too many`, async () => {
+  test(`${name}: a key is blocked explicitly and after exceeding its limit`, async () => {
     const limiter = new RateLimiterRedis({ ...(await connect()), points: 2, duration: 20, blockDuration: 40, keyPrefix: keyPrefix('block') });
     assert.equal(await passed(range(5).map(() => limiter.consume('a'))), 2);
     assert.ok((await limiter.get('a')).msBeforeNext > 30000);
@@ -80,7 +80,7 @@ for (const { name, connect } of clients) {
     assert.equal((await inMemory.get('a')).consumedPoints, 3);
   });
 
-  test(`${name}: the insurance takes over when the store is gone`, async () => {
+  test(`${name}: the insurance limiter takes over when the store is unavailable`, async () => {
     const store = await connect();
     const insuranceLimiter = new RateLimiterMemory({ points: 3, duration: 30, keyPrefix: keyPrefix('insured') });
     const limiter = new RateLimiterRedis({ ...store, points: 5, duration: 30, insuranceLimiter, keyPrefix: keyPrefix('insured') });
@@ -89,7 +89,7 @@ for (const { name, connect } of clients) {
     if (store.useRedisPackage) await (storeClient.destroy ?? storeClient.disconnect).call(storeClient);
     else {
       storeClient.disconnect();
-      await until(() => storeClient.status === 'end', 'the end of the connection');
+      await until(() => storeClient.status === 'end', 'the connection to close');
     }
     assert.equal(await passed(range(10).map(() => limiter.consume('a'))), 3);
   });

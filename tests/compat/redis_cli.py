@@ -1,4 +1,4 @@
-"""The programs of redis-tools as people use them: redis-cli by arguments and by pipes, redis-benchmark, inline by hand."""
+"""Tests redis-cli with arguments and piped input, redis-benchmark, and inline commands."""
 
 import os
 import re
@@ -16,14 +16,14 @@ BENCHMARK = os.environ.get("KEYWAY_REDIS_BENCHMARK", "redis-benchmark")
 
 
 def cli(*args, stdin=b"", port=support.PORT, timeout=60 * support.TIME_SCALE):
-    """Runs redis-cli to its end; answers (exit code, standard output, standard error)."""
+    """Runs redis-cli to completion. Returns (exit code, standard output, standard error)."""
     argv = [CLI, "-h", support.HOST, "-p", str(port), *map(str, args)]
     done = subprocess.run(argv, input=stdin, capture_output=True, timeout=timeout)
     return done.returncode, done.stdout.decode(), done.stderr.decode()
 
 
 def watch(*args, seconds=20 * support.TIME_SCALE):
-    """What a redis-cli mode prints until it ends, or within a bounded time."""
+    """Returns what redis-cli prints until it exits or the time limit expires."""
     argv = ["stdbuf", "-oL", CLI, "-h", support.HOST, "-p", str(support.PORT), *args]
     with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as proc:
         try:
@@ -35,7 +35,7 @@ def watch(*args, seconds=20 * support.TIME_SCALE):
 
 
 class Running:
-    """A redis-cli mode that never ends by itself, read line by line while it runs."""
+    """Runs a redis-cli mode that never exits, and collects its output in the background."""
 
     def __init__(self, *args):
         argv = ["stdbuf", "-oL", CLI, "-h", support.HOST, "-p", str(support.PORT), *args]
@@ -49,7 +49,7 @@ class Running:
             self.text += line.decode().replace("\r", "\n")
 
     def until(self, pattern):
-        """Waits until all that was printed has this in it."""
+        """Waits until the output matches a pattern."""
         return support.wait_until(lambda: re.search(pattern, self.text, re.M), "%r in %r" % (pattern, self.proc.args))
 
     def __enter__(self):
@@ -65,30 +65,30 @@ class Running:
 
 
 def benchmark(*args, port=support.PORT):
-    """Runs redis-benchmark to its end; answers (exit code, all it printed)."""
+    """Runs redis-benchmark to completion. Returns (exit code, combined output)."""
     argv = [BENCHMARK, "-h", support.HOST, "-p", str(port), *map(str, args)]
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=100 * support.TIME_SCALE)
     return done.returncode, done.stdout.decode().replace("\r", "\n")
 
 
 class RedisCli(unittest.TestCase):
-    def says(self, expected, *args, **kw):
+    def assert_prints(self, expected, *args, **kw):
         code, out, err = cli(*args, **kw)
         self.assertEqual((code, out.rstrip("\n"), err), (0, expected, ""), args)
 
-    def test_commands_by_arguments(self):
-        self.says("PONG", "PING")
-        self.says("OK", "SET", "cli:k", "some words")
-        self.says("some words", "GET", "cli:k")
-        self.says('"some words"', "--no-raw", "GET", "cli:k")
-        self.says("(nil)", "--no-raw", "GET", "cli:none")
-        self.says("(integer) 3", "--no-raw", "RPUSH", "cli:l", "a", "b", "c")
-        self.says('1) "a"\n2) "b"\n3) "c"', "--no-raw", "LRANGE", "cli:l", 0, -1)
-        self.says("OK", "MSET", "cli:1", 1, "cli:2", 2)
-        self.says("1\n2", "MGET", "cli:1", "cli:2")
-        self.says("v", "EVAL", "return ARGV[1]", 1, "cli:k", "v")
+    def test_commands_as_arguments(self):
+        self.assert_prints("PONG", "PING")
+        self.assert_prints("OK", "SET", "cli:k", "some words")
+        self.assert_prints("some words", "GET", "cli:k")
+        self.assert_prints('"some words"', "--no-raw", "GET", "cli:k")
+        self.assert_prints("(nil)", "--no-raw", "GET", "cli:none")
+        self.assert_prints("(integer) 3", "--no-raw", "RPUSH", "cli:l", "a", "b", "c")
+        self.assert_prints('1) "a"\n2) "b"\n3) "c"', "--no-raw", "LRANGE", "cli:l", 0, -1)
+        self.assert_prints("OK", "MSET", "cli:1", 1, "cli:2", 2)
+        self.assert_prints("1\n2", "MGET", "cli:1", "cli:2")
+        self.assert_prints("v", "EVAL", "return ARGV[1]", 1, "cli:k", "v")
 
-    def test_errors_by_arguments(self):
+    def test_errors_set_exit_code(self):
         for args, expected in (
             (["INCR", "cli:text"], "ERR value is not an integer"),
             (["LPUSH", "cli:text", "x"], "WRONGTYPE Operation against"),
@@ -105,12 +105,12 @@ class RedisCli(unittest.TestCase):
         out = cli(stdin=lines)[1].split("\n")
         self.assertEqual((out[:2], out[-2]), (["OK", "42"], "42"))
         self.assertIn("WRONGTYPE", out[2])
-        self.says("1\n2\n3", "-r", 3, "INCR", "cli:repeat")
+        self.assert_prints("1\n2\n3", "-r", 3, "INCR", "cli:repeat")
 
     def test_value_from_stdin(self):
         value = support.pattern(1 << 20).replace(b"\0", b"0")
         self.assertEqual(cli("-x", "SET", "cli:stdin", stdin=value)[1], "OK\n")
-        self.says(str(1 << 20), "STRLEN", "cli:stdin")
+        self.assert_prints(str(1 << 20), "STRLEN", "cli:stdin")
         got = subprocess.run([CLI, "-p", str(support.PORT), "GET", "cli:stdin"], capture_output=True, timeout=30).stdout
         self.assertTrue(got == value + b"\n")
 
@@ -122,14 +122,14 @@ class RedisCli(unittest.TestCase):
         code, out, err = cli("--pipe", stdin=protocol)
         self.assertIn("errors: 0, replies: 100000", out + err)
         self.assertEqual(code, 0)
-        self.says("99999", "GET", "cli:mass:99999")
+        self.assert_prints("99999", "GET", "cli:mass:99999")
         code, out, err = cli("--pipe", stdin=b"LPUSH cli:mass:1 x\r\nSET cli:mass:2 y\r\n")
         self.assertIn("errors: 1, replies: 2", out + err)
 
     def test_passwords(self):
         url = "redis://default:%s@%s:%d" % (support.AUTH_PASSWORD, support.HOST, support.AUTH_PORT)
         self.assertIn("PONG", subprocess.run([CLI, "--no-auth-warning", "-u", url, "PING"], capture_output=True, timeout=30).stdout.decode())
-        self.says("PONG", "--no-auth-warning", "-a", support.AUTH_PASSWORD, "PING", port=support.AUTH_PORT)
+        self.assert_prints("PONG", "--no-auth-warning", "-a", support.AUTH_PASSWORD, "PING", port=support.AUTH_PORT)
         self.assertIn("NOAUTH Authentication required", cli("PING", port=support.AUTH_PORT)[1])
         out = "".join(cli("--no-auth-warning", "-a", "nope", "PING", port=support.AUTH_PORT)[1:])
         self.assertIn("WRONGPASS", out)
@@ -145,7 +145,7 @@ class RedisCli(unittest.TestCase):
             support.wait_until(lambda: len(re.findall(row, stat.text, re.M)) >= 2, "two rows")
             self.assertGreaterEqual(int(re.search(row, stat.text, re.M)[1]), 1, "no keys in " + stat.text)
 
-    def test_scans_of_the_whole_keyspace(self):
+    def test_keyspace_scans(self):
         cli("FLUSHALL")
         keys = {"cli:scan:%d" % i for i in range(1000)}
         cli(stdin="".join("SET %s %s\n" % (key, "v" * 10) for key in keys).encode())
@@ -159,50 +159,50 @@ class RedisCli(unittest.TestCase):
             self.assertRegex(out, r'(?i)Biggest +string found .{1,2}cli:scan:77.{1,2} has 5\d\d\d bytes')
 
     def test_resp3(self):
-        self.says("OK", "-3", "SET", "cli:3", "x")
+        self.assert_prints("OK", "-3", "SET", "cli:3", "x")
         cli("HSET", "cli:3h", "f", "v")
         cli("ZADD", "cli:3z", "2.5", "m")
         cli("SADD", "cli:3s", "m")
-        self.says('1# "f" => "v"', "-3", "--no-raw", "HGETALL", "cli:3h")
-        self.says("(double) 2.5", "-3", "--no-raw", "ZSCORE", "cli:3z", "m")
-        self.says('1) 1) "m"\n   2) (double) 2.5', "-3", "--no-raw", "ZRANGE", "cli:3z", 0, -1, "WITHSCORES")
-        self.says('1~ "m"', "-3", "--no-raw", "SMEMBERS", "cli:3s")
-        self.says("(nil)", "-3", "--no-raw", "GET", "cli:none")
-        self.says('{"f":"v"}', "--json", "HGETALL", "cli:3h")
+        self.assert_prints('1# "f" => "v"', "-3", "--no-raw", "HGETALL", "cli:3h")
+        self.assert_prints("(double) 2.5", "-3", "--no-raw", "ZSCORE", "cli:3z", "m")
+        self.assert_prints('1) 1) "m"\n   2) (double) 2.5', "-3", "--no-raw", "ZRANGE", "cli:3z", 0, -1, "WITHSCORES")
+        self.assert_prints('1~ "m"', "-3", "--no-raw", "SMEMBERS", "cli:3s")
+        self.assert_prints("(nil)", "-3", "--no-raw", "GET", "cli:none")
+        self.assert_prints('{"f":"v"}', "--json", "HGETALL", "cli:3h")
         self.assertRegex(cli("-3", "INFO", "server")[1], r"(?m)^redis_version:\d")
         out = cli("-3", stdin=b"MULTI\nHGETALL cli:3h\nEXEC\n")[1]
         self.assertEqual(out.split("\n")[:2], ["OK", "QUEUED"])
         self.assertIn("f", out.split("QUEUED")[1])
 
-    def test_other_ways_to_print(self):
+    def test_output_formats(self):
         cli("RPUSH", "cli:print", "a,b", 'say "x"', "7")
-        self.says('"a,b","say \\"x\\"","7"', "--csv", "LRANGE", "cli:print", 0, -1)
-        self.says("a,b|say \"x\"|7", "-d", "|", "LRANGE", "cli:print", 0, -1)
-        self.says('["a,b","say \\"x\\"","7"]', "--json", "LRANGE", "cli:print", 0, -1)
-        self.says("(error) WRONGTYPE Operation against a key holding the wrong kind of value", "--no-raw", "GET", "cli:print")
-        self.says("OK", "--quoted-input", "SET", '"cli:\\x00key"', "v")
-        self.says("v", "--quoted-input", "GET", '"cli:\\x00key"')
-        self.says("OK", "-n", 0, "SET", "cli:db", "x")
+        self.assert_prints('"a,b","say \\"x\\"","7"', "--csv", "LRANGE", "cli:print", 0, -1)
+        self.assert_prints("a,b|say \"x\"|7", "-d", "|", "LRANGE", "cli:print", 0, -1)
+        self.assert_prints('["a,b","say \\"x\\"","7"]', "--json", "LRANGE", "cli:print", 0, -1)
+        self.assert_prints("(error) WRONGTYPE Operation against a key holding the wrong kind of value", "--no-raw", "GET", "cli:print")
+        self.assert_prints("OK", "--quoted-input", "SET", '"cli:\\x00key"', "v")
+        self.assert_prints("v", "--quoted-input", "GET", '"cli:\\x00key"')
+        self.assert_prints("OK", "-n", 0, "SET", "cli:db", "x")
 
-    def test_following_redirects_finds_none(self):
-        """-c is for clusters: it must see every key at the address that it was given."""
+    def test_cluster_mode_is_never_redirected(self):
+        """In cluster mode (-c), redis-cli must find every key at the address that it was given."""
         lines = "".join("SET cli:c:%d %d\nGET cli:c:%d\n" % (i, i, i) for i in range(300))
         code, out, err = cli("-c", stdin=lines.encode(), port=support.CLUSTER_PORT)
         self.assertEqual((code, err), (0, ""))
         self.assertNotIn("Redirected", out)
-        self.assertEqual(out.split(), [word for i in range(300) for word in ("OK", str(i))])
+        self.assertEqual(out.split(), [token for i in range(300) for token in ("OK", str(i))])
 
     def test_script_from_a_file(self):
         with tempfile.NamedTemporaryFile("w", suffix=".lua") as f:
             f.write("return {KEYS[1], KEYS[2], ARGV[1], #ARGV, redis.call('INCR', KEYS[1])}")
             f.flush()
-            self.says("{c}k1\n{c}k2\narg\n2\n1", "--eval", f.name, "{c}k1", "{c}k2", ",", "arg", "more")
+            self.assert_prints("{c}k1\n{c}k2\narg\n2\n1", "--eval", f.name, "{c}k1", "{c}k2", ",", "arg", "more")
 
-    def test_functions_by_stdin(self):
+    def test_function_load_from_stdin(self):
         text = b"#!lua name=clilib\nredis.register_function('cli_f', function(keys) return redis.call('INCR', keys[1]) end)"
         self.assertEqual(cli("-x", "FUNCTION", "LOAD", "REPLACE", stdin=text)[1], "clilib\n")
-        self.says("1", "FCALL", "cli_f", 1, "cli:f")
-        self.says("OK", "FUNCTION", "DELETE", "clilib")
+        self.assert_prints("1", "FCALL", "cli_f", 1, "cli:f")
+        self.assert_prints("OK", "FUNCTION", "DELETE", "clilib")
 
     def test_subscribe(self):
         for options, subscribed, message in (
@@ -216,18 +216,18 @@ class RedisCli(unittest.TestCase):
         ):
             with Running(*options, "SUBSCRIBE", "cli:ch") as sub:
                 sub.until(subscribed)
-                self.says("1", "PUBLISH", "cli:ch", "words")
+                self.assert_prints("1", "PUBLISH", "cli:ch", "words")
                 sub.until(message)
             support.wait_until(lambda: cli("PUBLISH", "cli:ch", "x")[1] == "0\n", "the subscriber to be forgotten")
         with Running("PSUBSCRIBE", "cli:*") as sub:
             sub.until(r"^psubscribe\ncli:\*\n1$")
-            self.says("1", "PUBLISH", "cli:any", "words")
+            self.assert_prints("1", "PUBLISH", "cli:any", "words")
             sub.until(r"^pmessage\ncli:\*\ncli:any\nwords$")
 
     def test_monitor(self):
         with Running("MONITOR") as monitor:
             monitor.until(r"^OK$")
-            self.says("OK", "SET", "cli:monitored", 'a "b"\t\x01')
+            self.assert_prints("OK", "SET", "cli:monitored", 'a "b"\t\x01')
             monitor.until(r'^\d+\.\d{6} \[0 127\.0\.0\.1:\d+\] "SET" "cli:monitored" "a \\"b\\"\\t\\x01"$')
 
     def test_latency_history(self):
@@ -241,7 +241,7 @@ class RedisCli(unittest.TestCase):
         self.assertEqual(code, 1)
         self.assertIn("ERR An LFU maxmemory policy is not selected, access frequency not tracked.", out + err)
         try:
-            self.says("OK", "CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+            self.assert_prints("OK", "CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
             cli("FLUSHALL")
             cli(stdin=b"".join(b"SET cli:cold:%d x\n" % i for i in range(100)))
             cli("-r", 200, "INCR", "cli:hot")
@@ -249,10 +249,10 @@ class RedisCli(unittest.TestCase):
             self.assertEqual((code, err), (0, ""))
             self.assertRegex(out, r"hot key found with counter: \d+\tkeyname: \"?cli:hot\"?")
         finally:
-            self.says("OK", "CONFIG", "SET", "maxmemory-policy", before)
+            self.assert_prints("OK", "CONFIG", "SET", "maxmemory-policy", before)
 
-    def finishes(self, names, *args):
-        """redis-benchmark with these arguments prints a rate for each of the names, and nothing of errors."""
+    def assert_benchmark_runs(self, names, *args):
+        """Checks that redis-benchmark reports a rate for each of the names, and no errors."""
         code, out = benchmark(*args)
         self.assertEqual(code, 0, out)
         for name in names:
@@ -262,32 +262,33 @@ class RedisCli(unittest.TestCase):
 
     def test_benchmark(self):
         names = ("SET", "GET", "INCR", "MSET (10 keys)", "LPUSH", "ZADD")
-        self.finishes(names, "-t", "set,get,incr,mset,lpush,zadd", "-P", 16, "-n", 20000, "-r", 5000, "-q")
+        self.assert_benchmark_runs(names, "-t", "set,get,incr,mset,lpush,zadd", "-P", 16, "-n", 20000, "-r", 5000, "-q")
 
-    def test_benchmark_of_every_test_by_50_clients(self):
+    def test_benchmark_default_suite_with_50_clients(self):
         names = "PING_INLINE PING_MBULK SET GET INCR LPUSH RPUSH LPOP RPOP SADD HSET SPOP ZADD ZPOPMIN".split()
-        self.finishes(names + ["LRANGE_100 (first 100 elements)"], "-c", 50, "-n", 3000, "-q")
+        self.assert_benchmark_runs(names + ["LRANGE_100 (first 100 elements)"], "-c", 50, "-n", 3000, "-q")
 
-    def test_benchmark_by_threads(self):
+    def test_benchmark_with_threads(self):
         options = ["--threads", 2, "-c", 50, "-P", 8, "-n", 20000, "-r", 100000, "-q"]
-        self.finishes(("SET", "GET", "LPUSH"), *options, "-t", "set,get,lpush")
+        self.assert_benchmark_runs(("SET", "GET", "LPUSH"), *options, "-t", "set,get,lpush")
 
     def test_benchmark_without_keepalive_and_with_big_values(self):
-        self.finishes(("SET", "GET"), "-k", 0, "-c", 10, "-n", 500, "-d", 200000, "-t", "set,get", "-q")
+        self.assert_benchmark_runs(("SET", "GET"), "-k", 0, "-c", 10, "-n", 500, "-d", 200000, "-t", "set,get", "-q")
 
-    def test_benchmark_of_a_command(self):
-        self.finishes(("HSET h:__rand_int__ f v",), "-n", 5000, "-r", 1000, "-q", "HSET", "h:__rand_int__", "f", "v")
+    def test_benchmark_custom_command(self):
+        self.assert_benchmark_runs(("HSET h:__rand_int__ f v",), "-n", 5000, "-r", 1000, "-q", "HSET", "h:__rand_int__", "f", "v")
         text = "return redis.call('incr', KEYS[1])"
-        self.finishes(("eval %s 1 cli:bench" % text,), "-n", 2000, "-q", "eval", text, 1, "cli:bench")
-        self.says("2000", "GET", "cli:bench")
+        self.assert_benchmark_runs(("eval %s 1 cli:bench" % text,), "-n", 2000, "-q", "eval", text, 1, "cli:bench")
+        self.assert_prints("2000", "GET", "cli:bench")
 
     def test_benchmark_in_resp3_with_password(self):
         code, out = benchmark("-a", support.AUTH_PASSWORD, "-3", "-t", "set,get", "-n", 2000, "-q", port=support.AUTH_PORT)
         self.assertEqual(code, 0, out)
         self.assertRegex(out, r"(?m)^ *GET: [\d.]+ requests per second")
 
-    def test_benchmark_for_clusters_understands_the_map(self):
-        """It reads CLUSTER NODES and then declines a cluster of one node, which is what the proxies are to it."""
+    def test_benchmark_cluster_mode_parses_topology(self):
+        """redis-benchmark parses CLUSTER NODES, then rejects the cluster because the proxy appears as a single node.
+        """
         code, out = benchmark("--cluster", "-t", "set", "-n", 10, "-q", port=support.CLUSTER_PORT)
         self.assertEqual((code, out.strip()), (1, "Invalid cluster: 1 node(s)."))
 
@@ -295,7 +296,7 @@ class RedisCli(unittest.TestCase):
         done = subprocess.run([BENCHMARK, "-p", str(support.PORT), "-t", "ping", "-n", "1", "-q"], capture_output=True, timeout=30)
         self.assertNotIn("Could not fetch server CONFIG", (done.stdout + done.stderr).decode())
 
-    def test_inline_by_hand(self):
+    def test_inline_over_socket(self):
         lines = b'SET cli:inline "a b\\x41"\r\nGET cli:inline\n\r\nLPUSH cli:inline x\r\nPING\r\nQUIT\r\n'
         expected = b"+OK\r\n$4\r\na bA\r\n-WRONGTYPE Operation against a key holding the wrong kind of value\r\n+PONG\r\n+OK\r\n"
         with socket.create_connection((support.HOST, support.PORT), timeout=20) as s:
@@ -308,8 +309,8 @@ class RedisCli(unittest.TestCase):
                 got += chunk
         self.assertEqual(got, expected)
 
-    @unittest.skipUnless(shutil.which("nc"), "nc is not installed; test_inline_by_hand does the same by a socket")
-    def test_inline_by_nc(self):
+    @unittest.skipUnless(shutil.which("nc"), "nc is not installed; test_inline_over_socket covers the same commands")
+    def test_inline_with_nc(self):
         argv = ["nc", support.HOST, str(support.PORT)]
         done = subprocess.run(argv, input=b"PING\r\nECHO hi\r\nQUIT\r\n", capture_output=True, timeout=20)
         self.assertEqual(done.stdout, b"+PONG\r\n$2\r\nhi\r\n+OK\r\n")

@@ -1,4 +1,4 @@
-"""redis-py: what applications do with it, from several threads where they would; errors, passwords, size and load."""
+"""Tests common application workloads on redis-py, including threads, errors, passwords, large values and load."""
 
 import hashlib
 import threading
@@ -71,7 +71,7 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(self.r.zrevrange("board", rank - 1, rank + 1), ["player101", "player100", "player99"])
         self.assertIsNone(self.r.zrevrank("board", "nobody"))
 
-    def test_limiters_by_register_script(self):
+    def test_limiters_with_register_script(self):
         window = self.r.register_script(support.script("limiter_window"))
         bucket = self.r.register_script(support.script("limiter_bucket"))
         self.r.script_flush()
@@ -80,7 +80,7 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(window(["limit:w"], [NOW + 120000, 60000, 4, "later"]), [1, 1])
         left = [bucket(["limit:b"], [NOW, 3, 1, 1]) for _ in range(4)]
         self.assertEqual(left, [[1, 2], [1, 1], [1, 0], [0, 0]])
-        for i in range(30):  # every shard has it, not only the one that first said NOSCRIPT
+        for i in range(30):  # the script must reach every shard, not only the one that returned NOSCRIPT
             self.assertEqual(bucket(["limit:b:%d" % i], [NOW, 3, 1, 1]), [1, 2])
 
     def test_script_in_a_pipeline(self):
@@ -91,7 +91,7 @@ class RedisPy(unittest.TestCase):
             bucket(["limit:p:%d" % i], [NOW, 3, 1, 1], client=p)
         self.assertEqual(p.execute(), [[1, 2]] * 30)
 
-    def test_eval_makes_the_script_known_for_every_key(self):
+    def test_eval_caches_script_on_every_shard(self):
         text = "return redis.call('INCR', KEYS[1])"
         self.r.script_flush()
         self.assertEqual(self.r.eval(text, 1, "known:first"), 1)
@@ -136,7 +136,7 @@ class RedisPy(unittest.TestCase):
         self.assertIsNone(self.r.blpop("{q}jobs", timeout=1))
         self.assertGreater(time.monotonic() - began, 0.9)
 
-    def test_over_slots(self):
+    def test_cross_slot_commands(self):
         pairs = {"multi:%d" % i: "v%d" % i for i in range(300)}
         keys = list(pairs)
         self.assertTrue(self.r.mset(pairs))
@@ -160,7 +160,7 @@ class RedisPy(unittest.TestCase):
             p.incr("pipe:%d" % (i % 100))
         self.assertEqual(p.execute(), [i // 100 + 1 for i in range(50000)])
 
-    def test_name_info_and_leaving(self):
+    def test_client_name_and_info(self):
         with redis.Redis(support.HOST, support.PORT, client_name="app", health_check_interval=1, decode_responses=True) as r:
             self.assertEqual(r.client_getname(), "app")
             self.assertIn("app", [c["name"] for c in r.client_list()])
@@ -169,7 +169,7 @@ class RedisPy(unittest.TestCase):
             self.assertIsInstance(r.config_get("maxclients"), dict)
             self.assertIsInstance(r.slowlog_get(), list)
 
-    def test_quit_says_ok_and_closes(self):
+    def test_quit_replies_ok_and_closes(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20)
         c.send_command("SET", "quit:k", "v")
         c.send_command("QUIT")
@@ -186,7 +186,7 @@ class RedisPy(unittest.TestCase):
         with redis.Redis(support.HOST, support.AUTH_PORT) as r:
             self.assertRaisesRegex(redis.RedisError, "(?i)authentication required", r.get, "auth:k")
 
-    def test_errors_and_going_on(self):
+    def test_connection_usable_after_errors(self):
         self.r.set("err:s", "x")
         with self.assertRaisesRegex(redis.ResponseError, "WRONGTYPE Operation against a key"):
             self.r.lpush("err:s", "y")
@@ -199,7 +199,7 @@ class RedisPy(unittest.TestCase):
         self.assertEqual((first, third), (True, "1"))
         self.assertRegex(str(second), "^WRONGTYPE")
 
-    def test_transactions_of_one_slot(self):
+    def test_single_slot_transactions(self):
         with self.r.pipeline() as p:
             p.set("{txn}a", "1").incr("{txn}n").incr("{txn}n").get("{txn}a")
             self.assertEqual(p.execute(), [True, 1, 2, "1"])
@@ -275,7 +275,7 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(self.r.function_load(library), "compat")
         self.assertRaisesRegex(redis.ResponseError, "already exists", self.r.function_load, library)
         self.assertEqual(self.r.function_load(library, replace=True), "compat")
-        for i in range(30):  # every shard has it
+        for i in range(30):  # the library must be on every shard
             self.assertEqual(self.r.fcall("compat_add", 1, "fn:%d" % i, i), i)
             self.assertEqual(self.r.fcall_ro("compat_get", 1, "fn:%d" % i), str(i))
         with self.assertRaisesRegex(redis.ResponseError, "write flag"):

@@ -1,4 +1,4 @@
-"""redis-py as operators use it: who is connected, pausing and killing, tracking, MONITOR, settings, memory, WAIT, INFO."""
+"""Tests administrative commands with redis-py: CLIENT, tracking, MONITOR, CONFIG, MEMORY, WAIT and INFO."""
 
 import time
 import unittest
@@ -47,7 +47,7 @@ class Clients(Admin):
         self.assertEqual((entry["sub"], entry["psub"], entry["flags"]), ("1", "2", "P"))
         ps.close()
 
-    def test_fields_of_an_entry(self):
+    def test_client_list_fields(self):
         c = self.connection(client_name="ad-fields")
         for args in (["GET", "x"], ["MULTI"], ["SET", "{ad}q", "1"], ["SET", "{ad}q", "2"]):
             c.send_command(*args)
@@ -92,7 +92,7 @@ class Clients(Admin):
         self.assertEqual(self.r.client_kill_filter(_type="pubsub"), 1)
         self.assertRaises(redis.ConnectionError, ps.get_message, timeout=20)
 
-    def test_a_killed_client_of_a_pool_comes_back(self):
+    def test_killed_pool_client_reconnects(self):
         r = self.connect(client_name="ad-back", retry_on_timeout=True)
         self.assertTrue(r.set("ad:back", 1))
         (entry,) = self.named("ad-back")
@@ -100,11 +100,11 @@ class Clients(Admin):
         support.wait_until(lambda: not self.named("ad-back"), "the killed client to be gone")
         self.assertEqual(r.get("ad:back"), "1")
 
-    def test_pause_of_writes_and_unpause(self):
+    def test_pause_writes_and_unpause(self):
         self.r.set("ad:p", "old")
         self.assertTrue(self.r.client_pause(20000, all=False))
         self.addCleanup(self.r.client_unpause)
-        self.assertEqual(self.r.get("ad:p"), "old")  # reads go on
+        self.assertEqual(self.r.get("ad:p"), "old")  # reads are not paused
         writer = self.connection(client_name="ad-paused")
         writer.send_command("SET", "ad:p", "new")
         support.wait_until(lambda: [c["cmd"] for c in self.named("ad-paused")] == ["set"], "the write to be held")
@@ -113,7 +113,7 @@ class Clients(Admin):
         self.assertEqual(writer.read_response(), "OK")
         self.assertEqual(self.r.get("ad:p"), "new")
 
-    def test_pause_of_everything_ends_by_itself(self):
+    def test_pause_all_expires(self):
         c = self.connection()
         began = time.monotonic()
         c.send_command("CLIENT", "PAUSE", 400)
@@ -133,16 +133,16 @@ class Clients(Admin):
                 seen.append(command)
                 if command["command"] == "ECHO end of monitor":
                     break
-        words = [c["command"] for c in seen]
+        commands = [c["command"] for c in seen]
         wanted = ['SET ad:mon a "quoted"\\nvalue', "MGET ad:mon1 ad:mon2 ad:mon3", "PING", "ECHO end of monitor"]
-        self.assertEqual([w for w in words if w in wanted], wanted)
+        self.assertEqual([w for w in commands if w in wanted], wanted)
         for c in seen:
             self.assertEqual((c["db"], c["client_address"], c["client_type"]), (0, "127.0.0.1", "tcp"))
             self.assertLess(abs(c["time"] - time.time()), 60)
 
 
 class Tracking(Admin):
-    """RESP2: invalidations are messages on a channel of another connection."""
+    """With RESP2, invalidations arrive as pub/sub messages on another connection."""
 
     def setUp(self):
         super().setUp()
@@ -157,7 +157,7 @@ class Tracking(Admin):
         self.assertEqual((kind, channel), ("message", "__redis__:invalidate"))
         return keys
 
-    def test_what_was_read_and_then_written(self):
+    def test_write_invalidates_tracked_key(self):
         cache = self.connect(single_connection_client=True)
         keys = ["ad:t:%d" % i for i in range(20)]
         self.r.mset(dict.fromkeys(keys, "old"))
@@ -171,7 +171,7 @@ class Tracking(Admin):
         for key in keys:
             self.r.set(key, "new")
             self.assertEqual(self.invalidated(), [key])
-        self.r.set(keys[0], "newer")  # told once, until it is read again
+        self.r.set(keys[0], "newer")  # no second invalidation until the key is read again
         cache.get(keys[1])
         self.r.delete(keys[1])
         self.assertEqual(self.invalidated(), [keys[1]])
@@ -189,7 +189,7 @@ class Tracking(Admin):
             got.update(self.invalidated())
         self.assertEqual(got, {"ad:b:%d" % i for i in range(20)})
 
-    def test_flush_says_everything(self):
+    def test_flush_invalidates_all_keys(self):
         cache = self.connect(single_connection_client=True)
         cache.client_tracking_on(clientid=self.listener_id)
         self.r.set("ad:flush", 1)
@@ -267,7 +267,7 @@ class Server(Admin):
         self.r.set("ad:wait", 1)
         self.assertEqual(self.r.wait(0, 1000), 0)
         began = time.monotonic()
-        self.assertEqual(self.r.wait(1, 100), 0)  # no replicas here: it takes its time
+        self.assertEqual(self.r.wait(1, 100), 0)  # there are no replicas, so this times out
         self.assertGreater(time.monotonic() - began, 0.09)
 
     def test_info(self):
@@ -285,7 +285,7 @@ class Server(Admin):
         self.assertIn("redis_version", self.r.info("everything"))
         self.assertEqual(self.r.info("persistence")["loading"], 0)
 
-    def test_counts_of_commands(self):
+    def test_command_stats(self):
         self.r.config_resetstat()
         for _ in range(7):
             self.r.getrange("ad:stat", 0, 1)
@@ -305,7 +305,7 @@ class Server(Admin):
         docs = self.r.execute_command("COMMAND DOCS", "get")
         self.assertEqual(docs[0], "get")
 
-    def test_small_things(self):
+    def test_miscellaneous_commands(self):
         self.assertTrue(self.r.ping())
         seconds, micros = self.r.time()
         self.assertTrue(abs(seconds - time.time()) < 60 and 0 <= micros < 1000000)

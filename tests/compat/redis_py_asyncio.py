@@ -1,4 +1,4 @@
-"""redis-py under asyncio: many tasks over one pool, queues, scripts, streams, publish and subscribe, WATCH, locks."""
+"""Tests redis-py with asyncio: many tasks on one pool, queues, scripts, streams, pub/sub, WATCH and locks."""
 
 import asyncio
 import unittest
@@ -21,7 +21,7 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         await self.r.connection_pool.disconnect()
 
     async def until_listed(self, name, wanted):
-        """Waits until the proxy lists clients of this name, and only in these commands."""
+        """Waits until the clients with this name are running exactly the `wanted` commands."""
         for _ in range(2000):
             commands = [c["cmd"] for c in await self.r.client_list() if c["name"] == name]
             if commands == wanted:
@@ -50,12 +50,12 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         await asyncio.gather(*(one() for _ in range(20)))
         self.assertEqual(await self.r.mget(["a:count:%d" % i for i in range(50)]), ["20"] * 50)
 
-    async def test_2000_operations_at_once(self):
+    async def test_2000_concurrent_operations(self):
         await asyncio.gather(*(self.r.set("a:many:%d" % i, i) for i in range(2000)))
         got = await asyncio.gather(*(self.r.get("a:many:%d" % i) for i in range(2000)))
         self.assertEqual(got, [str(i) for i in range(2000)])
 
-    async def test_limiter_by_register_script(self):
+    async def test_limiter_with_register_script(self):
         await self.r.script_flush()
         bucket = self.r.register_script(support.script("limiter_bucket"))
         replies = await asyncio.gather(*(bucket(["a:limit"], [NOW, 5, 1, 1]) for _ in range(12)))
@@ -82,8 +82,8 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         taken = sum(await asyncio.gather(*workers), [])
         self.assertEqual(sorted(map(int, taken)), list(range(200)))
 
-    async def test_a_cancelled_pop_takes_nothing(self):
-        """The client leaves in the middle of a block: the job that comes later must stay in the list."""
+    async def test_canceled_pop_loses_no_element(self):
+        """If a client disconnects while it is blocked, a job that is pushed later must stay in the list."""
         gone = redis.asyncio.Redis(host=support.HOST, port=support.PORT, decode_responses=True, client_name="gone")
         task = asyncio.create_task(gone.blpop("a:left", timeout=20))
         await self.until_listed("gone", ["blpop"])
@@ -93,7 +93,7 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         await gone.connection_pool.disconnect()
         await self.until_listed("gone", [])
         await self.r.rpush("a:left", "job")
-        for _ in range(2000):  # what its node gave it in the moment of leaving is put back
+        for _ in range(2000):  # if the node popped the job during the disconnect, the proxy pushes it back
             if await self.r.llen("a:left"):
                 break
             await asyncio.sleep(0.005)
@@ -107,87 +107,87 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         self.assertEqual((await self.r.xpending("a:jobs", "g"))["pending"], 1)
         self.assertEqual(await self.r.xack("a:jobs", "g", entry), 1)
 
-    async def take(self, ps):
-        """The next message, whatever it is."""
+    async def next_message(self, ps):
+        """Returns the next message of any type."""
         message = None
         for _ in range(200):
             message = await ps.get_message(timeout=1)
             if message is not None:
                 return message
-        self.fail("no message came")
+        self.fail("no message arrived")
 
-    async def test_subscribe_patterns_and_leave(self):
+    async def test_subscribe_psubscribe_and_unsubscribe(self):
         async with self.r.pubsub() as ps:
             await ps.subscribe("a:ch")
             await ps.psubscribe("a:*")
-            self.assertEqual([(await self.take(ps))["type"] for _ in range(2)], ["subscribe", "psubscribe"])
+            self.assertEqual([(await self.next_message(ps))["type"] for _ in range(2)], ["subscribe", "psubscribe"])
             self.assertEqual(await self.r.publish("a:ch", "m"), 2)
-            got = [await self.take(ps) for _ in range(2)]
+            got = [await self.next_message(ps) for _ in range(2)]
             self.assertEqual({(m["type"], m["data"]) for m in got}, {("message", "m"), ("pmessage", "m")})
             self.assertEqual(await self.r.pubsub_numsub("a:ch"), [("a:ch", 1)])
             await ps.unsubscribe("a:ch")
-            self.assertEqual((await self.take(ps))["type"], "unsubscribe")
+            self.assertEqual((await self.next_message(ps))["type"], "unsubscribe")
             self.assertEqual(await self.r.publish("a:ch", "m"), 1)
 
-    async def test_a_room_of_chatters(self):
-        """Everybody listens and everybody speaks: each hears all, and each speaker in the order of speaking."""
+    async def test_chat_room(self):
+        """Every subscriber receives every message, in order for each publisher."""
         members, lines = 12, 25
         ready = asyncio.Semaphore(0)
-        everybody = asyncio.Event()
+        all_subscribed = asyncio.Event()
 
         async def listen():
-            heard = []
+            received = []
             async with self.r.pubsub(ignore_subscribe_messages=False) as ps:
                 await ps.subscribe("a:room")
-                self.assertEqual((await self.take(ps))["type"], "subscribe")
+                self.assertEqual((await self.next_message(ps))["type"], "subscribe")
                 ready.release()
-                while len(heard) < members * lines:
-                    heard.append(tuple(map(int, (await self.take(ps))["data"].split())))
-            return heard
+                while len(received) < members * lines:
+                    received.append(tuple(map(int, (await self.next_message(ps))["data"].split())))
+            return received
 
-        async def speak(who):
-            await everybody.wait()
+        async def publish_lines(sender):
+            await all_subscribed.wait()
             for line in range(lines):
-                self.assertEqual(await self.r.publish("a:room", "%d %d" % (who, line)), members)
+                self.assertEqual(await self.r.publish("a:room", "%d %d" % (sender, line)), members)
 
         listeners = [asyncio.create_task(listen()) for _ in range(members)]
         for _ in range(members):
             await asyncio.wait_for(ready.acquire(), 30)
-        everybody.set()
-        await asyncio.gather(*(speak(who) for who in range(members)))
-        heard = await asyncio.gather(*listeners)
-        for one in heard:
-            by_speaker = [[line for who, line in one if who == speaker] for speaker in range(members)]
-            self.assertEqual(by_speaker, [list(range(lines))] * members)
+        all_subscribed.set()
+        await asyncio.gather(*(publish_lines(sender) for sender in range(members)))
+        received = await asyncio.gather(*listeners)
+        for one in received:
+            by_publisher = [[line for sender, line in one if sender == publisher] for publisher in range(members)]
+            self.assertEqual(by_publisher, [list(range(lines))] * members)
 
     async def test_listener_task_with_handlers(self):
-        heard = []
+        received = []
         ps = self.r.pubsub(ignore_subscribe_messages=True)
-        await ps.subscribe(**{"a:handler": lambda m: heard.append(m["data"])})
+        await ps.subscribe(**{"a:handler": lambda m: received.append(m["data"])})
         task = asyncio.create_task(ps.run(poll_timeout=0.05))
         while (await self.r.pubsub_numsub("a:handler"))[0][1] != 1:
             await asyncio.sleep(0.005)
         for i in range(100):
             await self.r.publish("a:handler", i)
-        while len(heard) < 100:
+        while len(received) < 100:
             await asyncio.sleep(0.005)
         task.cancel()
         with self.assertRaises(asyncio.CancelledError):
             await task
         await ps.close()
-        self.assertEqual(heard, [str(i) for i in range(100)])
+        self.assertEqual(received, [str(i) for i in range(100)])
 
     async def test_keyspace_notifications(self):
         await self.r.config_set("notify-keyspace-events", "Ex")
         try:
             async with self.r.pubsub() as ps:
                 await ps.psubscribe("__keyevent@*__:expired")
-                await self.take(ps)
+                await self.next_message(ps)
                 keys = ["a:exp:%d" % i for i in range(20)]
                 await asyncio.gather(*(self.r.set(key, 1, px=40) for key in keys))
                 while await self.r.exists(*keys):
                     await asyncio.sleep(0.01)
-                self.assertEqual(sorted([(await self.take(ps))["data"] for _ in keys]), sorted(keys))
+                self.assertEqual(sorted([(await self.next_message(ps))["data"] for _ in keys]), sorted(keys))
         finally:
             await self.r.config_set("notify-keyspace-events", "")
 
@@ -222,7 +222,7 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
             nonlocal inside
             async with self.r.lock("a:lock", timeout=20, sleep=0.005):
                 inside += 1
-                self.assertEqual(inside, 1, "two tasks are inside")
+                self.assertEqual(inside, 1, "two tasks hold the lock")
                 await self.r.incr("a:locked")
                 inside -= 1
 
@@ -241,7 +241,7 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await r.mget(["a:pool:%d" % i for i in range(7)]), [b"100"] * 7)
         await pool.disconnect()
 
-    async def test_pipelines_of_many_tasks(self):
+    async def test_pipelines_from_many_tasks(self):
         async def one(task):
             p = self.r.pipeline(transaction=False)
             for i in range(200):
@@ -263,7 +263,7 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
                 seen.append((await m.next_command())["command"])
         self.assertIn("SET a:mon 1", seen)
 
-    async def test_errors_and_going_on(self):
+    async def test_connection_usable_after_errors(self):
         await self.r.set("a:err", "x")
         got = await asyncio.gather(self.r.lpush("a:err", 1), self.r.get("a:err"), return_exceptions=True)
         self.assertRegex(str(got[0]), "WRONGTYPE")

@@ -1,4 +1,4 @@
-"""redis.cluster.RedisCluster and its asyncio twin, pointed at the proxy's cluster port, which they take for one node."""
+"""Tests redis-py's RedisCluster, sync and asyncio, on the proxy's cluster port, which appears as a single node."""
 
 import asyncio
 import logging
@@ -20,7 +20,7 @@ class RedisCluster(unittest.TestCase):
         self.addCleanup(r.close)
         return r
 
-    def test_the_map(self):
+    def test_slot_map(self):
         self.assertIsNotNone(self.r.get_node(support.HOST, support.CLUSTER_PORT), "the map does not have the address that was dialled")
         for key in ("a", "b", "c", "{x}1"):
             self.assertIn(self.r.get_node_from_key(key), self.r.get_primaries())
@@ -28,7 +28,7 @@ class RedisCluster(unittest.TestCase):
         for node in self.r.get_primaries():
             self.assertTrue(self.r.ping(target_nodes=node))
 
-    def test_keys_of_every_slot(self):
+    def test_keys_in_many_slots(self):
         for i in range(500):
             self.assertTrue(self.r.set("rc:%d" % i, i, ex=100))
         self.assertEqual([self.r.get("rc:%d" % i) for i in range(500)], [str(i) for i in range(500)])
@@ -48,7 +48,7 @@ class RedisCluster(unittest.TestCase):
         self.assertEqual((first, third), (True, "x"))
         self.assertRegex(str(second), "not an integer")
 
-    def test_whole_keyspace_once(self):
+    def test_keyspace_commands_see_each_key_once(self):
         self.r.flushall()
         self.r.mset_nonatomic({"rc:all:%d" % i: i for i in range(400)})
         keys = {"rc:all:%d" % i for i in range(400)}
@@ -89,7 +89,7 @@ class RedisCluster(unittest.TestCase):
         self.assertEqual(self.r.pubsub_numsub("rc:ch", target_nodes=self.r.ALL_NODES), [("rc:ch", 1)])
         ps.close()
 
-    def test_scripts_locks_and_moves_within_a_tag(self):
+    def test_multi_key_commands_with_hash_tag(self):
         self.assertEqual(self.r.eval("return redis.call('INCRBY', KEYS[1], ARGV[1])", 1, "rc:lua", 5), 5)
         self.assertEqual(self.r.rpush("{rc}l", 1, 2, 3), 3)
         self.assertEqual(self.r.rpoplpush("{rc}l", "{rc}m"), "3")
@@ -116,7 +116,7 @@ class RedisCluster(unittest.TestCase):
         with self.assertRaisesRegex(redis.exceptions.RedisClusterException, "same key slot"):
             self.r.mget("rc:e1", "rc:e2")
 
-    def test_reads_from_replicas_and_a_name(self):
+    def test_read_from_replicas_with_client_name(self):
         r = self.connect(read_from_replicas=True, client_name="rc-replicas")
         r.set("rc:r", 1)
         support.wait_until(lambda: all(r.get("rc:r") == "1" for _ in range(10)), "the value at every node")
@@ -147,7 +147,7 @@ class AsyncioRedisCluster(unittest.IsolatedAsyncioTestCase):
     async def asyncTearDown(self):
         await self.r.close()
 
-    async def test_keys_of_every_slot(self):
+    async def test_keys_in_many_slots(self):
         await asyncio.gather(*(self.r.set("rca:%d" % i, i) for i in range(500)))
         got = await asyncio.gather(*(self.r.get("rca:%d" % i) for i in range(500)))
         self.assertEqual(got, [str(i) for i in range(500)])
@@ -160,7 +160,7 @@ class AsyncioRedisCluster(unittest.IsolatedAsyncioTestCase):
                 p.incr("rca:p:%d:%d" % (task, i))
             self.assertEqual(await p.execute(), [1] * 50)
 
-    async def test_errors_and_going_on(self):
+    async def test_connection_usable_after_errors(self):
         await self.r.set("rca:e", "x")
         got = await asyncio.gather(self.r.lpush("rca:e", 1), self.r.get("rca:e"), return_exceptions=True)
         self.assertRegex(str(got[0]), "WRONGTYPE")
@@ -168,5 +168,5 @@ class AsyncioRedisCluster(unittest.IsolatedAsyncioTestCase):
 
 
 if __name__ == "__main__":
-    logging.disable()  # the library tells every error that a test asks for
+    logging.disable()  # the library logs the errors that the tests provoke
     support.main()

@@ -1,4 +1,4 @@
-"""redis-py where several clients meet at one key: WATCH, transaction(), blocking pops, redis.lock."""
+"""Tests redis-py under contention: WATCH, transaction(), blocking pops and redis.lock."""
 
 import threading
 import time
@@ -9,7 +9,7 @@ import redis.lock
 import support
 
 
-class Meeting(unittest.TestCase):
+class ContentionTest(unittest.TestCase):
     def setUp(self):
         self.r = self.connect()
 
@@ -19,7 +19,7 @@ class Meeting(unittest.TestCase):
         return r
 
     def until_blocked(self, name, n=1):
-        """Waits until n clients of this name wait in a blocking command."""
+        """Waits until n clients with this name are blocked."""
 
         def blocked():
             return sum(c["name"] == name and "b" in c["flags"] for c in self.r.client_list()) == n
@@ -27,7 +27,7 @@ class Meeting(unittest.TestCase):
         support.wait_until(blocked, "%d blocked clients called %s" % (n, name))
 
 
-class Watch(Meeting):
+class Watch(ContentionTest):
     def test_exec_when_nothing_changed(self):
         self.r.set("{w}a", 10)
         with self.r.pipeline() as p:
@@ -57,7 +57,7 @@ class Watch(Meeting):
                 self.assertRaises(redis.WatchError, p.execute)
         self.assertIsNone(self.r.get("{w}done"))
 
-    def test_a_key_that_comes_or_expires(self):
+    def test_watch_error_when_key_is_created_or_expires(self):
         with self.r.pipeline() as p:
             p.watch("{w}new")
             self.r.rpush("{w}new", 1)
@@ -77,7 +77,7 @@ class Watch(Meeting):
             self.assertRaises(redis.WatchError, p.execute)
         self.assertEqual(self.r.exists("{w}done"), 0)
 
-    def test_unwatch_and_reset_forget(self):
+    def test_unwatch_and_reset_clear_watches(self):
         with self.r.pipeline() as p:
             for forget in (p.unwatch, p.reset):
                 p.watch("{w}forget")
@@ -86,26 +86,26 @@ class Watch(Meeting):
                 p.multi()
                 self.assertEqual(p.set("{w}kept", 1).execute(), [True])
 
-    def test_a_change_after_exec_or_discard_is_no_change(self):
+    def test_exec_and_discard_clear_watches(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True)
         self.addCleanup(c.disconnect)
 
-        def say(*args):
+        def call(*args):
             c.send_command(*args)
             return c.read_response()
 
         for end, reply in ((["EXEC"], [1]), (["DISCARD"], "OK")):
             self.r.delete("{w}n")
-            self.assertEqual((say("WATCH", "{w}k"), say("MULTI"), say("INCR", "{w}n")), ("OK", "OK", "QUEUED"))
-            self.assertEqual(say(*end), reply)
+            self.assertEqual((call("WATCH", "{w}k"), call("MULTI"), call("INCR", "{w}n")), ("OK", "OK", "QUEUED"))
+            self.assertEqual(call(*end), reply)
             self.r.incr("{w}k")
-            self.assertEqual((say("MULTI"), say("INCR", "{w}m"), len(say("EXEC"))), ("OK", "QUEUED", 1))
-        say("MULTI")
+            self.assertEqual((call("MULTI"), call("INCR", "{w}m"), len(call("EXEC"))), ("OK", "QUEUED", 1))
+        call("MULTI")
         c.send_command("WATCH", "{w}k")
         self.assertRaisesRegex(redis.ResponseError, "WATCH inside MULTI is not allowed", c.read_response)
-        self.assertEqual(say("EXEC"), [])
+        self.assertEqual(call("EXEC"), [])
 
-    def test_own_change_counts_as_well(self):
+    def test_own_write_aborts_transaction(self):
         with self.r.pipeline() as p:
             p.watch("{w}own")
             p.incr("{w}own")
@@ -122,8 +122,8 @@ class Watch(Meeting):
             self.r.set(keys[137], 1)
             self.assertRaises(redis.WatchError, p.execute)
 
-    def test_increments_by_watch_from_threads(self):
-        """The textbook: read, add one, write if nobody else wrote. Nothing may be lost and nothing counted twice."""
+    def test_concurrent_increments_with_watch(self):
+        """Read-modify-write with optimistic locking must not lose or repeat an increment."""
 
         def add():
             r = self.connect()
@@ -185,7 +185,7 @@ class Watch(Meeting):
         self.assertIsNone(self.r.get("{w}never"))
 
 
-class BlockingPops(Meeting):
+class BlockingPops(ContentionTest):
     def test_first_come_first_served(self):
         got = []
         with support.Threads() as threads:
@@ -193,7 +193,7 @@ class BlockingPops(Meeting):
                 r = self.connect(client_name="bp-fair")
                 threads.start(lambda r=r, i=i: got.append((i, r.blpop("bp:fair", timeout=20)[1])))
                 self.until_blocked("bp-fair", i + 1)
-                support.wait_until(lambda: support.blocked_at_nodes() == i + 1, "the node to hear of waiter %d" % i)
+                support.wait_until(lambda: support.blocked_at_nodes() == i + 1, "waiter %d to reach the node" % i)
             for i in range(3):
                 self.r.rpush("bp:fair", i)
                 support.wait_until(lambda: len(got) == i + 1, "waiter %d to be served" % i)
@@ -202,7 +202,7 @@ class BlockingPops(Meeting):
     def test_every_blocking_command(self):
         self.r.xgroup_create("{bp}stream", "g", "$", mkstream=True)
         stream = "{bp}stream"
-        for name, wait, give, expected in (
+        for name, wait, push, expected in (
             ("brpop", lambda r: r.brpop(["{bp}1", "{bp}2"], 20), lambda r: r.rpush("{bp}2", "a", "b"), ("{bp}2", "b")),
             ("blmove", lambda r: r.blmove("{bp}3", "{bp}4", 20, "LEFT", "RIGHT"), lambda r: r.rpush("{bp}3", "a"), "a"),
             ("brpoplpush", lambda r: r.brpoplpush("{bp}5", "{bp}6", 20), lambda r: r.rpush("{bp}5", "a"), "a"),
@@ -239,12 +239,12 @@ class BlockingPops(Meeting):
             with support.Threads() as threads:
                 threads.start(lambda: got.append(wait(self.connect(client_name="bp-" + name))))
                 self.until_blocked("bp-" + name)
-                # what is added before XREAD has come to the node is nothing new to it
-                support.wait_until(lambda: support.blocked_at_nodes() == 1, "the node to hear of " + name)
-                give(self.r)
+                # XREAD with $ ignores entries that are added before it reaches the node.
+                support.wait_until(lambda: support.blocked_at_nodes() == 1, name + " to reach the node")
+                push(self.r)
             self.assertEqual(got, [expected], name)
 
-    def test_timeouts_say_none(self):
+    def test_timeouts_return_none(self):
         for call in (
             lambda: self.r.blpop("{bp}none", 0.1),
             lambda: self.r.brpop(["{bp}none", "{bp}none2"], 0.1),
@@ -257,7 +257,7 @@ class BlockingPops(Meeting):
             self.assertIsNone(call())
             self.assertGreater(time.monotonic() - began, 0.09)
 
-    def test_pushed_in_a_transaction_and_by_a_script(self):
+    def test_woken_by_transaction_and_script(self):
         for push in (
             lambda: self.r.pipeline().rpush("{bp}t", 1).rpush("{bp}t", 2).execute(),
             lambda: self.r.eval("redis.call('RPUSH', KEYS[1], 1, 2)", 1, "{bp}t"),
@@ -270,7 +270,7 @@ class BlockingPops(Meeting):
             self.assertEqual(got, [("{bp}t", "1")])
             self.assertEqual(self.r.lpop("{bp}t"), "2")
 
-    def test_in_a_transaction_it_does_not_block(self):
+    def test_does_not_block_in_transaction(self):
         with self.r.pipeline() as p:
             self.assertEqual(p.blpop("{bp}no", 0).rpush("{bp}no", 1).blpop("{bp}no", 0).execute(), [None, 1, ("{bp}no", "1")])
 
@@ -293,7 +293,7 @@ class BlockingPops(Meeting):
             self.assertEqual(str(got[0]), expected)
             self.assertEqual(self.r.client_unblock(int(ids[0])), 0)
 
-    def test_pipelined_behind_a_pop(self):
+    def test_pipelined_commands_wait_for_pop(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True, client_name="bp-pipe")
         self.addCleanup(c.disconnect)
         c.send_command("BLPOP", "{bp}pipe", 0)
@@ -304,7 +304,7 @@ class BlockingPops(Meeting):
         self.r.rpush("{bp}pipe", "v")
         self.assertEqual([c.read_response() for _ in range(3)], [["{bp}pipe", "v"], "OK", "x"])
 
-    def test_a_queue_with_many_workers(self):
+    def test_queue_with_many_workers(self):
         taken = [[] for _ in range(8)]
 
         def work(i):
@@ -325,11 +325,11 @@ class BlockingPops(Meeting):
                 p.execute()
             self.r.lpush("bp:jobs", *["end"] * 8)
         self.assertEqual(sorted(sum(taken, [])), list(range(2000)))
-        for own in taken:
-            self.assertEqual(own, sorted(own), "one worker saw jobs out of order")
+        for jobs in taken:
+            self.assertEqual(jobs, sorted(jobs), "one worker saw jobs out of order")
 
 
-class Lock(Meeting):
+class Lock(ContentionTest):
     def test_acquire_and_release(self):
         lock = self.r.lock("lock:a", timeout=10)
         self.assertTrue(lock.acquire(blocking=False))
@@ -344,12 +344,12 @@ class Lock(Meeting):
         other.release()
         self.assertRaisesRegex(redis.exceptions.LockError, "unlocked lock", lock.release)
 
-    def test_as_a_context(self):
+    def test_context_manager(self):
         with self.r.lock("lock:ctx", timeout=10, blocking_timeout=1):
             self.assertTrue(self.r.exists("lock:ctx"))
             with self.assertRaises(redis.exceptions.LockError):
                 with self.connect().lock("lock:ctx", timeout=10, blocking_timeout=0.1):
-                    self.fail("two have the lock")
+                    self.fail("two clients hold the lock")
         self.assertFalse(self.r.exists("lock:ctx"))
 
     def test_extend_and_reacquire(self):
@@ -363,7 +363,7 @@ class Lock(Meeting):
         self.assertTrue(5000 < self.r.pttl("lock:ext") <= 10000)
         lock.release()
 
-    def test_lost_to_another(self):
+    def test_lost_lock_raises(self):
         lock = self.r.lock("lock:lost", timeout=10)
         lock.acquire(blocking=False)
         self.r.set("lock:lost", "somebody else's")
@@ -376,14 +376,14 @@ class Lock(Meeting):
         self.assertRaises(redis.exceptions.LockNotOwnedError, expired.extend, 10)
         self.assertRaises(redis.exceptions.LockNotOwnedError, expired.release)
 
-    def test_after_the_scripts_are_forgotten(self):
+    def test_works_after_script_flush(self):
         lock = self.r.lock("lock:flush", timeout=10)
         lock.acquire(blocking=False)
         self.r.script_flush()
         lock.extend(10)
         lock.release()
 
-    def test_only_one_at_a_time(self):
+    def test_mutual_exclusion(self):
         inside = threading.Semaphore(1)
         total = []
 
@@ -391,7 +391,7 @@ class Lock(Meeting):
             r = self.connect()
             for _ in range(10):
                 with r.lock("lock:one", timeout=20, sleep=0.002):
-                    self.assertTrue(inside.acquire(blocking=False), "two threads are inside")
+                    self.assertTrue(inside.acquire(blocking=False), "two threads hold the lock")
                     value = int(r.get("lock:count") or 0)
                     r.set("lock:count", value + 1)
                     total.append(1)

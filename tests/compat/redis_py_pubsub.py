@@ -1,4 +1,4 @@
-"""redis-py: publish and subscribe by channel and by pattern, in threads, what PUBSUB tells, keyspace notifications."""
+"""Tests pub/sub with redis-py: channels, patterns, threads, PUBSUB and keyspace notifications."""
 
 import queue
 import threading
@@ -18,7 +18,7 @@ class Subscribers(unittest.TestCase):
         return r
 
     def subscriber(self, *channels, patterns=(), r=None, **kw):
-        """A PubSub that is known to listen to these."""
+        """Returns a PubSub that is subscribed to these channels and patterns."""
         ps = (r or self.r).pubsub(**kw)
         self.addCleanup(ps.close)
         if channels:
@@ -28,48 +28,48 @@ class Subscribers(unittest.TestCase):
         quiet = kw.get("ignore_subscribe_messages", False)
         kinds = ["subscribe"] * len(channels) + ["psubscribe"] * len(patterns)
         if not quiet:
-            self.assertEqual([self.take(ps)["type"] for _ in kinds], kinds)
+            self.assertEqual([self.next_message(ps)["type"] for _ in kinds], kinds)
         return ps
 
-    def take(self, ps):
-        """The next message, whatever it is."""
+    def next_message(self, ps):
+        """Returns the next message of any type."""
         message = ps.get_message(timeout=20)
-        self.assertIsNotNone(message, "no message came")
+        self.assertIsNotNone(message, "no message arrived")
         return message
 
     def data(self, ps, n):
-        return [self.take(ps)["data"] for _ in range(n)]
+        return [self.next_message(ps)["data"] for _ in range(n)]
 
     def until_subscribed(self, channel, n):
         support.wait_until(lambda: self.r.pubsub_numsub(channel)[0][1] == n, "%d subscribers of %s" % (n, channel))
 
 
-class WhatIsDelivered(Subscribers):
+class Delivery(Subscribers):
     def test_subscribe_message_unsubscribe(self):
         ps = self.r.pubsub()
         ps.subscribe("ps:a", "ps:b")
         for n, channel in enumerate(("ps:a", "ps:b"), 1):
-            self.assertEqual(self.take(ps), {"type": "subscribe", "pattern": None, "channel": channel, "data": n})
+            self.assertEqual(self.next_message(ps), {"type": "subscribe", "pattern": None, "channel": channel, "data": n})
         self.assertEqual(self.r.publish("ps:a", "one"), 1)
-        self.assertEqual(self.take(ps), {"type": "message", "pattern": None, "channel": "ps:a", "data": "one"})
+        self.assertEqual(self.next_message(ps), {"type": "message", "pattern": None, "channel": "ps:a", "data": "one"})
         ps.unsubscribe("ps:a")
-        self.assertEqual(self.take(ps), {"type": "unsubscribe", "pattern": None, "channel": "ps:a", "data": 1})
+        self.assertEqual(self.next_message(ps), {"type": "unsubscribe", "pattern": None, "channel": "ps:a", "data": 1})
         self.assertEqual((self.r.publish("ps:a", "lost"), self.r.publish("ps:b", "two")), (0, 1))
-        self.assertEqual(self.take(ps)["data"], "two")
+        self.assertEqual(self.next_message(ps)["data"], "two")
         ps.unsubscribe()
-        self.assertEqual(self.take(ps), {"type": "unsubscribe", "pattern": None, "channel": "ps:b", "data": 0})
+        self.assertEqual(self.next_message(ps), {"type": "unsubscribe", "pattern": None, "channel": "ps:b", "data": 0})
         self.assertFalse(ps.subscribed)
         ps.close()
 
     def test_patterns_and_a_channel_at_once(self):
         ps = self.subscriber("news.art", patterns=("news.*", "n?ws.[ab]rt"))
         self.assertEqual(self.r.publish("news.art", "m"), 3)
-        got = {(m["type"], m["pattern"]) for m in (self.take(ps) for _ in range(3))}
+        got = {(m["type"], m["pattern"]) for m in (self.next_message(ps) for _ in range(3))}
         self.assertEqual(got, {("message", None), ("pmessage", "news.*"), ("pmessage", "n?ws.[ab]rt")})
         self.assertEqual(self.r.publish("news.music", "m"), 1)
-        self.assertEqual(self.take(ps), {"type": "pmessage", "pattern": "news.*", "channel": "news.music", "data": "m"})
+        self.assertEqual(self.next_message(ps), {"type": "pmessage", "pattern": "news.*", "channel": "news.music", "data": "m"})
         ps.punsubscribe("news.*")
-        self.assertEqual(self.take(ps), {"type": "punsubscribe", "pattern": None, "channel": "news.*", "data": 2})
+        self.assertEqual(self.next_message(ps), {"type": "punsubscribe", "pattern": None, "channel": "news.*", "data": 2})
         self.assertEqual(self.r.publish("news.music", "m"), 0)
 
     def test_handlers_and_quiet_confirmations(self):
@@ -99,12 +99,12 @@ class WhatIsDelivered(Subscribers):
         self.assertFalse(thread.is_alive())
         self.until_subscribed("ps:thread", 0)
 
-    def test_listen_until_told_to_stop(self):
+    def test_listen(self):
         ps = self.subscriber("ps:listen")
 
         def publish():
-            for word in ("a", "b", "stop"):
-                self.r.publish("ps:listen", word)
+            for payload in ("a", "b", "stop"):
+                self.r.publish("ps:listen", payload)
 
         got = []
         with support.Threads() as threads:
@@ -115,14 +115,14 @@ class WhatIsDelivered(Subscribers):
                     break
         self.assertEqual(got, ["a", "b", "stop"])
 
-    def test_publish_counts_over_connections(self):
+    def test_publish_counts_all_connections(self):
         everyone = [self.subscriber("ps:count", r=self.connect()) for _ in range(8)]
         patterned = self.subscriber(patterns=("ps:cou*",), r=self.connect())
         self.assertEqual(self.r.publish("ps:count", "x"), 9)
         for ps in everyone + [patterned]:
-            self.assertEqual(self.take(ps)["data"], "x")
+            self.assertEqual(self.next_message(ps)["data"], "x")
         everyone[0].unsubscribe("ps:count")
-        self.take(everyone[0])
+        self.next_message(everyone[0])
         self.assertEqual(self.r.publish("ps:count", "x"), 8)
         for ps in everyone[1:]:
             ps.close()
@@ -137,9 +137,9 @@ class WhatIsDelivered(Subscribers):
         self.assertEqual(self.data(ps, 3), ["0", "1", "2"])
         with self.r.pipeline() as p:
             self.assertEqual(p.publish("ps:from", "txn").incr("ps:txn").execute(), [1, 1])
-        self.assertEqual(self.take(ps)["data"], "txn")
+        self.assertEqual(self.next_message(ps)["data"], "txn")
         self.r.eval("redis.call('PUBLISH', ARGV[1], ARGV[2])", 1, "ps:k", "ps:from", "script")
-        self.assertEqual(self.take(ps)["data"], "script")
+        self.assertEqual(self.next_message(ps)["data"], "script")
 
     def test_order_of_10000_messages(self):
         subscribers = [self.subscriber("ps:order", r=self.connect()) for _ in range(4)]
@@ -170,12 +170,12 @@ class WhatIsDelivered(Subscribers):
             for part in range(3):
                 threads.start(publish, part)
             for _ in range(3 * len(channels)):
-                message = self.take(ps)
+                message = self.next_message(ps)
                 got.setdefault(message["channel"], []).append(message["data"])
         self.assertEqual(got, {channel: ["0", "1", "2"] for channel in channels})
         self.assertEqual(set(self.r.pubsub_channels("ps:many:*")), set(channels))
         ps.unsubscribe()
-        self.assertEqual(sorted(self.take(ps)["data"] for _ in channels), list(range(len(channels))))
+        self.assertEqual(sorted(self.next_message(ps)["data"] for _ in channels), list(range(len(channels))))
         self.assertEqual(self.r.pubsub_channels("ps:many:*"), [])
 
     def test_binary_channels_and_payloads(self):
@@ -185,12 +185,12 @@ class WhatIsDelivered(Subscribers):
         big = [support.pattern(100000), support.pattern(3 << 20)]
         for payload in [b"", b"\x00", b"\r\n$5\r\nhello\r\n", bytes(range(256))] + big:
             self.assertEqual(r.publish(channel, payload), 1)
-            message = self.take(ps)
+            message = self.next_message(ps)
             self.assertEqual(message["channel"], channel)
-            self.assertTrue(message["data"] == payload, "a payload of %d bytes came changed" % len(payload))
+            self.assertTrue(message["data"] == payload, "a payload of %d bytes was corrupted" % len(payload))
 
 
-class WhatPubsubTells(Subscribers):
+class Introspection(Subscribers):
     def test_channels_numsub_numpat(self):
         support.wait_until(lambda: self.r.pubsub_numpat() == 0, "earlier subscribers to be gone")
         one = self.subscriber("ps:tell:a", "ps:tell:b", r=self.connect())
@@ -199,8 +199,8 @@ class WhatPubsubTells(Subscribers):
         self.assertEqual(set(self.r.pubsub_channels("ps:tell:*")), {"ps:tell:a", "ps:tell:b"})
         self.assertLessEqual({"ps:tell:a", "ps:tell:b"}, set(self.r.pubsub_channels()))
         self.assertEqual(self.r.pubsub_channels("ps:tell:?z"), [])
-        told = self.r.pubsub_numsub("ps:tell:b", "ps:tell:none", "ps:tell:a")
-        self.assertEqual(told, [("ps:tell:b", 2), ("ps:tell:none", 0), ("ps:tell:a", 1)])
+        counts = self.r.pubsub_numsub("ps:tell:b", "ps:tell:none", "ps:tell:a")
+        self.assertEqual(counts, [("ps:tell:b", 2), ("ps:tell:none", 0), ("ps:tell:a", 1)])
         self.assertEqual(self.r.pubsub_numsub(), [])
         self.assertEqual(self.r.pubsub_numpat(), 2)  # patterns, not subscribers
         two.close()
@@ -209,7 +209,7 @@ class WhatPubsubTells(Subscribers):
         support.wait_until(lambda: self.r.pubsub_channels("ps:tell:*") == [], "the channels to be gone")
 
 
-class TheConnection(Subscribers):
+class SubscriberConnection(Subscribers):
     def test_same_channel_twice_counts_once(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True)
         self.addCleanup(c.disconnect)
@@ -220,7 +220,7 @@ class TheConnection(Subscribers):
         c.send_command("UNSUBSCRIBE", "ps:never")
         self.assertEqual(c.read_response(), ["unsubscribe", "ps:never", 1])
 
-    def test_what_a_subscriber_may_say(self):
+    def test_commands_allowed_while_subscribed(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True)
         self.addCleanup(c.disconnect)
         c.send_command("UNSUBSCRIBE")
@@ -253,24 +253,24 @@ class TheConnection(Subscribers):
         self.assertEqual([c.read_response() for _ in range(2)], [["subscribe", "ps:say", 1], "OK"])
         self.assertRaises(redis.ConnectionError, c.read_response)
 
-    def test_subscriptions_come_back_after_a_kill(self):
+    def test_resubscribes_after_kill(self):
         r = self.connect(client_name="ps-killed")
         ps = self.subscriber("ps:back", patterns=("ps:bac*",), r=r)
         mine = [c["id"] for c in self.r.client_list(_type="pubsub") if c["name"] == "ps-killed"]
         self.assertEqual(len(mine), 1)
         self.assertEqual(self.r.client_kill_filter(_id=mine[0]), 1)
         self.assertRaises(redis.ConnectionError, ps.get_message, timeout=20)
-        kinds = [self.take(ps)["type"] for _ in range(2)]  # redis-py connects anew and subscribes by itself
+        kinds = [self.next_message(ps)["type"] for _ in range(2)]  # redis-py reconnects and resubscribes automatically
         self.assertEqual(sorted(kinds), ["psubscribe", "subscribe"])
         self.assertEqual(self.r.publish("ps:back", "again"), 2)
         self.assertEqual(sorted(self.data(ps, 2)), ["again", "again"])
 
-    def test_health_checks_of_a_subscriber(self):
+    def test_subscriber_health_checks(self):
         ps = self.subscriber("ps:health", r=self.connect(health_check_interval=1))
         ps.check_health()
         ps.ping()
         self.assertEqual(self.r.publish("ps:health", "m"), 1)
-        # where a second has passed, redis-py checks by itself as well, and what answers that is nothing
+        # After a second, redis-py sends its own health check, and get_message() returns None for that reply.
         kinds = [support.wait_until(lambda: ps.get_message(timeout=1), "a message")["type"] for _ in range(2)]
         self.assertEqual(kinds, ["pong", "message"])
 
@@ -292,12 +292,12 @@ class TheConnection(Subscribers):
         self.addCleanup(r.connection_pool.disconnect)
         ps = self.subscriber("ps:auth", r=r)
         self.assertEqual(r.publish("ps:auth", "m"), 1)
-        self.assertEqual(self.take(ps)["data"], "m")
-        with redis.Redis(support.HOST, support.AUTH_PORT) as stranger:
-            self.assertRaisesRegex(redis.RedisError, "(?i)authentication required", stranger.publish, "ps:auth", "m")
-            self.assertRaisesRegex(redis.RedisError, "(?i)authentication required", stranger.pubsub_channels)
+        self.assertEqual(self.next_message(ps)["data"], "m")
+        with redis.Redis(support.HOST, support.AUTH_PORT) as anonymous:
+            self.assertRaisesRegex(redis.RedisError, "(?i)authentication required", anonymous.publish, "ps:auth", "m")
+            self.assertRaisesRegex(redis.RedisError, "(?i)authentication required", anonymous.pubsub_channels)
 
-    def test_subscribers_come_and_go_while_others_publish(self):
+    def test_subscriber_churn_under_load(self):
         stop = threading.Event()
 
         def publish():
@@ -305,14 +305,14 @@ class TheConnection(Subscribers):
             while not stop.is_set():
                 r.publish("ps:busy", "x")
 
-        def come_and_go():
+        def churn():
             r = self.connect()
             for i in range(30):
-                own = "ps:own:%d:%d" % (threading.get_ident(), i)
+                channel = "ps:own:%d:%d" % (threading.get_ident(), i)
                 ps = r.pubsub(ignore_subscribe_messages=True)
-                ps.subscribe("ps:busy", own)
-                self.until_subscribed(own, 1)
-                self.assertEqual(r.publish(own, "mine"), 1)
+                ps.subscribe("ps:busy", channel)
+                self.until_subscribed(channel, 1)
+                self.assertEqual(r.publish(channel, "mine"), 1)
                 support.wait_until(lambda: (ps.get_message(timeout=5) or {}).get("data") == "mine", "its own message")
                 ps.close()
 
@@ -321,13 +321,13 @@ class TheConnection(Subscribers):
             try:
                 with support.Threads() as threads:
                     for _ in range(4):
-                        threads.start(come_and_go)
+                        threads.start(churn)
             finally:
                 stop.set()
 
 
 class KeyspaceNotifications(Subscribers):
-    """What happens to keys, wherever they live, told on one connection."""
+    """Events from all shards arrive on one connection."""
 
     def setUp(self):
         super().setUp()
@@ -335,14 +335,14 @@ class KeyspaceNotifications(Subscribers):
         self.addCleanup(self.r.config_set, "notify-keyspace-events", "")
         self.assertEqual(set(self.r.config_get("notify-keyspace-events")["notify-keyspace-events"]), set("AKE"))
 
-    def test_events_of_keys_over_all_shards(self):
+    def test_events_from_all_shards(self):
         ps = self.subscriber(patterns=("__keyevent@0__:set",))
         keys = ["ks:%d" % i for i in range(60)]
         for key in keys:
             self.r.set(key, 1)
         self.assertEqual(sorted(self.data(ps, 60)), sorted(keys))
 
-    def test_what_happens_to_one_key_in_order(self):
+    def test_events_for_one_key_are_ordered(self):
         ps = self.subscriber("__keyspace@0__:ks:one")
         self.r.set("ks:one", 1)
         self.r.expire("ks:one", 100)
@@ -360,14 +360,14 @@ class KeyspaceNotifications(Subscribers):
         support.wait_until(lambda: self.r.exists(*keys) == 0, "the keys to expire")
         self.assertEqual(sorted(self.data(ps, 30)), sorted(keys))
 
-    def test_nothing_once_it_is_switched_off(self):
+    def test_no_events_when_disabled(self):
         ps = self.subscriber("__keyevent@0__:del", "ks:end")
         self.r.config_set("notify-keyspace-events", "")
         for i in range(10):
             self.r.set("ks:off:%d" % i, 1)
             self.r.delete("ks:off:%d" % i)
         self.r.publish("ks:end", "end")
-        self.assertEqual(self.take(ps)["data"], "end")
+        self.assertEqual(self.next_message(ps)["data"], "end")
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
 'use strict';
-/* node-redlock 4 and 5 with Keyway as the one instance that they ask. */
+/* Tests node-redlock 4 and 5 with Keyway as their only instance. */
 
-const { assert, test, range, until, ioredisMaker } = require('./support');
+const { assert, test, range, until, ioredisFactory } = require('./support');
 const Four = require('redlock');
 const { default: Five, ResourceLockedError, ExecutionError } = require('redlock5');
 
-const connect = ioredisMaker(require('ioredis'));
+const connect = ioredisFactory(require('ioredis'));
 
 test('redlock 4: acquire, contention, extend, release, expiry', async () => {
   const redis = connect();
@@ -26,7 +26,7 @@ test('redlock 4: acquire, contention, extend, release, expiry', async () => {
   await next.unlock();
 });
 
-test('redlock 4: several resources of one slot, taken together or not at all', async () => {
+test('redlock 4: several resources in one slot are locked atomically', async () => {
   const redis = connect();
   const hasty = new Four([redis], { retryCount: 0 });
   const both = await hasty.acquire(['locks:{r}a', 'locks:{r}b'], 5000);
@@ -68,22 +68,22 @@ test('redlock 5: acquire, contention, extend, release', async () => {
   await assert.rejects(lock.release(), ExecutionError);
 });
 
-test('redlock 5: using() extends by itself, and aborts when the lock was taken away', async () => {
+test('redlock 5: using() extends the lock automatically, and aborts when it is lost', async () => {
   const redis = connect();
   const locker = new Five([redis], { retryCount: 0, automaticExtensionThreshold: 3500 });
   locker.on('error', () => {});
   const values = new Set();
-  // extended half a second after each time, which leaves three and a half for a machine that stands still
-  const answer = await locker.using(['locks:using'], 4000, async (signal) => {
+  // The lock is extended every 0.5 s, which tolerates a host stall of 3.5 s.
+  const result = await locker.using(['locks:using'], 4000, async (signal) => {
     const began = Date.now();
     await until(async () => {
       values.add(await redis.get('locks:using'));
       return Date.now() - began > 4600;
-    }, 'more than the time of the lock');
+    }, 'the initial lease to elapse');
     assert.equal(signal.aborted, false);
     return 'done';
   });
-  assert.equal(answer, 'done');
+  assert.equal(result, 'done');
   assert.equal(values.size, 1);
   assert.ok(!values.has(null));
   assert.equal(await redis.exists('locks:using'), 0);
@@ -96,7 +96,7 @@ test('redlock 5: using() extends by itself, and aborts when the lock was taken a
   assert.equal(await redis.get('locks:using'), 'a thief');
 });
 
-test('redlock 5: 20 workers with retries on one resource add up', async () => {
+test('redlock 5: 20 workers with retries on one resource lose no update', async () => {
   const redis = connect();
   const lockers = range(5).map(() => new Five([connect()], { retryCount: 5000, retryDelay: 2, retryJitter: 3 }));
   lockers.forEach((locker) => locker.on('error', () => {}));

@@ -1,4 +1,4 @@
-"""RQ in database 3, as anybody sets it up in front of one Redis: its queues, jobs and registries have no common hash tag."""
+"""Tests RQ in database 3, configured as for a standalone Redis. Its queues, jobs and registries share no hash tag."""
 
 import datetime
 import operator
@@ -20,7 +20,7 @@ class Queues(unittest.TestCase):
         worker = rq.SimpleWorker(queues, connection=self.r)
         worker.work(burst=True, logging_level="ERROR", **options)
 
-    def test_jobs_of_two_queues(self):
+    def test_two_queues(self):
         high, low = rq.Queue("high", connection=self.r), rq.Queue("low", connection=self.r)
         jobs = [queue.enqueue(operator.add, n, 1) for n in range(10) for queue in (low, high)]
         self.assertEqual((len(high), len(low)), (10, 10))
@@ -28,7 +28,7 @@ class Queues(unittest.TestCase):
         self.assertEqual([job.result for job in jobs], [n + 1 for n in range(10) for _ in range(2)])
         self.assertEqual(len(high.finished_job_registry), 10)
 
-    def test_a_job_waits_for_another(self):
+    def test_job_dependency(self):
         queue = rq.Queue(connection=self.r)
         first = queue.enqueue(operator.add, 1, 1)
         second = queue.enqueue(operator.add, 2, 2, depends_on=first)
@@ -36,7 +36,7 @@ class Queues(unittest.TestCase):
         self.work(queue)
         self.assertEqual((first.result, second.result), (2, 4))
 
-    def test_a_job_that_fails_is_requeued(self):
+    def test_requeue_failed_job(self):
         queue = rq.Queue(connection=self.r)
         job = queue.enqueue(operator.truediv, 1, 0)
         self.work(queue)
@@ -45,7 +45,7 @@ class Queues(unittest.TestCase):
         queue.failed_job_registry.requeue(job)
         self.assertEqual(queue.job_ids, [job.id])
 
-    def test_jobs_for_later(self):
+    def test_scheduled_job(self):
         queue = rq.Queue(connection=self.r)
         job = queue.enqueue_in(datetime.timedelta(seconds=-1), operator.add, 3, 4)
         self.assertEqual(queue.scheduled_job_registry.get_job_ids(), [job.id])

@@ -1,17 +1,17 @@
 'use strict';
 /*
- * express-session kept by connect-redis, over HTTP with cookies: what a web application does. A store is made from
- * node-redis as it comes, and from ioredis by the few calls that connect-redis makes.
+ * Tests express-session with connect-redis, over HTTP with cookies. The store uses node-redis directly, and ioredis
+ * through a small adapter.
  */
 
-const { assert, test, range, until, once, ioredisMaker, nodeRedisMaker } = require('./support');
+const { assert, test, range, until, once, ioredisFactory, nodeRedisFactory } = require('./support');
 const nodeTest = require('node:test');
 const express = require('express');
 const session = require('express-session');
 const { RedisStore } = require('connect-redis');
 const Redis = require('ioredis');
 
-/* connect-redis calls node-redis: the same calls on ioredis. */
+/* Implements the node-redis methods that connect-redis calls on top of ioredis. */
 const adapt = (redis) => ({
   get: (key) => redis.get(key),
   set: (key, value, { expiration }) => redis.set(key, value, expiration.type, expiration.value),
@@ -21,12 +21,12 @@ const adapt = (redis) => ({
   scanIterator: ({ MATCH, COUNT }) => redis.scanStream({ match: MATCH, count: COUNT }),
 });
 
-const connectIoredis = ioredisMaker(Redis);
+const connectIoredis = ioredisFactory(Redis);
 const connectNodeRedis = Object.fromEntries(
-  [['4', 'redis4'], ['5', 'redis5'], ['6', 'redis']].map(([version, library]) => [version, nodeRedisMaker(require(library))])
+  [['4', 'redis4'], ['5', 'redis5'], ['6', 'redis']].map(([version, library]) => [version, nodeRedisFactory(require(library))])
 );
 
-/* connect-redis 9 gives EX in node-redis 5's words, which 4 does not read. */
+/* connect-redis 9 passes the expiration in the format of node-redis 5, which version 4 ignores. */
 const forFour = (client) => ({
   ...adapt({}),
   get: (key) => client.get(key),
@@ -49,7 +49,7 @@ const stores = [
 const servers = [];
 nodeTest.after(() => servers.forEach((server) => (server.closeAllConnections(), server.close())));
 
-/* The application: a login remembers which session its user has, and ends the one before. */
+/* Starts the application. A login records the user's session and revokes the previous one. */
 async function start(client, prefix) {
   const redis = connectIoredis();
   const store = new RedisStore({ client, prefix: `${prefix}sess:` });
@@ -80,7 +80,7 @@ async function start(client, prefix) {
   return { store, redis, url: `http://127.0.0.1:${server.address().port}` };
 }
 
-/* One browser: it keeps its cookie. */
+/* Returns a request function that keeps its cookie, like a browser. */
 function browser(url) {
   let cookie;
   return async (method, path) => {
@@ -95,22 +95,22 @@ function browser(url) {
 for (const { name, client } of stores) {
   const prefix = `${name.replace(/ /g, '-')}:`;
 
-  test(`${name}: login, 20 visits, the time to live, logout`, async () => {
+  test(`${name}: login, 20 visits, TTL, logout`, async () => {
     const { store, redis, url } = await start(await client(), prefix);
-    const ask = browser(url);
-    assert.equal((await ask('GET', '/me')).status, 401);
-    const { id } = (await ask('POST', '/login/ann')).body;
-    for (const i of range(20)) assert.deepEqual((await ask('GET', '/me')).body, { user: 'ann', visits: i + 1 });
+    const request = browser(url);
+    assert.equal((await request('GET', '/me')).status, 401);
+    const { id } = (await request('POST', '/login/ann')).body;
+    for (const i of range(20)) assert.deepEqual((await request('GET', '/me')).body, { user: 'ann', visits: i + 1 });
     const ttl = await redis.ttl(`${prefix}sess:${id}`);
     assert.ok(ttl > 590 && ttl <= 600, `ttl ${ttl}`);
     assert.deepEqual((await store.ids()).includes(id), true);
-    await ask('POST', '/logout');
+    await request('POST', '/logout');
     assert.equal(await redis.exists(`${prefix}sess:${id}`), 0);
-    assert.equal((await ask('GET', '/me')).status, 401);
+    assert.equal((await request('GET', '/me')).status, 401);
     await store.clear();
   });
 
-  test(`${name}: one session a user: the second login ends the first`, async () => {
+  test(`${name}: one session per user: a second login revokes the first`, async () => {
     const { store, redis, url } = await start(await client(), prefix);
     const [laptop, phone] = [browser(url), browser(url)];
     await laptop('POST', '/login/bob');
@@ -119,23 +119,24 @@ for (const { name, client } of stores) {
     assert.equal((await laptop('GET', '/me')).status, 401);
     assert.deepEqual((await phone('GET', '/me')).body, { user: 'bob', visits: 1 });
     assert.equal(await redis.get(`${prefix}user:bob`), id);
-    // a session is saved before it is named, and SET GET names each to one successor: of many at once one is left
+    // Each login saves its session before SET ... GET replaces the previous ID, so exactly one concurrent login
+    // survives.
     const many = range(20).map(() => browser(url));
-    await Promise.all(many.map((ask) => ask('POST', '/login/eve')));
-    const alive = async () => (await Promise.all(many.map((ask) => ask('GET', '/me')))).filter(({ status }) => status === 200).length;
+    await Promise.all(many.map((request) => request('POST', '/login/eve')));
+    const alive = async () => (await Promise.all(many.map((request) => request('GET', '/me')))).filter(({ status }) => status === 200).length;
     const last = await redis.get(`${prefix}user:eve`);
     assert.equal(await alive(), 1);
     assert.equal(await redis.exists(`${prefix}sess:${last}`), 1);
     await store.clear();
   });
 
-  test(`${name}: 100 users at once; all, ids, length and clear of the store`, async () => {
+  test(`${name}: 100 concurrent users, and the store's all, length and clear`, async () => {
     const { store, url } = await start(await client(), prefix);
     await Promise.all(
       range(100).map(async (u) => {
-        const ask = browser(url);
-        await ask('POST', `/login/user${u}`);
-        assert.deepEqual((await ask('GET', '/me')).body, { user: `user${u}`, visits: 1 });
+        const request = browser(url);
+        await request('POST', `/login/user${u}`);
+        assert.deepEqual((await request('GET', '/me')).body, { user: `user${u}`, visits: 1 });
       })
     );
     assert.equal(await store.length(), 100);
@@ -145,18 +146,18 @@ for (const { name, client } of stores) {
     assert.equal(await store.length(), 0);
   });
 
-  test(`${name}: touch moves the time to live, an expired session is gone`, async () => {
+  test(`${name}: touch updates the TTL, and an expired session is rejected`, async () => {
     const { store, redis, url } = await start(await client(), prefix);
-    const ask = browser(url);
-    const { id } = (await ask('POST', '/login/tom')).body;
+    const request = browser(url);
+    const { id } = (await request('POST', '/login/tom')).body;
     await redis.expire(`${prefix}sess:${id}`, 100);
-    await ask('GET', '/me');
+    await request('GET', '/me');
     assert.ok((await redis.ttl(`${prefix}sess:${id}`)) > 500);
     await store.touch(id, { cookie: { expires: new Date(Date.now() + 50000) } });
     assert.ok((await redis.ttl(`${prefix}sess:${id}`)) <= 50);
     await redis.pexpire(`${prefix}sess:${id}`, 1);
-    await until(async () => (await redis.exists(`${prefix}sess:${id}`)) === 0, 'the end of the session');
-    assert.equal((await ask('GET', '/me')).status, 401);
+    await until(async () => (await redis.exists(`${prefix}sess:${id}`)) === 0, 'the session to expire');
+    assert.equal((await request('GET', '/me')).status, 401);
     await store.clear();
   });
 }

@@ -1,4 +1,4 @@
-"""Sidekiq in database 3, as anybody sets it up in front of one Redis. Its jobs are in sidekiq_jobs.rb, which counts them."""
+"""Tests Sidekiq in database 3, configured as for a standalone Redis. Runs sidekiq_jobs.rb."""
 
 import os
 import subprocess
@@ -8,7 +8,7 @@ import support
 
 
 class Jobs(unittest.TestCase):
-    def test_jobs_of_all_kinds(self):
+    def test_immediate_bulk_scheduled_and_retried_jobs(self):
         url = "redis://%s:%d/%d" % (support.HOST, support.PORT, support.DATABASE)
         done = subprocess.run(["ruby", os.path.join(support.HERE, "sidekiq_jobs.rb")], env=dict(os.environ, REDIS_URL=url),
                               capture_output=True, text=True, timeout=60 * support.TIME_SCALE)

@@ -1,10 +1,10 @@
-# For sidekiq_database.py: pushes jobs of all kinds, works them off with Sidekiq's own processors, and says how many ran.
+# For sidekiq_database.py: enqueues several kinds of jobs, runs them with Sidekiq's processors, and prints the counts.
 
 require 'sidekiq'
 require 'sidekiq/api'
 require 'sidekiq/launcher'
 
-exit 3 unless Sidekiq::VERSION.start_with?('6.') # later ones are configured in another way
+exit 3 unless Sidekiq::VERSION.start_with?('6.') # later versions have a different configuration API
 
 RAN = Queue.new
 Sidekiq.logger.level = Logger::ERROR
@@ -38,7 +38,7 @@ deadline = Time.now + 40
 114.times do
   while RAN.empty? && Time.now < deadline
     sleep 0.01
-    Sidekiq::Scheduled::Enq.new.enqueue_jobs # what its poller does, at first after ten seconds
+    Sidekiq::Scheduled::Enq.new.enqueue_jobs # Sidekiq's own poller does not start for ten seconds
     Sidekiq::RetrySet.new.retry_all
   end
   counts[RAN.pop(true)] += 1

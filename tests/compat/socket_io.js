@@ -1,20 +1,20 @@
 'use strict';
 /*
- * socket.io over several servers that know of each other only through publish and subscribe: the ordinary adapter and the
- * sharded one, on node-redis and on ioredis.
+ * Tests socket.io with several servers that communicate only through pub/sub. Covers the regular and sharded adapters
+ * on node-redis and ioredis.
  */
 
-const { assert, test, range, until, once, inbox, ioredisMaker, nodeRedisMaker } = require('./support');
+const { assert, test, range, until, once, inbox, ioredisFactory, nodeRedisFactory } = require('./support');
 const nodeTest = require('node:test');
 const http = require('node:http');
 const { Server } = require('socket.io');
 const { io } = require('socket.io-client');
 const { createAdapter, createShardedAdapter } = require('@socket.io/redis-adapter');
 
-const ioredis = ioredisMaker(require('ioredis'));
-const nodeRedis4 = nodeRedisMaker(require('redis4'));
-const nodeRedis5 = nodeRedisMaker(require('redis5'));
-const nodeRedis6 = nodeRedisMaker(require('redis'));
+const ioredis = ioredisFactory(require('ioredis'));
+const nodeRedis4 = nodeRedisFactory(require('redis4'));
+const nodeRedis5 = nodeRedisFactory(require('redis5'));
+const nodeRedis6 = nodeRedisFactory(require('redis'));
 const retrying = { maxRetriesPerRequest: null };
 
 const pairOf = async (connect) => [await connect(), await connect()];
@@ -76,18 +76,18 @@ for (const { name, make, pair } of adapters) {
     }, `${n} servers to see each other`);
     return hubs;
   };
-  const leave = (hubs) => Promise.all(hubs.map((hub) => hub.close()));
+  const closeAll = (hubs) => Promise.all(hubs.map((hub) => hub.close()));
 
-  test(`${name}: broadcasts and rooms over two servers`, async () => {
+  test(`${name}: broadcasts and rooms across two servers`, async () => {
     const hubs = await cluster(2);
     const a = await join(hubs[0], 'red', 'all');
     const b = await join(hubs[1], 'red', 'all');
     const c = await join(hubs[1], 'blue', 'all');
-    // a room's channel is subscribed to in the background: from here on it is
-    const reaches = (hub, room, who) =>
+    // Rooms subscribe to their channels in the background, so probe until each subscription is active.
+    const reaches = (hub, room, client) =>
       until(async () => {
         hub.to(room).emit('probe');
-        return who.box.calls.some(([event]) => event === 'probe');
+        return client.box.calls.some(([event]) => event === 'probe');
       }, `${room} to be known`);
     await reaches(hubs[0], 'red', b);
     await reaches(hubs[1], 'red', a);
@@ -99,19 +99,19 @@ for (const { name, make, pair } of adapters) {
     a.socket.emit('say', 'red', 'hello');
     hubs[0].to('red').except('all').emit('nobody');
     hubs[0].to(c.id).emit('private', 'psst');
-    const heard = (who, n) =>
-      until(() => who.box.calls.filter(([event]) => event !== 'probe').length >= n, `${n} events`).then(() =>
-        who.box.calls.filter(([event]) => event !== 'probe').map(([event]) => event).sort()
+    const eventsOf = (client, n) =>
+      until(() => client.box.calls.filter(([event]) => event !== 'probe').length >= n, `${n} events`).then(() =>
+        client.box.calls.filter(([event]) => event !== 'probe').map(([event]) => event).sort()
       );
-    assert.deepEqual(await heard(a, 2), ['news', 'to red']);
-    assert.deepEqual(await heard(b, 3), ['news', 'said', 'to red']);
-    assert.deepEqual(await heard(c, 2), ['news', 'private']);
+    assert.deepEqual(await eventsOf(a, 2), ['news', 'to red']);
+    assert.deepEqual(await eventsOf(b, 3), ['news', 'said', 'to red']);
+    assert.deepEqual(await eventsOf(c, 2), ['news', 'private']);
     const [, news] = c.box.calls.find(([event]) => event === 'news');
     assert.deepEqual([news.n, [...news.raw]], [1, [0, 255, 13, 10]]);
-    await leave(hubs);
+    await closeAll(hubs);
   });
 
-  test(`${name}: fetchSockets, socketsJoin, socketsLeave, serverSideEmit, disconnectSockets over three servers`, async () => {
+  test(`${name}: fetchSockets, socketsJoin, socketsLeave, serverSideEmit, disconnectSockets across three servers`, async () => {
     const hubs = await cluster(3);
     const clients = await Promise.all(range(6).map((i) => join(hubs[i % 3], i < 4 ? 'most' : 'few')));
     const ids = async (hub, room) => (await hub.in(room).fetchSockets()).map(({ id }) => id).sort();
@@ -121,7 +121,7 @@ for (const { name, make, pair } of adapters) {
     hubs[0].in('few').socketsJoin('most');
     await until(async () => (await ids(hubs[1], 'most')).length === 6, 'six in the room');
     hubs[1].in('most').socketsLeave('most');
-    await until(async () => (await ids(hubs[2], 'most')).length === 0, 'nobody in the room');
+    await until(async () => (await ids(hubs[2], 'most')).length === 0, 'the room to be empty');
     hubs.forEach((hub, i) => hub.on('sum', (n, done) => done(n + i)));
     assert.deepEqual((await hubs[0].serverSideEmitWithAck('sum', 10)).sort(), [11, 12]);
     const replies = hubs[0].timeout(20000).emitWithAck('ask');
@@ -130,7 +130,7 @@ for (const { name, make, pair } of adapters) {
     const gone = Promise.all(clients.map(({ socket }) => once(socket, 'disconnect')));
     hubs[2].disconnectSockets(true);
     await gone;
-    await leave(hubs);
+    await closeAll(hubs);
   });
 }
 

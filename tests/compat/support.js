@@ -1,7 +1,7 @@
 'use strict';
 /*
- * What the JavaScript programs share: the addresses that test_clients.py hands over, the limiter scripts, values with no
- * short period, and the errors that every client must see. A program is a flat list of node:test cases; run reads TAP.
+ * Shared helpers for the JavaScript programs: the addresses from test_clients.py, the limiter scripts, test data and
+ * the expected errors. Each program is a flat list of node:test cases, and test_clients.py parses its TAP output.
  */
 
 const assert = require('node:assert/strict');
@@ -20,7 +20,7 @@ if (!port || !auth.port) throw new Error('KEYWAY_PORT and KEYWAY_AUTH_PORT are s
 
 const script = (name) => fs.readFileSync(path.join(__dirname, `${name}.lua`), 'utf8');
 
-/* Bytes of every value, the line ends of the protocol among them, not compressible to a period that could hide a shift. */
+/* Returns deterministic pseudorandom bytes. They do not repeat, so shifted data cannot go unnoticed. */
 function bytes(size) {
   const key = crypto.createHash('sha256').update(String(size)).digest();
   const stream = crypto.createCipheriv('aes-256-ctr', key, Buffer.alloc(16));
@@ -29,12 +29,12 @@ function bytes(size) {
 
 const digest = (data) => crypto.createHash('sha1').update(data).digest('hex');
 
-/* The numbers from 0 to n - 1. */
+/* Returns the numbers from 0 to n - 1. */
 const range = (n) => Array.from({ length: n }, (_, i) => i);
 
 const timeScale = Number(process.env.KEYWAY_TIME_SCALE || 1);
 
-/* Polls until cond() is true: for what another connection does. */
+/* Polls until cond() is true. Use it to wait for the effects of another connection. */
 async function until(cond, what, timeoutMs = 15000 * timeScale) {
   const deadline = Date.now() + timeoutMs;
   while (!(await cond())) {
@@ -43,25 +43,25 @@ async function until(cond, what, timeoutMs = 15000 * timeScale) {
   }
 }
 
-/* A case that is a failure, by its name, when it does not end; the program goes on with the next one. */
+/* A case that times out fails under its own name, and the program continues with the next one. */
 const caseMs = 120000 * timeScale;
 const test = (name, fn) => nodeTest.test(name, { timeout: caseMs }, fn);
 
-/* What listeners were given, call by call; wait(n) answers the calls once there are n. */
+/* Records the arguments of each call to `push`. wait(n) returns the calls once there are at least n. */
 function inbox() {
   const calls = [];
   const push = (...args) => {
     calls.push(args);
   };
   const wait = async (n) => {
-    await until(() => calls.length >= n, `${n} messages, of which ${calls.length} came at first`);
+    await until(() => calls.length >= n, `${n} messages, starting from ${calls.length}`);
     return calls;
   };
   return { calls, push, wait };
 }
 
-/* A maker of ioredis clients of this port; all of them end after the last case. */
-function ioredisMaker(Redis) {
+/* Returns a factory of ioredis clients for the proxy. All of them are closed after the last case. */
+function ioredisFactory(Redis) {
   const opened = [];
   nodeTest.after(() => opened.forEach((client) => client.disconnect()));
   return (options = {}) => {
@@ -72,8 +72,8 @@ function ioredisMaker(Redis) {
 }
 
 /*
- * How many commands wait at the nodes, asked by ioredis clients of a maker: the proxy's list says that a client waits, not
- * that its node has heard of it.
+ * Returns a function that counts the blocked clients on the nodes. The proxy's CLIENT LIST can show a client as blocked
+ * before its command has reached a node.
  */
 function blockedCounter(connect) {
   const nodes = process.env.KEYWAY_NODE_PORTS.split(' ').map((nodePort) => connect({ port: Number(nodePort) }));
@@ -83,8 +83,11 @@ function blockedCounter(connect) {
   };
 }
 
-/* The same of node-redis, connected. Without another strategy a lost connection is a failure, not something to hide. */
-function nodeRedisMaker({ createClient }, defaults = {}) {
+/*
+ * Returns a factory of connected node-redis clients. Reconnection is off by default, so a lost connection fails the
+ * test.
+ */
+function nodeRedisFactory({ createClient }, defaults = {}) {
   const opened = [];
   nodeTest.after(() => opened.filter((client) => client.isOpen).forEach((client) => (client.destroy ?? client.disconnect).call(client)));
   return async (options = {}) => {
@@ -118,8 +121,8 @@ module.exports = {
   until,
   once,
   inbox,
-  ioredisMaker,
+  ioredisFactory,
   blockedCounter,
-  nodeRedisMaker,
+  nodeRedisFactory,
   errors,
 };

@@ -1,6 +1,5 @@
-"""
-What the Python programs share: the addresses that test_clients.py hands over, the limiter scripts, values with no short
-period, threads, waiting on conditions, and a main() that ends with the counted line.
+"""Shared helpers for the Python programs: the addresses from test_clients.py, the limiter scripts, test data, threads,
+polling, and a main() that prints the summary line.
 """
 
 import hashlib
@@ -15,7 +14,7 @@ import redis
 HERE = os.path.dirname(os.path.abspath(__file__))
 HOST = "127.0.0.1"
 PORT = int(os.environ["KEYWAY_PORT"])
-DATABASE = int(os.environ.get("KEYWAY_DATABASE", "3"))  # of the job queues
+DATABASE = int(os.environ.get("KEYWAY_DATABASE", "3"))  # for the job queue tests
 CLUSTER_PORT = int(os.environ["KEYWAY_CLUSTER_PORT"])
 AUTH_PORT = int(os.environ["KEYWAY_AUTH_PORT"])
 AUTH_CLUSTER_PORT = int(os.environ["KEYWAY_AUTH_CLUSTER_PORT"])
@@ -30,13 +29,14 @@ def script(name):
 
 
 def pattern(size):
-    """Bytes of every value, without a period that could hide a shift within the first megabyte."""
+    """Returns deterministic bytes that do not repeat within 1 MiB, so that shifted data cannot go unnoticed."""
     block = b"".join(hashlib.sha256(b"%d" % i).digest() for i in range(1 << 15))
     return (block * (size // len(block) + 1))[:size]
 
 
 def blocked_at_nodes():
-    """How many commands wait at the nodes: the proxy's list says that a client waits, not that its node has heard."""
+    """Counts the blocked clients on the nodes. The proxy lists a client as blocked before its command reaches a node.
+    """
     total = 0
     for port in NODE_PORTS:
         with redis.Redis(HOST, port) as node:
@@ -45,7 +45,7 @@ def blocked_at_nodes():
 
 
 def wait_until(cond, what, seconds=20 * TIME_SCALE):
-    """Polls cond() until it is true and answers its value."""
+    """Polls cond() until it returns a true value, and returns that value."""
     deadline = time.monotonic() + seconds
     while True:
         value = cond()
@@ -57,7 +57,7 @@ def wait_until(cond, what, seconds=20 * TIME_SCALE):
 
 
 class Threads:
-    """Functions that run at the same time; leaving the block waits for all and raises what the first of them raised."""
+    """Runs functions concurrently. Leaving the with block joins them and raises the first exception."""
 
     def __init__(self):
         self.threads = []
@@ -83,7 +83,7 @@ class Threads:
         if kind is None and self.failures:
             raise self.failures[0]
         if kind is None and any(thread.is_alive() for thread in self.threads):
-            raise AssertionError("a thread did not come to its end")
+            raise AssertionError("a thread did not finish")
 
 
 class _Result(unittest.TextTestResult):
@@ -95,7 +95,7 @@ class _Result(unittest.TextTestResult):
 
 
 def main():
-    """Runs the tests of the calling file; the last line says how many passed, failed and were skipped."""
+    """Runs the tests of the main module, then prints the numbers of passed, failed and skipped tests."""
     suite = unittest.defaultTestLoader.loadTestsFromModule(sys.modules["__main__"])
     result = unittest.TextTestRunner(stream=sys.stdout, resultclass=_Result, verbosity=2).run(suite)
     failed = len(result.failures) + len(result.errors)

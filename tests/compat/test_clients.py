@@ -62,7 +62,7 @@ PASSWORD = "s3cret-word"
 
 
 def tap_counts(output):
-    """(passed, failed, skipped) from the summary of node:test, or None. Canceled tests count as failed."""
+    """Returns (passed, failed, skipped) from the summary of node:test, or None. Canceled tests count as failed."""
     rows = {name: int(n) for name, n in re.findall(r"^# (pass|fail|cancelled|skipped|todo) (\d+)$", output, re.M)}
     if "pass" not in rows or "fail" not in rows:
         return None
@@ -70,7 +70,7 @@ def tap_counts(output):
 
 
 def last_line_counts(output):
-    """(passed, failed, skipped) from the last line of the output, or None."""
+    """Returns (passed, failed, skipped) from the last line of the output, or None."""
     match = re.fullmatch(r"(\d+) passed, (\d+) failed, (\d+) skipped", output.rstrip("\n").rpartition("\n")[2])
     return tuple(map(int, match.groups())) if match else None
 
@@ -98,7 +98,7 @@ def command_for(program):
 def environment(cluster_pool):
     """The variables that point a program to an empty cluster with two proxies. The second one requires a password."""
     cluster = cluster_pool.acquire(primaries=3, node_timeout=15000)
-    harness.at_end(lambda: cluster_pool.release(cluster))
+    harness.add_cleanup(lambda: cluster_pool.release(cluster))
     proxy = harness.Proxy(cluster, {"workers": 2, "cluster-port": harness.free_port()})
     protected = harness.Proxy(cluster, {"workers": 1, "requirepass": PASSWORD, "cluster-port": harness.free_port()})
     yield dict(

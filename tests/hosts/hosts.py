@@ -1,19 +1,18 @@
 #!/usr/bin/python3
-"""
-Hosts for the tests of ansible/: each has its own systemd, sshd, apt, disk and address, in namespaces of this machine.
+"""Runs test hosts for ansible/. Each is a set of namespaces with its own systemd, sshd, apt, disk and IP address.
 
-    hosts.py up N         start N hosts, h1 to hN; the first time this makes a Debian tree that they share
-    hosts.py packages DEB ...   offer packages to their apt, which has no other source than what lies on this machine
-    hosts.py exec H WORD ...    run a command as root on a host
-    hosts.py ctl WORD ...       run a command here, on the hosts' network
-    hosts.py crash H      end it at once; its disk stays as it was
-    hosts.py boot H       start it again
-    hosts.py status
-    hosts.py down         end all hosts and delete their disks
+    hosts.py up N               Start the hosts h1 to hN. The first run builds the Debian tree that they share.
+    hosts.py packages DEB ...   Add packages to the hosts' local apt repository, which is their only source.
+    hosts.py exec H ARG ...     Run a command as root on a host.
+    hosts.py ctl ARG ...        Run a local command on the hosts' network.
+    hosts.py crash H            Kill a host immediately, and keep its disk.
+    hosts.py boot H             Start a host again.
+    hosts.py status             Show the address and state of each host.
+    hosts.py down               Stop all hosts and delete their disks.
 
-The hosts hang on a bridge in a namespace of its own: they reach each other and nothing else, and nothing of this machine's
-network changes. Needs root. What cannot be tried here: loss of power (the page cache survives a crash), settings of the
-kernel, limits of memory and processor.
+The hosts share a bridge in an isolated network namespace, so they reach only each other and the real network is not
+modified. Requires root. Power loss (the page cache survives a crash), kernel settings, and memory and CPU limits cannot
+be tested this way.
 """
 
 import os
@@ -27,51 +26,51 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STATE = pathlib.Path(os.environ.get("KEYWAY_HOSTS", ROOT / "build-hosts"))
-RELEASE = os.environ.get("KEYWAY_HOSTS_RELEASE", "")  # bookworm or trixie; empty: that of this machine
+RELEASE = os.environ.get("KEYWAY_HOSTS_RELEASE", "")  # bookworm or trixie; defaults to the local release
 TREE, DISKS, PACKAGES, KEY = STATE / ("tree" + RELEASE), STATE / "disks", STATE / "packages", STATE / "key"
 NETWORK = "10.78.0"
-SWITCH = "keyway-switch"  # the namespace of the bridge
-# Of the machine, not of a host: the clock, devices, modules, the kernel's log.
-KEPT = ",".join("-" + name for name in "sys_time sys_module sys_rawio sys_boot syslog mknod bpf perfmon".split())
-CONFINED = ["setpriv", "--bounding-set=" + KEPT, "--inh-caps=" + KEPT]
+SWITCH = "keyway-switch"  # the network namespace of the bridge
+# Capabilities that would affect the shared kernel: the clock, devices, modules and the kernel log.
+DROPPED_CAPS = ",".join("-" + name for name in "sys_time sys_module sys_rawio sys_boot syslog mknod bpf perfmon".split())
+CONFINED = ["setpriv", "--bounding-set=" + DROPPED_CAPS, "--inh-caps=" + DROPPED_CAPS]
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
-# What the playbooks install, beside Keyway's own packages.
-WANTED = "redis-server redis-tools keepalived openssl adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
+# The packages that the playbooks install in addition to Keyway's.
+PLAYBOOK_PACKAGES = "redis-server redis-tools keepalived openssl adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
 BOOT_S = 60
 
 
-def run(*words, **kw):
-    return subprocess.run([str(w) for w in words], check=True, **kw)
+def run(*args, **kw):
+    return subprocess.run([str(w) for w in args], check=True, **kw)
 
 
-def text_of(*words):
-    return subprocess.run([str(w) for w in words], capture_output=True, text=True, check=False).stdout
+def text_of(*args):
+    return subprocess.run([str(w) for w in args], capture_output=True, text=True, check=False).stdout
 
 
-def ip(*words):
-    run("ip", *words)
+def ip(*args):
+    run("ip", *args)
 
 
 # ---- the Debian tree
 
 
 def mirror():
-    """The archive that this machine itself uses, and its release."""
+    """Returns the URI of the local apt mirror and the Debian release to use."""
     lines = text_of("apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE) $(COMPONENT)", "Created-By: Packages")
     for line in lines.splitlines():
         uri, release, component = line.split(" ", 2)
         if component == "main" and re.fullmatch("bookworm|trixie", release):
             return uri, RELEASE or release
-    sys.exit("hosts: apt has no source of Debian 12 or 13 here")
+    sys.exit("hosts: apt has no Debian 12 or 13 mirror")
 
 
-def index(folder):
-    listing = run("dpkg-scanpackages", "-m", ".", cwd=folder, capture_output=True).stdout
-    (folder / "Packages").write_bytes(listing)
+def index(directory):
+    listing = run("dpkg-scanpackages", "-m", ".", cwd=directory, capture_output=True).stdout
+    (directory / "Packages").write_bytes(listing)
 
 
 def build():
-    """Made whole, then renamed: a tree that is there is complete."""
+    """Builds the Debian tree under a temporary name and then renames it, so an existing tree is always complete."""
     if TREE.exists():
         return
     uri, release = mirror()
@@ -80,13 +79,13 @@ def build():
     STATE.mkdir(parents=True, exist_ok=True)
     run("mmdebstrap", "--quiet", "--mode=root", "--format=dir", "--variant=minbase", "--include=" + TREE_PACKAGES, release, fresh,
         "deb %s %s main" % (uri, release))  # fmt: skip
-    offer = fresh / "srv/packages"
-    offer.mkdir(parents=True)
+    repository = fresh / "srv/packages"
+    repository.mkdir(parents=True)
     run("chroot", fresh, "apt-get", "-qq", "update")
     run("chroot", fresh, "apt-get", "-qq", "-y", "--no-install-recommends", "--download-only",
-        "-o", "Dir::Cache::archives=/srv/packages", "install", *WANTED)  # fmt: skip
-    shutil.rmtree(offer / "partial")
-    index(offer)
+        "-o", "Dir::Cache::archives=/srv/packages", "install", *PLAYBOOK_PACKAGES)  # fmt: skip
+    shutil.rmtree(repository / "partial")
+    index(repository)
     (fresh / "etc/apt/sources.list").write_text("deb [trusted=yes] file:/srv/packages ./\n")
     run("chroot", fresh, "apt-get", "-qq", "update")
     run("chroot", fresh, "useradd", "--create-home", "--shell", "/bin/bash", "deploy")
@@ -105,7 +104,7 @@ def offer_packages(files):
 # ---- the network
 
 
-def make_switch():
+def create_switch():
     if os.path.exists("/run/netns/" + SWITCH):
         return
     ip("netns", "add", SWITCH)
@@ -115,8 +114,8 @@ def make_switch():
     ip("-n", SWITCH, "link", "set", "bridge", "up")
 
 
-def on_switch(*words):
-    return ["nsenter", "--net=/run/netns/" + SWITCH, "--", *CONFINED, *words]
+def on_switch(*args):
+    return ["nsenter", "--net=/run/netns/" + SWITCH, "--", *CONFINED, *args]
 
 
 # ---- a host
@@ -125,29 +124,29 @@ def on_switch(*words):
 class Host:
     def __init__(self, name):
         if not re.fullmatch(r"h\d{1,2}", name):
-            sys.exit("hosts: there is no host '%s'; they are h1, h2 ..." % name)
+            sys.exit("hosts: unknown host '%s'; use h1, h2 and so on" % name)
         self.name, self.number = name, int(name[1:])
-        self.folder = DISKS / name
+        self.directory = DISKS / name
         self.address = "%s.%d" % (NETWORK, 10 + self.number)
         self.mac = "02:4b:57:00:00:%02x" % self.number
         self.namespace = "keyway-" + name
 
     def pid(self):
-        """Of its systemd; None: it is not running."""
+        """Returns the PID of the host's systemd, or None if the host is not running."""
         try:
-            starter = int((self.folder / "pid").read_text())
-            if str(self.folder).encode() not in pathlib.Path("/proc/%d/cmdline" % starter).read_bytes():
+            starter = int((self.directory / "pid").read_text())
+            if str(self.directory).encode() not in pathlib.Path("/proc/%d/cmdline" % starter).read_bytes():
                 return None
             return int(text_of("pgrep", "-P", starter).split()[0])
         except (OSError, ValueError, IndexError):
             return None
 
-    def make_disk(self):
-        if self.folder.exists():
+    def create_disk(self):
+        if self.directory.exists():
             return
-        upper = self.folder / "upper"
+        upper = self.directory / "upper"
         for name in ("upper/etc", "upper/home/deploy/.ssh", "work", "root"):
-            (self.folder / name).mkdir(parents=True)
+            (self.directory / name).mkdir(parents=True)
         (upper / "etc/hostname").write_text(self.name + "\n")
         (upper / "etc/machine-id").write_text(pathlib.Path("/proc/sys/kernel/random/uuid").read_text().replace("-", ""))
         (upper / "etc/hosts").write_text("127.0.0.1 localhost %s\n" % self.name)
@@ -179,27 +178,27 @@ class Host:
             os.setsid()
             (group / "cgroup.procs").write_text(str(os.getpid()))
 
-        words = ["nsenter", "--net=/run/netns/" + self.namespace, "unshare", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork",
-                 "--kill-child", "--", "sh", pathlib.Path(__file__).with_name("init.sh"), self.folder, TREE, PACKAGES, KEPT]  # fmt: skip
-        with open(self.folder / "console", "wb") as console:
-            process = subprocess.Popen([str(w) for w in words], stdin=subprocess.DEVNULL, stdout=console, stderr=console, preexec_fn=enter_group)
-        (self.folder / "pid").write_text(str(process.pid))
+        args = ["nsenter", "--net=/run/netns/" + self.namespace, "unshare", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork",
+                 "--kill-child", "--", "sh", pathlib.Path(__file__).with_name("init.sh"), self.directory, TREE, PACKAGES, DROPPED_CAPS]  # fmt: skip
+        with open(self.directory / "console", "wb") as console:
+            process = subprocess.Popen([str(w) for w in args], stdin=subprocess.DEVNULL, stdout=console, stderr=console, preexec_fn=enter_group)
+        (self.directory / "pid").write_text(str(process.pid))
 
-    def inside(self, *words):
+    def inside(self, *args):
         pid = self.pid()
         if not pid:
             sys.exit("hosts: %s is not running" % self.name)
         clean = ["env", "-i", "HOME=/root", "LANG=C.UTF-8", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
-        return ["nsenter", "-t", str(pid), "-m", "-u", "-i", "-n", "-p", "-C", "--", *clean, *CONFINED, *words]
+        return ["nsenter", "-t", str(pid), "-m", "-u", "-i", "-n", "-p", "-C", "--", *clean, *CONFINED, *args]
 
     def state(self):
         return text_of(*self.inside("systemctl", "is-system-running")).strip() if self.pid() else "off"
 
     def wait_up(self):
-        end = time.monotonic() + BOOT_S
+        deadline = time.monotonic() + BOOT_S
         while self.state() not in ("running", "degraded"):
-            if time.monotonic() > end:
-                sys.exit("hosts: %s did not boot:\n%s" % (self.name, (self.folder / "console").read_text()))
+            if time.monotonic() > deadline:
+                sys.exit("hosts: %s did not boot:\n%s" % (self.name, (self.directory / "console").read_text()))
             time.sleep(0.1)
 
     def cable(self, state):
@@ -208,7 +207,7 @@ class Host:
     def crash(self):
         pid = self.pid()
         if pid:
-            self.cable("down")  # or its kernel would say goodbye on every connection
+            self.cable("down")  # otherwise, the kernel would close each connection cleanly
             os.kill(pid, signal.SIGKILL)
         while self.pid():
             time.sleep(0.05)
@@ -217,7 +216,7 @@ class Host:
         self.crash()
         if os.path.exists("/run/netns/" + self.namespace):
             ip("netns", "delete", self.namespace)
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
 
 def control_group():
@@ -226,12 +225,12 @@ def control_group():
 
 
 def delete_groups():
-    """A group can be deleted once its processes are gone, the innermost first."""
+    """Deletes the cgroups, innermost first. Retries until their processes have exited."""
     top = control_group()
     for _ in range(100):
-        for folder, _, _ in os.walk(top, topdown=False):
+        for directory, _, _ in os.walk(top, topdown=False):
             try:
-                os.rmdir(folder)
+                os.rmdir(directory)
             except OSError:
                 pass
         if not top.exists():
@@ -246,7 +245,7 @@ def all_hosts():
 
 def up(count):
     build()
-    make_switch()
+    create_switch()
     DISKS.mkdir(exist_ok=True)
     if not PACKAGES.exists():
         shutil.copytree(TREE / "srv/packages", PACKAGES)
@@ -254,7 +253,7 @@ def up(count):
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", KEY)
     hosts = [Host("h%d" % (i + 1)) for i in range(count)]
     for host in hosts:
-        host.make_disk()
+        host.create_disk()
         host.boot()
     for host in hosts:
         host.wait_up()
@@ -271,7 +270,7 @@ def down():
 
 
 def connection():
-    """Variables for an inventory: Ansible's ssh goes through the namespace of the switch, from wherever it runs."""
+    """Returns the inventory variables that tunnel Ansible's SSH connections through the bridge's namespace."""
     relay = "nsenter --net=/run/netns/%s nc %%h %%p" % SWITCH
     options = "-F /dev/null -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
     return {
@@ -282,7 +281,7 @@ def connection():
     }
 
 
-def main(words):
+def main(args):
     verbs = {
         "up": lambda count: up(int(count)),
         "packages": lambda *files: offer_packages(files),
@@ -293,9 +292,9 @@ def main(words):
         "status": lambda: [print(h.name, h.address, h.state()) for h in all_hosts()],
         "down": down,
     }
-    if not words or words[0] not in verbs:
+    if not args or args[0] not in verbs:
         sys.exit(__doc__.strip())
-    verbs[words[0]](*words[1:])
+    verbs[args[0]](*args[1:])
 
 
 if __name__ == "__main__":

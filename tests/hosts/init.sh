@@ -1,20 +1,19 @@
 #!/bin/sh
-#
-# init.sh FOLDER TREE PACKAGES KEPT: the first process of a host (hosts.py), in namespaces of its own. Puts its disk
-# together, an overlay over the shared tree, and becomes its systemd without the rights in KEPT.
+# init.sh DIRECTORY TREE PACKAGES DROPPED_CAPS: PID 1 of a test host, started by hosts.py in new namespaces. Mounts an
+# overlay on the shared tree as the root file system, drops the given capabilities, and executes systemd.
 set -eu
-folder=$1
+directory=$1
 tree=$2
 packages=$3
-kept=$4
-root=$folder/root
+dropped_caps=$4
+root=$directory/root
 
 mount --make-rprivate /
-mount -t overlay overlay -o "lowerdir=$tree,upperdir=$folder/upper,workdir=$folder/work" "$root"
+mount -t overlay overlay -o "lowerdir=$tree,upperdir=$directory/upper,workdir=$directory/work" "$root"
 mount --bind "$packages" "$root/srv/packages"
 mount -o remount,bind,ro "$root/srv/packages"
 
-# The kernel's settings are those of the machine: a host may write its own network's only.
+# The kernel is shared, so only the sysctls of the host's own network namespace are writable.
 mount -t proc -o nosuid,nodev,noexec proc "$root/proc"
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount --bind "$root/proc/sys/net" "$root/proc/sys/net"
@@ -42,4 +41,4 @@ cd "$root"
 mkdir -p .before
 pivot_root . .before
 exec env -i container=keyway PATH=/usr/sbin:/usr/bin:/sbin:/bin \
-    chroot . /bin/sh -c "umount -l /.before; exec setpriv --bounding-set=$kept --inh-caps=$kept /lib/systemd/systemd"
+    chroot . /bin/sh -c "umount -l /.before; exec setpriv --bounding-set=$dropped_caps --inh-caps=$dropped_caps /lib/systemd/systemd"

@@ -1,10 +1,8 @@
 #!/usr/bin/python3
-"""
-load.py REPORT HOST:PORT ...: writes through the proxies until SIGTERM, and then reads everything back.
+"""load.py REPORT HOST:PORT ...: writes through the proxies until SIGTERM, and then reads everything back.
 
-Each client is an ordinary one: it holds one connection, and when that is closed it connects again, to the next proxy, and
-repeats what it had no answer to. The report (JSON) says how many writes were acknowledged, which of them are gone, which
-requests were answered by an error, and how long clients waited at most.
+Each client holds one connection. If it fails, the client connects to the next proxy and retries the pending request.
+The JSON report contains the number of acknowledged and lost writes, the error replies, and the p99 and maximum latency.
 """
 
 import json
@@ -21,7 +19,7 @@ import harness  # noqa: E402
 
 CLIENTS, PAUSE_S, BATCH = 4, 0.005, 500
 PASSWORD = os.environ["LOAD_PASSWORD"]
-PATIENCE_S = float(os.environ.get("PATIENCE_S", "15"))  # a machine that dies tells nobody
+TIMEOUT_S = float(os.environ.get("LOAD_TIMEOUT_S", "15"))  # a crashed host does not close its connections
 stop = threading.Event()
 
 
@@ -36,17 +34,17 @@ class Writer(threading.Thread):
         while True:
             host, port = self.proxies[self.reconnects % len(self.proxies)].split(":")
             try:
-                return harness.Client(int(port), host, timeout=PATIENCE_S, password=PASSWORD)
+                return harness.Client(int(port), host, timeout=TIMEOUT_S, password=PASSWORD)
             except (OSError, harness.ConnectionClosed):
                 self.reconnects += 1
                 time.sleep(0.01)
 
-    def ask(self, *words):
+    def request(self, *args):
         began = time.monotonic()
         while True:
             try:
                 self.client = self.client or self.connect()
-                reply = self.client(*words)
+                reply = self.client(*args)
                 break
             except (OSError, harness.ConnectionClosed):
                 self.client = None
@@ -56,7 +54,7 @@ class Writer(threading.Thread):
 
     def run(self):
         while not stop.is_set():
-            reply = self.ask("SET", "%s:%d" % (self.name, self.acknowledged), self.acknowledged)
+            reply = self.request("SET", "%s:%d" % (self.name, self.acknowledged), self.acknowledged)
             if reply != b"OK":
                 self.errors.append(str(reply))
                 continue
@@ -67,7 +65,7 @@ class Writer(threading.Thread):
         lost = 0
         for first in range(0, self.acknowledged, BATCH):
             numbers = range(first, min(first + BATCH, self.acknowledged))
-            values = self.ask("MGET", *("%s:%d" % (self.name, n) for n in numbers))
+            values = self.request("MGET", *("%s:%d" % (self.name, n) for n in numbers))
             lost += sum(value != b"%d" % n for n, value in zip(numbers, values))
         return lost
 
@@ -81,7 +79,7 @@ def main(report, proxies):
     for writer in writers:
         writer.join()
     waits = sorted(w for writer in writers for w in writer.waits)
-    figures = {
+    stats = {
         "acknowledged": sum(w.acknowledged for w in writers),
         "errors": [e for w in writers for e in w.errors],
         "reconnects": sum(w.reconnects for w in writers),
@@ -89,7 +87,7 @@ def main(report, proxies):
         "longest_ms": round(1000 * waits[-1]),
         "lost": sum(w.lost() for w in writers),
     }
-    pathlib.Path(report).write_text(json.dumps(figures))
+    pathlib.Path(report).write_text(json.dumps(stats))
 
 
 if __name__ == "__main__":

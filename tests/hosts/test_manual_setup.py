@@ -74,9 +74,9 @@ def status():
 
 def wait_healthy():
     def healthy():
-        shown = status()
-        replicas = [len(shard["replicas"]) for shard in shown.get("shards", [])]
-        return shown.get("state") == "healthy" and replicas == [1, 1, 1] and len(shown["proxies"]) == 2 and not shown["operations"]
+        report = status()
+        replicas = [len(shard["replicas"]) for shard in report.get("shards", [])]
+        return report.get("state") == "healthy" and replicas == [1, 1, 1] and len(report["proxies"]) == 2 and not report["operations"]
 
     wait_until(healthy, 60, "three shards with a replica each, and two proxies")
 
@@ -85,9 +85,9 @@ def primaries():
     return {shard["address"] for shard in status()["shards"]}
 
 
-def redis(*words, address=None):
+def redis(*args, address=None):
     argv = ["timeout", "10", "redis-cli", "-h", address or host(5).address, "-p", 7379, "-a", PASSWORDS["<client-password>"]]
-    return hosts.text_of(*hosts.on_switch(*argv, *words)).split()
+    return hosts.text_of(*hosts.on_switch(*argv, *args)).split()
 
 
 @pytest.fixture(scope="module")
@@ -123,7 +123,7 @@ def test_cluster_survives_a_host_crash_and_reboot(setup_output):
         shell(number, "systemctl is-enabled " + service)
     wait_healthy()
     host(2).crash()
-    wait_until(lambda: redis("MSET", *(word for key in KEYS for word in (key, "1"))) == ["OK"], 60, "every shard to accept writes")
+    wait_until(lambda: redis("MSET", *(arg for key in KEYS for arg in (key, "1"))) == ["OK"], 60, "every shard to accept writes")
     host(2).boot()
     host(2).wait_up()
     wait_healthy()
@@ -164,7 +164,7 @@ def test_manual_backup_and_restore(setup_output):
     wait_healthy()
     # Uneven slot ranges show that the restore uses the ranges in the backup.
     shell(1, '. /root/keyway.env; keyway-cli reshard --only 100-199 --from 1 --to 2 --yes --meta "$META"')
-    assert redis("MSET", *(word for key in KEYS for word in (key, key))) == ["OK"]
+    assert redis("MSET", *(arg for key in KEYS for arg in (key, key))) == ["OK"]
     assert redis("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all") == ["OK"]
     slots = sorted(shard["slots"] for shard in status()["shards"])
     shards = back_up()

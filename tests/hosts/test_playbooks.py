@@ -43,13 +43,15 @@ BY_MITOGEN = set()
 
 
 def write_inventory(count):
-    """Hosts 1 to 3 are metadata nodes, 4, 5 and 7 have proxies; a shard is two hosts."""
+    """Writes the inventory. Hosts 1 to 3 run metadata nodes, hosts 4, 5 and 7 run proxies, and each shard has two
+    hosts.
+    """
     names = ["h%d" % (n + 1) for n in range(count)]
-    of = {name: {"ansible_host": hosts.Host(name).address} for name in names}
+    addresses = {name: {"ansible_host": hosts.Host(name).address} for name in names}
     inventory = {
         "all": {
             "vars": {**hosts.connection(), **SECRETS, **SETTINGS},
-            "hosts": of,
+            "hosts": addresses,
             "children": {
                 "keyway_shards": {"hosts": {n: {"keyway_shard": shard_of(i)} for i, n in enumerate(names)}},
                 "keyway_meta": {"hosts": {n: {"keyway_meta_id": i + 1} for i, n in enumerate(names[:3])}},
@@ -79,31 +81,31 @@ def shard_of(index):
     return index % SHARDS + 1 if index < FIRST else SHARDS + 1 + (index - FIRST) // 2
 
 
-def play(name, *words, refusal=None):
-    """Answers how much has changed, and the output. `refusal`: it has to stop with these words."""
+def play(name, *args, error=None):
+    """Runs a playbook and returns (number of changes, output). If `error` is set, it must fail with that message."""
     environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
     environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
     environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
     verbosity = "-vv" if name in BY_MITOGEN else "-vvv"  # At -vvv, Mitogen logs all module arguments despite no_log.
-    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *words]
+    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *args]
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
     assert_no_secrets(done.stdout, "the output of " + name)
     # Verbose output repeats the arguments of successful tasks, so look for the message only after the last failure starts.
     failure = done.stdout[max(done.stdout.rfind("\nfatal: "), done.stdout.rfind("\nfailed: "), 0) :]
-    if (done.returncode != 0) != bool(refusal) or (refusal or "") not in failure:
+    if (done.returncode != 0) != bool(error) or (error or "") not in failure:
         raise AssertionError("%s failed:\n%s\n...\n%s" % (name, failure[:6000], done.stdout[-2000:]))
     return sum(int(n) for n in re.findall(r"changed=(\d+)", done.stdout)), done.stdout
 
 
 class Load:
-    """load.py on the hosts' network."""
+    """Runs load.py on the hosts' network."""
 
     def __init__(self, virtual):
         self.report = hosts.STATE / "load.json"
         self.report.unlink(missing_ok=True)
         proxies = [ADDRESS + ":7379"] if virtual else ["%s:7379" % hosts.Host(name).address for name in ("h4", "h5")]
         argv = hosts.on_switch(sys.executable, str(pathlib.Path(__file__).with_name("load.py")), str(self.report), *proxies)
-        self.process = subprocess.Popen(argv, env={**os.environ, "LOAD_PASSWORD": CLIENT_PASSWORD, "PATIENCE_S": "1" if virtual else "15"})
+        self.process = subprocess.Popen(argv, env={**os.environ, "LOAD_PASSWORD": CLIENT_PASSWORD, "LOAD_TIMEOUT_S": "1" if virtual else "15"})
 
     def finish(self):
         self.process.send_signal(signal.SIGTERM)
@@ -111,11 +113,11 @@ class Load:
         return json.loads(self.report.read_text())
 
 
-def cli(*words):
+def cli(*args):
     first = hosts.Host("h1")
     if "keyway_tls" in SETTINGS:
-        words += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
-    return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *words, "--meta", first.address + ":7380"))
+        args += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
+    return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *args, "--meta", first.address + ":7380"))
 
 
 def status():
@@ -123,14 +125,14 @@ def status():
 
 
 def wait_for(condition, what):
-    end = time.monotonic() + 90
+    deadline = time.monotonic() + 90
     while not condition():
-        assert time.monotonic() < end, "waited in vain for %s: %s" % (what, status().get("reasons"))
+        assert time.monotonic() < deadline, "timed out waiting for %s: %s" % (what, status().get("reasons"))
         time.sleep(0.2)
 
 
 def wait_healthy():
-    wait_for(lambda: status().get("state") == "healthy", "the whole to be well")
+    wait_for(lambda: status().get("state") == "healthy", "the cluster to be healthy")
 
 
 def assert_no_crashes():
@@ -149,28 +151,29 @@ def assert_no_secrets_on_hosts():
         assert not exposed, "an ordinary user of %s can read secrets in:\n%s" % (host.name, exposed)
 
 
-def redis(*words, host=ADDRESS, port=7379, password=CLIENT_PASSWORD):
+def redis(*args, host=ADDRESS, port=7379, password=CLIENT_PASSWORD):
     login = ["-a", password] if password else []
-    return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *words)).strip()
+    return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *args)).strip()
 
 
 def under_load(work, sudden=False, virtual_ms=0):
-    """
-    No request may fail, and no acknowledged write be lost, while `work` is done. When a machine is gone of a `sudden`, each of the
-    four clients may have a write in doubt, and may lose its last one: replicas get them a moment later. With `virtual_ms` they go
-    to the virtual address, and wait no longer than that.
+    """Returns a step that runs `work` under load, and checks that no request fails and no acknowledged write is lost.
+
+    With `sudden`, a host fails without warning. Replication is asynchronous, so each of the four clients may then lose
+    one write or get one INDOUBT error. With `virtual_ms`, the clients use the virtual IP and no request may take that
+    long.
     """
 
     def check():
         load = Load(virtual_ms > 0)
         try:
-            wait_for(lambda: redis("EXISTS", "load:%d:0:100" % load.process.pid) == "1", "the load to begin")
+            wait_for(lambda: redis("EXISTS", "load:%d:0:100" % load.process.pid) == "1", "the load to start")
             work()
         finally:
-            figures = load.finish()
-        print("        %s" % ", ".join("%s %s" % pair for pair in {**figures, "errors": len(figures["errors"])}.items()))
-        assert max(len(figures["errors"]), figures["lost"]) <= 4 * sudden and all("INDOUBT" in e for e in figures["errors"]), figures
-        assert not virtual_ms or figures["longest_ms"] < virtual_ms, figures
+            stats = load.finish()
+        print("        %s" % ", ".join("%s %s" % pair for pair in {**stats, "errors": len(stats["errors"])}.items()))
+        assert max(len(stats["errors"]), stats["lost"]) <= 4 * sudden and all("INDOUBT" in e for e in stats["errors"]), stats
+        assert not virtual_ms or stats["longest_ms"] < virtual_ms, stats
 
     return check
 
@@ -199,7 +202,7 @@ def install_again():
 
 
 def scan_ports():
-    """Beside SSH and the bus of the Redis Cluster, which knows no password, each port must turn a stranger away."""
+    """Every port must reject unauthenticated clients, except for SSH and the cluster bus, which has no password."""
     resp, http = ("GET k\r\n", "-NOAUTH"), ("GET /metrics HTTP/1.0\r\n\r\n", "HTTP/1.1 401")
     expected = {6379: resp, 7379: resp, 7380: ("KEYWAY OPS\r\n", "-NOAUTH"), 9379: http, 9380: http, 17380: ("x" * 999, "")}
     seen = set()
@@ -207,22 +210,22 @@ def scan_ports():
         ports = {int(line.split()[3].rpartition(":")[2]) for line in hosts.text_of(*host.inside("ss", "-Hlnt")).splitlines()}
         seen |= ports
         for port in ports & set(expected):
-            ask, refusal = expected[port]
-            said = hosts.run(*hosts.on_switch("nc", "-W", 1, "-w", 10, host.address, port), input=ask.encode(), capture_output=True).stdout
-            assert said.startswith(refusal.encode()) and bool(said) == bool(refusal), (port, said)
+            request, error = expected[port]
+            response = hosts.run(*hosts.on_switch("nc", "-W", 1, "-w", 10, host.address, port), input=request.encode(), capture_output=True).stdout
+            assert response.startswith(error.encode()) and bool(response) == bool(error), (port, response)
     assert seen == {22, 16379, *expected}, seen
 
 
 def interrupted():
-    """The run ends when Redis has another configuration, and has not read it yet."""
-    play("site.yml", "-e", "redis_maxmemory=9000gb", refusal="too small for 'redis_maxmemory'")
+    """Interrupts a run after it has changed the Redis configuration, but before Redis has loaded it."""
+    play("site.yml", "-e", "redis_maxmemory=9000gb", error="too small for 'redis_maxmemory'")
     # The task that fails here has no_log, but the cause must still be visible.
-    play("status.yml", "-e", "keyway_credentials_dir=/etc/hostname/x", refusal="Not a directory")
-    host, words = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]
+    play("status.yml", "-e", "keyway_credentials_dir=/etc/hostname/x", error="Not a directory")
+    host, args = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]
     hosts.run(*host.inside("systemctl", "--quiet", "mask", "redis-server"))
-    play(*words, refusal="masked")
+    play(*args, error="masked")
     hosts.run(*host.inside("systemctl", "--quiet", "unmask", "redis-server"))
-    play(*words)
+    play(*args)
     node = {"host": host.address, "port": 6379, "password": SECRETS["keyway_redis_password"]}
     assert redis("--user", "keyway", "CONFIG", "GET", "maxmemory", **node).split() == ["maxmemory", str(100 << 20)]
     wait_healthy()
@@ -256,10 +259,10 @@ def add_shard():
 
 def wait_replaced(host):
     def replaced():
-        shown = status()
-        return shown.get("shards") and not shown["operations"] and all(s["address"] != host.address + ":6379" for s in shown["shards"])
+        report = status()
+        return report.get("shards") and not report["operations"] and all(s["address"] != host.address + ":6379" for s in report["shards"])
 
-    wait_for(replaced, "%s to be no primary" % host.name)
+    wait_for(replaced, "%s to be replaced as primary" % host.name)
 
 
 def crash_host(name="h2"):
@@ -288,7 +291,7 @@ def crash_holder(as_primary):
     assert len(holders()) == 1 and holders() != [name], holders()
 
 
-def cut_off():
+def partition_host():
     victim = hosts.Host("h3")
     victim.cable("down")
     wait_replaced(victim)
@@ -306,15 +309,15 @@ def back_up():
 
 
 def restore():
-    words = ["restore.yml", "-e", "backup=%s replace=yes" % BACKUP]
+    args = ["restore.yml", "-e", "backup=%s replace=yes" % BACKUP]
     one, other = sorted(BACKUP.glob("*.rdb"))[:2]
-    right = one.read_bytes()
+    original = one.read_bytes()
     one.write_bytes(other.read_bytes())
-    play(*words, refusal="does not match its checksum")
-    one.write_bytes(right)
+    play(*args, error="does not match its checksum")
+    one.write_bytes(original)
     token = redis("LOCK", "ACQUIRE", "l", "OWNER", "me", "PX", 1)
     assert redis("FLUSHALL") == redis("KEYWAY", "FAMILY", "DEL", "cart") == redis("SET", "later", 1) == redis("ACL", "SETUSER", "ops", "off") == "OK"
-    play(*words)
+    play(*args)
     wait_healthy()
     wait_for(lambda: redis("PING") == "PONG", "the address to be served")
     assert redis("--user", "ops", "MGET", "a", "b", "c", "cart:7:x", "later", password=OPS_PASSWORD).split() == list("1234")
@@ -322,7 +325,7 @@ def restore():
     assert all(len(shard["replicas"]) == 1 for shard in status()["shards"])
 
 
-def bring_in():
+def import_standalone():
     old = {"host": hosts.NETWORK + ".1", "port": 6379, "password": "source " + MARKER}
     argv = hosts.on_switch("redis-server", "--requirepass", old["password"], "--save", "", "--dir", str(hosts.STATE))
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
@@ -370,7 +373,7 @@ def switch_to_tls():
     issue_certificates(authority, "first")
     SETTINGS.update(keyway_tls=str(CERTIFICATES))
     write_inventory(FIRST)
-    play("site.yml", refusal="Cannot turn TLS on or off")
+    play("site.yml", error="Cannot turn TLS on or off")
     play("restore.yml", "-e", "backup=%s replace=yes" % BACKUP)
     wait_healthy()
     wait_for(lambda: redis("--tls", "--cacert", authority.cert, "GET", "a") == "1", "the address to be served by TLS")
@@ -379,8 +382,8 @@ def switch_to_tls():
     assert redis("--tls", "--cacert", authority.cert, "ACL", "SETUSER", "default", "off") == "OK"
     play("site.yml", "-e", variables_file(keyway_proxy_user="ops", keyway_proxy_password=OPS_PASSWORD))
     for name, port in (("h1", 6379), ("h1", 7380), ("h4", 7379)):
-        shown = hosts.text_of(*hosts.on_switch("sh", "-c", "openssl s_client -connect %s:%d </dev/null" % (hosts.Host(name).address, port)))
-        assert re.search("subject=CN ?= ?second", shown), (port, shown)
+        report = hosts.text_of(*hosts.on_switch("sh", "-c", "openssl s_client -connect %s:%d </dev/null" % (hosts.Host(name).address, port)))
+        assert re.search("subject=CN ?= ?second", report), (port, report)
     play("failover_drill.yml")
 
 
@@ -395,23 +398,23 @@ def remove_shard():
 
 
 def newer_packages():
-    """The same programs under a higher version."""
-    folder = hosts.STATE / "newer"
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
+    """Repackages the same programs with a higher version, and returns the directory."""
+    directory = hosts.STATE / "newer"
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
     for package in PACKAGES.glob("*.deb"):
-        opened = folder / "opened"
+        opened = directory / "opened"
         hosts.run("dpkg-deb", "-R", package, opened)
         control = opened / "DEBIAN/control"
         control.write_text(re.sub(r"(?m)^(Version: .*)$", r"\1+newer", control.read_text()))
-        hosts.run("dpkg-deb", "-b", "-Zgzip", "--root-owner-group", opened, folder, stdout=subprocess.DEVNULL)
+        hosts.run("dpkg-deb", "-b", "-Zgzip", "--root-owner-group", opened, directory, stdout=subprocess.DEVNULL)
         shutil.rmtree(opened)
-    return folder
+    return directory
 
 
 def upgrade():
     newer = "keyway_packages=%s" % newer_packages()
-    play("site.yml", "-e", newer, refusal="To change the installed version, run rolling_upgrade.yml")
+    play("site.yml", "-e", newer, error="To change the installed version, run rolling_upgrade.yml")
     play("rolling_upgrade.yml", "-e", newer)
     for name, package in (("h1", "keyway-meta"), ("h6", "keyway-module"), ("h5", "keyway-proxy")):
         version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))
@@ -436,7 +439,7 @@ STEPS = [
     step("remove_and_add_module", under_load(remove_and_add_module), slow=True),
     step("add_shard_and_proxy", under_load(add_shard)),
     step("host_crash_and_reboot", under_load(crash_host, sudden=True)),
-    step("metadata_host_partitioned", under_load(cut_off, sudden=True)),
+    step("metadata_host_partitioned", under_load(partition_host, sudden=True)),
     step("failover_drill", under_load(drill), slow=True),
     step("virtual_ip_holder_crashes", under_load(lambda: crash_holder(False), sudden=True, virtual_ms=3000)),
     # The host's proxy might only be partitioned and still write to the primary, so the failover waits for its lease.
@@ -444,7 +447,7 @@ STEPS = [
     step("remove_shard", under_load(remove_shard)),
     step("backup", under_load(back_up)),
     step("restore", restore),
-    step("import_standalone_redis", bring_in, slow=True),
+    step("import_standalone_redis", import_standalone, slow=True),
     step("attach_running_cluster", under_load(adopt), slow=True),
     step("rolling_upgrade", under_load(upgrade)),
     step("rotate_credentials", under_load(rotate), slow=True),

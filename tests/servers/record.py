@@ -1,9 +1,9 @@
 #!/usr/bin/python3
-"""
-Records what a server declares of the commands that Keyway's own table lacks: record.py SERVER >tests/unit/cluster/commands/NAME
+"""Usage: record.py SERVER >tests/unit/cluster/commands/NAME
 
-The entries of COMMAND as RESP, one element a line (tests/unit/cluster/test_recorded_commands.c). Known containers are there for
-their unknown subcommands.
+Records a server's COMMAND entries for the commands that are missing from Keyway's built-in table. The output is RESP
+with one element per line, for tests/unit/cluster/test_recorded_commands.c. A known container is included if it has unknown
+subcommands.
 """
 
 import os
@@ -20,9 +20,9 @@ def known_names():
         return set(re.findall(r'^COMMAND\(\d+, "([^"]+)"', table.read(), re.M))
 
 
-def lacking(entry, known):
-    """The entry without what is known; None when nothing is left."""
-    subs = [s for s in (lacking(s, known) for s in entry[9]) if s]
+def unknown_part(entry, known):
+    """Returns the entry without its known subcommands, or None if all of it is known."""
+    subs = [s for s in (unknown_part(s, known) for s in entry[9]) if s]
     return entry[:9] + [subs] if subs or entry[0].decode().lower() not in known else None
 
 
@@ -37,7 +37,7 @@ def lines(value):
 def main():
     known = known_names()
     with harness.Server(sys.argv[1]) as server, server.client() as client:
-        entries = [e for e in (lacking(e, known) for e in sorted(client.ok("COMMAND"), key=lambda e: e[0])) if e]
+        entries = [e for e in (unknown_part(e, known) for e in sorted(client.ok("COMMAND"), key=lambda e: e[0])) if e]
     print("\n".join(lines(entries)))
 
 

@@ -1,10 +1,8 @@
-"""
-Keyway in front of a server that need not be the one it was built with (KEYWAY_REDIS_SERVER). `./dev compat-servers` runs
-it against the servers of other Debian releases.
+"""Tests Keyway with the server in KEYWAY_REDIS_SERVER. `./dev compat-servers` runs this for other Debian releases.
 
-Every command of that server's own COMMAND list which has keys, with arguments made from its COMMAND DOCS: through Keyway
-the replies are those of one plain server of the same version. And each is sent to a node that does not own its slot: a
-server that runs it all the same would lose writes while slots move, and Keyway must guard it (proxy/request/script_wrap.c).
+Generates calls of every command with keys that the server lists, and compares the replies through Keyway with those of
+a standalone server of the same version. Also sends each command to a node that does not own its slot. A node that runs
+it anyway would lose writes during a slot migration, so Keyway must guard that command (proxy/request/script_wrap.c).
 """
 
 import os
@@ -16,26 +14,27 @@ from command_comparison import Run, sample_payloads, specs_of
 
 STEPS = int(os.environ.get("KEYWAY_SERVERS_COMMANDS", "10000"))
 
-# Run wherever they reach a node; what proxy/request/script_wrap.c lists.
+# Commands that a node runs even if it does not own the slot. Must match proxy/request/script_wrap.c.
 GUARDED = {"msetex"}
-# Left out: modules say nothing of their arguments; the replies of these are random, or of the server's own making.
+# Commands whose replies are random or server-specific. Module commands without argument docs are also skipped.
 NOT_COMPARED = {"watch", "memory|usage", "object|freq", "object|idletime", "object|help", "xinfo|help", "memory|help", "dump", "restore",
                 "clusterscan", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"}  # fmt: skip
 
 
 class DataGenerator(command_generator.Generator):
-    """Only what has keys: data, transactions, single commands."""
+    """Generates only commands with keys, on their own and in transactions."""
 
     def __init__(self, *args):
         super().__init__(*args)
         self.keyed = [n for n in self.keyed if n not in NOT_COMPARED and self.specs.callable[n].args]
 
-    def harmless(self, argv, spec, one_slot):
-        """Not a PFMERGE of one word: COMMAND GETKEYS sees no key in it, and the slot of that one may be any."""
-        return not (spec.name == "pfmerge" and len(argv) == 2) and super().harmless(argv, spec, one_slot)
+    def is_safe(self, argv, spec, one_slot):
+        """Also excludes PFMERGE with one argument. COMMAND GETKEYS finds no key in it, so its slot could be anything.
+        """
+        return not (spec.name == "pfmerge" and len(argv) == 2) and super().is_safe(argv, spec, one_slot)
 
     def transaction(self):
-        """Without MULTI and WATCH inside: since Valkey 8.1 they spoil the whole, here and in Redis they are only refused."""
+        """Omits nested MULTI and WATCH. Since Valkey 8.1 they abort the transaction, unlike in Redis and Keyway."""
         steps = super().transaction()
         begin = next(i for i, step in enumerate(steps) if step.name == "multi")
         return steps[: begin + 1] + [step for step in steps[begin + 1 :] if step.name != "multi"]
@@ -55,7 +54,7 @@ class DataGenerator(command_generator.Generator):
 
 
 class DataRun(Run):
-    """Errors may differ where Keyway finds the fault before a node does."""
+    """Tolerates different errors if Keyway detects an invalid call before a node does."""
 
     def __init__(self, *args):
         super().__init__(*args, False)
@@ -64,50 +63,50 @@ class DataRun(Run):
 
     stopped = False
 
-    def judge(self, step, want, got, history):
-        """What Keyway refuses a server may queue: after that the data differs, and the program ends."""
-        early = (b"-ERR syntax error", b"-ERR wrong number")
-        if self.stopped or (want[:1] == b"-" or want == b"+QUEUED\r\n") and got.startswith(early):
+    def check_reply(self, step, want, got, history):
+        """The server may queue a call that Keyway rejects. The data then diverges, so the program stops."""
+        proxy_errors = (b"-ERR syntax error", b"-ERR wrong number")
+        if self.stopped or (want[:1] == b"-" or want == b"+QUEUED\r\n") and got.startswith(proxy_errors):
             self.stopped = self.stopped or want[:1] != b"-"
             return True
-        return super().judge(step, want, got, history)
+        return super().check_reply(step, want, got, history)
 
-    def pipeline(self, part, history):
+    def pipeline(self, batch, history):
         self.stopped = False
-        return super().pipeline(part, history) and not self.stopped
+        return super().pipeline(batch, history) and not self.stopped
 
 
-class Servers(harness.ProxyTest):
+class ServerCompatibilityTest(harness.ProxyTest):
     DIRECTIVES = {"workers": 2}
     TEST_TIMEOUT = 600
 
     def setUp(self):
-        self.judge = harness.Server().start()
-        self.addCleanup(self.judge.kill)
-        # Learned commands are there once a node has been asked.
-        names = specs_of(self.judge).callable
+        self.reference = harness.Server().start()
+        self.addCleanup(self.reference.kill)
+        # The proxy learns new commands asynchronously by querying a node.
+        names = specs_of(self.reference).callable
         with self.proxy.client() as c:
             known = lambda: {n.decode().lower() for n in c.ok("COMMAND", "LIST")}  # noqa: E731
             harness.wait_until(lambda: {n.lower() for n in names if "|" not in n} - known() <= {"waitaof"}, 20, "the commands to be learned")
 
     def compare(self, protocol):
-        run = DataRun(self.proxy.client, self.judge.client, specs_of(self.judge), harness.SEED, protocol, sample_payloads(self.judge))
+        run = DataRun(self.proxy.client, self.reference.client, specs_of(self.reference), harness.SEED, protocol, sample_payloads(self.reference))
         run.run(STEPS)
         run.helper.close()
         self.assertFalse(len(run.differences), "\n" + str(run.differences))
-        silent = {n for n in run.generator.keyed if not run.successes[n]} - set(command_generator.ALWAYS_ERROR)
-        print("%d calls of %d commands; never a success: %s" % (sum(run.calls.values()), len(run.calls), sorted(silent)), file=sys.stderr)
+        never_succeeded = {n for n in run.generator.keyed if not run.successes[n]} - set(command_generator.ALWAYS_ERROR)
+        print("%d calls of %d commands; never succeeded: %s" % (sum(run.calls.values()), len(run.calls), sorted(never_succeeded)), file=sys.stderr)
 
-    def test_in_resp2(self):
+    def test_replies_match_in_resp2(self):
         self.compare(2)
 
-    def test_in_resp3(self):
+    def test_replies_match_in_resp3(self):
         self.compare(3)
 
-    def test_nodes_refuse_what_is_not_theirs(self):
-        specs = specs_of(self.judge)
-        run = DataRun(self.proxy.client, self.judge.client, specs, harness.SEED, 2, sample_payloads(self.judge))
-        wrong = set()
+    def test_nodes_reject_keys_of_other_slots(self):
+        specs = specs_of(self.reference)
+        run = DataRun(self.proxy.client, self.reference.client, specs, harness.SEED, 2, sample_payloads(self.reference))
+        executed = set()
         other = self.cluster.primary_of(0)
         with other.client() as node:
             for name in run.generator.keyed:
@@ -121,6 +120,6 @@ class Servers(harness.ProxyTest):
                         continue
                     reply = node(*argv)
                     if not (isinstance(reply, harness.ReplyError) and reply.code in ("MOVED", "CROSSSLOT", "ERR", "WRONGTYPE")):
-                        wrong.add(name)
+                        executed.add(name)
         run.helper.close()
-        self.assertEqual(wrong - GUARDED, set(), "run by a node that does not own the slot")
+        self.assertEqual(executed - GUARDED, set(), "run by a node that does not own the slot")

@@ -15,7 +15,7 @@ HEALTHY, FAILED, USAGE, DEGRADED, DOWN = 0, 1, 2, 3, 4
 
 
 class CliTest(unittest.TestCase):
-    """One metadata service a class; `meta_nodes` says of how many."""
+    """Starts one metadata service of `meta_nodes` nodes per class, and a Cluster(**shards) if `shards` is set."""
 
     meta_nodes = 3
     shards = None
@@ -44,10 +44,10 @@ class CliTest(unittest.TestCase):
             argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, timeout=90 * harness.TIME_SCALE, **kw
         )
 
-    def good(self, result, *texts):
-        self.gives(result, 0, *texts)
+    def assertSuccess(self, result, *texts):
+        self.assertExit(result, 0, *texts)
 
-    def gives(self, result, code, *texts):
+    def assertExit(self, result, code, *texts):
         self.assertEqual(result.returncode, code, result.stdout)
         for text in texts:
             self.assertIn(text, result.stdout)
@@ -59,20 +59,20 @@ class CliTest(unittest.TestCase):
         return self.cli("attach", self.cluster.nodes[0].addr, *args, **kw)
 
     def healthy(self, *args, **kw):
-        """
-        What `status` says when all is well: the leader reaches every node of the attached cluster, and each metadata node
-        answers in time, which a busy machine can keep it from for a moment.
+        """Waits until `keyway-cli status` reports a healthy cluster, and returns its result.
+
+        On a busy host, a Redis node or a metadata node can briefly appear unreachable.
         """
 
-        def well():
+        def check():
             result = self.cli("status", *args, **kw)
             return result if result.returncode == HEALTHY else None
 
-        return wait_until(well, what="a healthy status")
+        return wait_until(check, what="a healthy status")
 
 
 class AttachedTest(CliTest):
-    """With a cluster that is attached."""
+    """A CliTest whose cluster is already attached to the metadata service."""
 
     meta_nodes = 1
     shards = {"primaries": 2, "replicas": 1}

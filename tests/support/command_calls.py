@@ -88,41 +88,42 @@ CALLS = {
 
 
 def _required(arguments, keys):
-    """The words of the required arguments. `keys` is the list of placeholders so far. A repeated key appears twice."""
-    words = []
+    """Returns values for the required arguments. Appends a placeholder to `keys` for each key, two if it is repeated.
+    """
+    args = []
     for argument in arguments:
         flags, kind, name = argument.get("flags", []), argument["type"], argument["name"].decode()
         if b"optional" in flags:
             continue
         if "token" in argument:
-            words.append(argument["token"].decode())
+            args.append(argument["token"].decode())
         repeated = b"multiple" in flags
-        for turn in range(2 if repeated else 1):
+        for repeat in range(2 if repeated else 1):
             if kind == b"key":
                 keys.append("@%d" % len(keys))
-                words.append(keys[-1])
+                args.append(keys[-1])
             elif kind in (b"oneof", b"block"):
-                words += _required(argument["arguments"][: 1 if kind == b"oneof" else None], keys)
+                args += _required(argument["arguments"][: 1 if kind == b"oneof" else None], keys)
             elif kind != b"pure-token":
                 # The second of two members is missing, which puts a null into many replies.
-                words.append("7" if turn else VALUES.get(name, "2" if name.startswith("num") else "1"))
-    return words
+                args.append("7" if repeat else VALUES.get(name, "2" if name.startswith("num") else "1"))
+    return args
 
 
 def calls_of(spec):
-    """The calls of a command, each as a list of strings."""
+    """Returns the calls of a command, each as a list of strings."""
     name = spec.name.lower()
     rests = [text.split() for text in CALLS[name]] if name in CALLS else [_required(spec.args, [])]
     return [name.split("|") + rest for rest in rests]
 
 
 def key_count(call):
-    return sum(word.startswith("@") for word in call)
+    return sum(arg.startswith("@") for arg in call)
 
 
 def on_key(texts, key, number=0):
     """Turns a fixture or a reader into commands for one key."""
-    return [[key if word == "@" else word.replace("#", str(number)) for word in text.split()] for text in texts]
+    return [[key if arg == "@" else arg.replace("#", str(number)) for arg in text.split()] for text in texts]
 
 
 def fixture_of(spec):

@@ -12,21 +12,21 @@ import harness
 from command_generator import Generator
 from harness import ConnectionClosed, ReplyError, encode
 
-LIMIT = int(os.environ.get("KEYWAY_EVERY_LIMIT", "12"))
-PROGRAM = 250
+MAX_DIFFERENCES = int(os.environ.get("KEYWAY_EVERY_LIMIT", "12"))
+PROGRAM_STEPS = 250
 REPLY_TIMEOUT = 20
 
 
 def read_raw(client):
-    """The bytes of the next reply; invalidations, which come whenever they come, are passed over."""
+    """Returns the next reply and its raw bytes. Skips invalidation messages, whose timing is not deterministic."""
     while True:
         value = client.read()
         if not (isinstance(value, harness.Push) and value and value[0] == b"invalidate"):
             return value, client.raw
 
 
-def take(client, step):
-    """The bytes of all replies to a step; one that is an error stands for all."""
+def read_replies(client, step):
+    """Returns the raw bytes of all replies to a step. An error is always the last reply."""
     out = b""
     for _ in range(step.replies):
         value, raw = read_raw(client)
@@ -37,7 +37,7 @@ def take(client, step):
 
 
 class Differences:
-    """Kinds of difference, each with its first example."""
+    """Collects the first example of each kind of mismatch."""
 
     def __init__(self, seed):
         self.seed = seed
@@ -47,9 +47,9 @@ class Differences:
         key = (step.name, want[:1], got[:25] if got[:1] == b"-" else got[:1])
         if key in self.found:
             return
-        about = [s.argv for s in history if set(s.argv[1:]) & set(step.argv[1:]) or s.name in ("flushall", "flushdb")]
-        self.found[key] = "seed %d: %s\n  got:   %r\n  redis: %r\n  before it, on its words:\n    %s" % (
-            self.seed, shown(step.argv), got[:500], want[:500], "\n    ".join(shown(a) for a in about[-8:]) or "-",
+        related = [s.argv for s in history if set(s.argv[1:]) & set(step.argv[1:]) or s.name in ("flushall", "flushdb")]
+        self.found[key] = "seed %d: %s\n  got:   %r\n  redis: %r\n  earlier commands with these arguments:\n    %s" % (
+            self.seed, shown(step.argv), got[:500], want[:500], "\n    ".join(shown(a) for a in related[-8:]) or "-",
         )  # fmt: skip
 
     def __len__(self):
@@ -64,34 +64,35 @@ def shown(argv):
 
 
 class Run:
-    """Programs sent to both sides. `ours` is the side under test, `theirs` says what is right: functions that connect."""
+    """Runs generated programs on two servers. `actual` connects to the one under test, and `reference` to the other.
+    """
 
-    def __init__(self, ours, theirs, specs, seed, protocol, payloads, refusals):
-        self.connect = (ours, theirs)
+    def __init__(self, actual, reference, specs, seed, protocol, payloads, rejections):
+        self.connect = (actual, reference)
         self.protocol = protocol
-        self.helper = theirs()
-        self.generator = Generator("%d/%d" % (seed, protocol), specs, protocol, self.keys_of, payloads, refusals)
+        self.helper = reference()
+        self.generator = Generator("%d/%d" % (seed, protocol), specs, protocol, self.keys_of, payloads, rejections)
         self.r = random.Random(seed)
         self.differences = Differences(seed)
         self.calls = collections.Counter()
         self.successes = collections.Counter()
-        self.ours = self.theirs = None
+        self.actual = self.reference = None
 
     def keys_of(self, argv):
         reply = self.helper("COMMAND", "GETKEYS", *argv)
         return [] if isinstance(reply, ReplyError) else reply
 
     def close(self):
-        for c in (self.ours, self.theirs):
+        for c in (self.actual, self.reference):
             if c is not None:
                 c.close()
-        self.ours = self.theirs = None
+        self.actual = self.reference = None
 
     def reset(self):
-        """New connections, no data, no scripts but the ones that programs count on, no functions."""
+        """Reconnects, flushes both servers, and loads the scripts and functions that the programs need."""
         self.close()
-        self.ours, self.theirs = (make() for make in self.connect)
-        for c in (self.ours, self.theirs):
+        self.actual, self.reference = (connect() for connect in self.connect)
+        for c in (self.actual, self.reference):
             c.sock.settimeout(REPLY_TIMEOUT * harness.TIME_SCALE)
             c.ok("FLUSHALL")
             c.ok("SCRIPT", "FLUSH")
@@ -105,45 +106,47 @@ class Run:
 
     def run(self, count):
         done = 0
-        while done < count and len(self.differences) < LIMIT:
+        while done < count and len(self.differences) < MAX_DIFFERENCES:
             self.reset()
             done += self.program()
         self.close()
 
     def program(self):
-        steps = self.generator.program(PROGRAM)
+        steps = self.generator.program(PROGRAM_STEPS)
         history = []
         pos = 0
         while pos < len(steps):
-            part = steps[pos : pos + self.r.choice([1, 1, 2, 5, 20, 60])]
-            pos += len(part)
-            if not self.pipeline(part, history):
+            batch = steps[pos : pos + self.r.choice([1, 1, 2, 5, 20, 60])]
+            pos += len(batch)
+            if not self.pipeline(batch, history):
                 return len(history)
         return len(history)
 
-    def pipeline(self, part, history):
-        """True when the next part can follow. Reads every reply even after a difference: nothing may be left running."""
-        self.theirs.send(b"".join(encode(*s.argv) for s in part if not s.refused))
-        self.ours.send(b"".join(encode(*s.argv) for s in part))
-        good = True
-        for step in part:
+    def pipeline(self, batch, history):
+        """Returns True if the program can continue. Drains all replies even after a mismatch, so nothing stays in
+        flight.
+        """
+        self.reference.send(b"".join(encode(*s.argv) for s in batch if not s.rejected))
+        self.actual.send(b"".join(encode(*s.argv) for s in batch))
+        matching = True
+        for step in batch:
             want = got = b""
             try:
-                want = b"" if step.refused else take(self.theirs, step)
-                got = take(self.ours, step)
+                want = b"" if step.rejected else read_replies(self.reference, step)
+                got = read_replies(self.actual, step)
             except (ConnectionClosed, socket.timeout, AssertionError) as e:
-                if good:
+                if matching:
                     self.differences.add(step, want, b"no reply: %r" % repr(e).encode(), history)
                 return False
-            if good:
-                good = self.judge(step, want, got, history)
+            if matching:
+                matching = self.check_reply(step, want, got, history)
                 history.append(step)
-        return good
+        return matching
 
-    def judge(self, step, want, got, history):
-        if step.refused:
-            if not got.startswith(b"-" + step.refused.encode()):
-                self.differences.add(step, b"-" + step.refused.encode() + b"...", got, history)
+    def check_reply(self, step, want, got, history):
+        if step.rejected:
+            if not got.startswith(b"-" + step.rejected.encode()):
+                self.differences.add(step, b"-" + step.rejected.encode() + b"...", got, history)
                 return False
             self.calls[step.name] += 1
             return True
@@ -152,7 +155,7 @@ class Run:
             self.successes[step.name] += 1
         if command_rules.same(step, want, got):
             return True
-        if step.may_refuse and got.startswith(b"-" + step.may_refuse.encode()):
+        if step.may_reject and got.startswith(b"-" + step.may_reject.encode()):
             return True
         self.differences.add(step, want, got, history)
         spec = self.generator.specs.callable.get(step.name)
@@ -160,7 +163,7 @@ class Run:
 
 
 def sample_payloads(server):
-    """DUMPs of a key of every type, and last a FUNCTION DUMP, from a server that is then emptied."""
+    """Returns a DUMP payload of each data type, followed by a FUNCTION DUMP. Flushes the server afterward."""
     with server.client() as c:
         for argv in (["SET", "s", "text"], ["SET", "i", 12], ["RPUSH", "l", 1, "two"], ["SADD", "x", "a", "b"],
                      ["SADD", "y", 1, 2], ["HSET", "h", "f", "v"], ["ZADD", "z", 1, "m", 2.5, "n"],

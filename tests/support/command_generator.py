@@ -1,16 +1,17 @@
-"""
-Random calls of every command that a server describes: from its argument specifications (command_specs.py), words that
-fit (command_words.py), and for the few commands that their specifications do not tell enough about, a maker here.
+"""Generates random calls of every command that a server describes.
 
-A program is a list of steps. Steps come in units: a command and, if what it left behind is not determined, a repair; a
-transaction; a subscription from start to end. Names come from a shuffled deck, so that every command has its turn. The
-keys of a command share a hash tag, but for the commands that are split over slots.
+Calls are built from the argument specifications (command_specs.py) and matching values (command_values.py). Commands
+whose specification is not precise enough have an entry in ARGUMENT_BUILDERS.
+
+A program is a list of steps, generated in units: a transaction, a subscription, or one command followed by steps that
+undo its nondeterministic effects. Command names are drawn from a shuffled deck, so that every command is covered. The
+keys of a call share a hash tag, except for commands that the proxy splits by slot.
 """
 
 import hashlib
 import random
 
-import command_words as words
+import command_values
 from command_rules import RULES, exact, unordered_deeply
 from harness import slot_of, to_bytes
 
@@ -22,57 +23,57 @@ KEY_TYPES = {
     "hyperloglog": "hll", "geo": "geo",
 }  # fmt: skip
 ALL_TYPES = ["str", "hash", "list", "set", "zset", "stream", "hll", "geo", "int"]
-KEYS_A_TYPE = 2
+KEYS_PER_TYPE = 2
 
-# Through Keyway these are refused, by design: the beginning of the error and why. The judge never sees them.
+# Commands that Keyway rejects by design, each with the reason. They are never sent to the reference server.
 NOT_SUPPORTED = "ERR '%s' is not supported through Keyway"
-NODE = "it would act on one node of the cluster, behind the back of whoever runs it"
-REPLICATION = "replication goes from node to node"
-REFUSED = {
+NODE = "it would affect a single node without the operator's knowledge"
+REPLICATION = "replication connects directly to the nodes"
+REJECTED = {
     "debug": NODE,
     "shutdown": NODE,
     "failover": NODE,
     "replicaof": NODE,
     "slaveof": NODE,
-    "migrate": "slots are moved by the cluster's own tools",
+    "migrate": "the cluster's tools migrate slots",
     "module|load": NODE,
     "module|loadex": NODE,
     "module|unload": NODE,
     "pfdebug": NODE,
     "pfselftest": NODE,
-    "swapdb": "each database has its shard",
+    "swapdb": "each database is assigned to a shard",
     "psync": REPLICATION,
     "replconf": REPLICATION,
     "sync": REPLICATION,
-    "restore-asking": "redirects are Keyway's own business",
+    "restore-asking": "Keyway handles redirects internally",
 }
 
-# What needs more than a reply to a call: the test of test_every_command.py that covers it.
-OWN_TEST = {
+# Commands that a reply comparison cannot cover, each with the test or test file that does.
+TESTED_SEPARATELY = {
     "bgrewriteaof": "test_server_commands: it forks the nodes",
     "bgsave": "test_server_commands: it forks the nodes",
     "save": "test_server_commands: it forks the nodes",
     "monitor": "test_monitor: the connection becomes a stream",
-    "quit": "test_quit: the connection ends",
-    "script|debug": "test_script_debug: a debugger session needs a node of its own",
-    "config|rewrite": "test_config_rewrite: a file of its own on either side",
-    "move": "test_databases: what it moves is not there for others",
-    "acl|setuser": "test_users_random: it would take rights from the other clients",
+    "quit": "test_quit: it closes the connection",
+    "script|debug": "test_script_debug: a debugger session needs a dedicated node",
+    "config|rewrite": "test_config_rewrite: each side needs a configuration file",
+    "move": "test_databases: it moves keys out of the compared database",
+    "acl|setuser": "test_users_random: it would revoke the permissions of other clients",
     "acl|deluser": "test_users: it closes clients",
     "acl|load": "test_users: it needs a file",
     "acl|save": "test_users: it needs a file",
-    "asking": "test_ordinary_clients: refused, in a transaction at once",
-    "readonly": "test_ordinary_clients: refused, in a transaction at once",
-    "readwrite": "test_ordinary_clients: refused, in a transaction at once",
+    "asking": "test_standalone_clients: rejected, even inside a transaction",
+    "readonly": "test_standalone_clients: rejected, even inside a transaction",
+    "readwrite": "test_standalone_clients: rejected, even inside a transaction",
 }
-# Never a reply that is not an error, for want of what it needs; counted as covered all the same.
+# Commands that always fail in this setup. They still count as covered.
 ALWAYS_ERROR = {
-    "script|kill": "no script runs when a connection can ask",
-    "function|kill": "no function runs when a connection can ask",
+    "script|kill": "no script is running between commands",
+    "function|kill": "no function is running between commands",
     "latency|graph": "no event was ever sampled",
 }
 
-# The random part of their effect is undone by deleting the keys they wrote.
+# Commands with a nondeterministic effect, which is undone by deleting the key.
 RANDOM_EFFECT = {"spop": 1, "xadd": 1}
 
 SCRIPTS = [
@@ -122,18 +123,18 @@ LIBRARIES = [
 
 
 class Step:
-    """One command of a program, and how its reply is judged."""
+    """One command of a program, and the rule for comparing its replies."""
 
-    __slots__ = ("argv", "name", "rule", "replies", "inner", "refused", "may_refuse")
+    __slots__ = ("argv", "name", "rule", "replies", "inner", "rejected", "may_reject")
 
-    def __init__(self, argv, name, rule=exact, replies=1, inner=None, refused=None, may_refuse=None):
+    def __init__(self, argv, name, rule=exact, replies=1, inner=None, rejected=None, may_reject=None):
         self.argv = [to_bytes(a) for a in argv]
         self.name = name
         self.rule = rule
-        self.replies = replies  # how many replies the command has; 0 for some CLIENT REPLY
-        self.inner = inner  # of EXEC: the rules of what was queued
-        self.refused = refused  # only Keyway sees it; the error must begin like this
-        self.may_refuse = may_refuse  # errors that begin like this are right too
+        self.replies = replies  # number of replies; CLIENT REPLY can make it 0
+        self.inner = inner  # for EXEC: the rules of the queued commands
+        self.rejected = rejected  # expected error prefix; the step is sent only to Keyway
+        self.may_reject = may_reject  # error prefix that is also accepted
 
 
 def rule_of(name):
@@ -141,27 +142,27 @@ def rule_of(name):
 
 
 class Generator:
-    """Programs for one connection, from one seed."""
+    """Generates programs for one connection from a seed."""
 
-    def __init__(self, seed, specs, protocol, keys_of, payloads, refusals=True):
+    def __init__(self, seed, specs, protocol, keys_of, payloads, rejections=True):
         self.r = random.Random(seed)
         self.specs = specs
         self.protocol = protocol
-        self.keys_of = keys_of  # argv -> the keys that the judge finds in it
+        self.keys_of = keys_of  # argv -> its keys, according to the reference server
         self.payloads = payloads  # for RESTORE
         self.stream_id = 0
         self.tag = None
         self.spec = None
         self.deck = []
-        self.refused_deck = []
+        self.rejected_deck = []
         self.rare_done = set()
         self.callable = [n for n in sorted(specs.callable) if self.generated(n)]
         self.keyed = [n for n in self.callable if specs.callable[n].keyed]
-        self.refusals = [n for n in sorted(REFUSED) if n in specs.callable] if refusals else []
+        self.rejections = [n for n in sorted(REJECTED) if n in specs.callable] if rejections else []
 
     @staticmethod
     def generated(name):
-        return name not in REFUSED and name not in OWN_TEST and not name.startswith("cluster|")
+        return name not in REJECTED and name not in TESTED_SEPARATELY and not name.startswith("cluster|")
 
     # ------------------------------------------------------------------------------------------------------- keys
 
@@ -169,15 +170,15 @@ class Generator:
         self.tag = "t%d" % self.r.randrange(TAGS)
 
     def key(self, kind=None):
-        """A key of the tag: mostly of a type that fits."""
+        """Returns a key with the current hash tag, usually of the requested type."""
         x = self.r.random()
-        if self.favourite and x < 0.6:
-            return self.favourite
+        if self.preferred_key and x < 0.6:
+            return self.preferred_key
         if kind is None or x < 0.08:
             kind = self.r.choice(ALL_TYPES)
         if x > 0.97:
             kind = "none"
-        return "{%s}%s%d" % (self.tag, kind, self.r.randrange(KEYS_A_TYPE))
+        return "{%s}%s%d" % (self.tag, kind, self.r.randrange(KEYS_PER_TYPE))
 
     def key_for(self, spec):
         kind = KEY_TYPES.get(spec.group)
@@ -194,32 +195,32 @@ class Generator:
         return self.key(kind)
 
     def fill(self, kind=None):
-        """Steps that give a key of the tag what its name says."""
+        """Returns steps that populate a key with the type that its name specifies."""
         kind = kind or self.r.choice(ALL_TYPES)
-        key = "{%s}%s%d" % (self.tag, kind, self.r.randrange(KEYS_A_TYPE))
-        some = [words.member(self) for _ in range(self.r.randint(2, 5))]
+        key = "{%s}%s%d" % (self.tag, kind, self.r.randrange(KEYS_PER_TYPE))
+        samples = [command_values.member(self) for _ in range(self.r.randint(2, 5))]
         steps = [["DEL", key]]
         if kind == "str":
-            steps.append(["SET", key, self.r.choice(words.VALUES)])
+            steps.append(["SET", key, self.r.choice(command_values.VALUES)])
         elif kind == "int":
-            steps.append(["SET", key, self.r.choice(words.INTEGERS)])
+            steps.append(["SET", key, self.r.choice(command_values.INTEGERS)])
         elif kind == "hash":
-            steps.append(["HSET", key] + [x for m in some for x in (m, words.value(self))])
+            steps.append(["HSET", key] + [x for m in samples for x in (m, command_values.value(self))])
         elif kind == "list":
-            steps.append(["RPUSH", key] + some + some[:1])
+            steps.append(["RPUSH", key] + samples + samples[:1])
         elif kind == "set":
-            steps.append(["SADD", key] + self.r.choice([some, ["1", "2", "30", "-4"]]))
+            steps.append(["SADD", key] + self.r.choice([samples, ["1", "2", "30", "-4"]]))
         elif kind == "zset":
-            steps.append(["ZADD", key] + [x for m in some for x in (self.r.choice(words.DOUBLES), m)])
+            steps.append(["ZADD", key] + [x for m in samples for x in (self.r.choice(command_values.DOUBLES), m)])
         elif kind == "hll":
-            steps.append(["PFADD", key] + some)
+            steps.append(["PFADD", key] + samples)
         elif kind == "geo":
             places = zip(("13.361389", "15.087269", "2.35", "-122.4"), ("38.115556", "37.502669", "48.85", "37.8"))
             steps.append(["GEOADD", key] + [x for i, at in enumerate(places) for x in (*at, "m%d" % i)])
         elif kind == "stream":
             for _ in range(3):
                 self.stream_id += 1
-                steps.append(["XADD", key, "%d-1" % self.stream_id, "f", self.r.choice(words.VALUES)])
+                steps.append(["XADD", key, "%d-1" % self.stream_id, "f", self.r.choice(command_values.VALUES)])
             steps.append(["XGROUP", "CREATE", key, "g0", "0"])
             steps.append(["XREADGROUP", "GROUP", "g0", "c0", "COUNT", "2", "STREAMS", key, ">"])
         return [self.plain(argv) for argv in steps]
@@ -255,8 +256,8 @@ class Generator:
         out = []
         token = arg.get("token")
         every_time = b"multiple_token" in arg.get("flags", [])
-        for turn in range(self.times(arg, ctx)):
-            if token is not None and arg["type"] != b"pure-token" and (turn == 0 or every_time):
+        for repeat in range(self.times(arg, ctx)):
+            if token is not None and arg["type"] != b"pure-token" and (repeat == 0 or every_time):
                 out.append(token)
             out += self.one(arg, ctx)
         return out
@@ -274,21 +275,21 @@ class Generator:
         if arg["name"] == b"numkeys":
             wrong = self.r.random() < 0.04
             return [self.r.choice(["0", "-1", "x", "5", "", "1"]) if wrong else ctx["keys"]]
-        return [words.word(self, arg)]
+        return [command_values.argument_value(self, arg)]
 
     def call(self, name):
-        """A call of a command, valid as far as its specification tells: its words."""
+        """Returns the argv of a call that conforms to the command's specification."""
         self.spec = self.specs.callable[name]
-        maker = MAKERS.get(name)
-        rest = maker(self) if maker else self.arguments(self.spec.args, {})
-        return [to_bytes(w) for w in self.spec.words + list(rest)]
+        builder = ARGUMENT_BUILDERS.get(name)
+        rest = builder(self) if builder else self.arguments(self.spec.args, {})
+        return [to_bytes(w) for w in self.spec.name_args + list(rest)]
 
     # ---------------------------------------------------------------------------------------------------- mistakes
 
-    def mistaken(self, argv, spec):
-        """The call with a mistake in it."""
+    def mutate(self, argv, spec):
+        """Returns a copy of the call with a random mistake."""
         argv = list(argv)
-        first = len(spec.words)
+        first = len(spec.name_args)
         what = self.r.randrange(6)
         if what == 0:
             del argv[max(first, self.r.randrange(len(argv))) :]
@@ -305,52 +306,52 @@ class Generator:
             argv[i], argv[i + 1] = argv[i + 1], argv[i]
         return argv
 
-    def harmless(self, argv, spec, one_slot):
-        """Whether a mistaken call has its keys where they belong, and cannot block for long."""
+    def is_safe(self, argv, spec, one_slot):
+        """Returns True if a mutated call keeps its keys in the right slot and cannot block for long."""
         if "blocking" in spec.flags or spec.name in ("wait", "client|pause"):
-            return len(argv) < 3  # what became of the time-out is hard to tell
-        if argv[: len(spec.words)] != spec.words or spec.name == "client|kill":
-            return False  # another command, or fewer conditions than meant
+            return len(argv) < 3  # the mutation may have changed the timeout
+        if argv[: len(spec.name_args)] != spec.name_args or spec.name == "client|kill":
+            return False  # a different command, or fewer filters than intended
         if self.inner_call:
-            return False  # the script would run with what is left of its arguments
+            return False  # the script would run the mutated inner command
         if any(a.upper() in (b"BY", b"GET", b"DB") for a in argv[2:]) and spec.name in ("sort", "sort_ro", "copy"):
-            return False  # refused in cluster mode
-        if spec.name in ("setex", "psetex", "restore") and len(argv) > 2 and words.near_future(argv[2]):
-            return False  # a value became the time: the key would expire on one side before it does on the other
+            return False  # rejected in cluster mode
+        if spec.name in ("setex", "psetex", "restore") and len(argv) > 2 and command_values.near_future(argv[2]):
+            return False  # a value became the TTL, so the key would expire at different times
         if spec.name.startswith("georadius") and any(a.upper().startswith(b"STORE") for a in argv[2:]):
-            return False  # a node looks for the slot of what it takes for a key before it sees the mistake
-        return self.in_place(argv, spec, one_slot)
+            return False  # a node checks the slot of the supposed key before the syntax
+        return self.keys_share_slot(argv, spec, one_slot)
 
-    def in_place(self, argv, spec, one_slot):
-        """Whether the keys that Redis sees in a call share a slot, or that of the tag."""
+    def keys_share_slot(self, argv, spec, one_slot):
+        """Returns True if the call's keys share a slot. With `one_slot`, it must be the slot of the current tag."""
         slots = {slot_of(k) for k in self.keys_of(argv)}
         if one_slot:
             return slots <= {slot_of("{%s}" % self.tag)}
         return len(slots) <= 1 or spec.name in SPLIT
 
-    def spelled(self, argv, spec):
-        """The name in lower, upper or mixed case."""
+    def vary_case(self, argv, spec):
+        """Returns the call with the command name in random case."""
         style = self.r.random()
         if style < 0.4:
             return argv
-        n = len(spec.words)
+        n = len(spec.name_args)
         change = bytes.upper if style < 0.9 else bytes.swapcase
         return [change(w) for w in argv[:n]] + argv[n:]
 
     def command(self, name, one_slot=False):
-        """A call as a step: mostly valid."""
+        """Returns a step that calls the command, usually with valid arguments."""
         spec = self.specs.callable[name]
         self.inner_call = False
         argv = self.call(name)
-        while ("movablekeys" in spec.flags or one_slot and name in SPLIT) and not self.in_place(argv, spec, one_slot):
-            argv = self.call(name)  # a wrong number of keys made a key of another word
+        while ("movablekeys" in spec.flags or one_slot and name in SPLIT) and not self.keys_share_slot(argv, spec, one_slot):
+            argv = self.call(name)  # a wrong numkeys turned another argument into a key
         if self.r.random() < 0.15:
             for _ in range(4):
-                wrong = self.mistaken(argv, spec)
-                if self.harmless(wrong, spec, one_slot):
+                wrong = self.mutate(argv, spec)
+                if self.is_safe(wrong, spec, one_slot):
                     argv = wrong
                     break
-        return Step(self.spelled(argv, spec), name, self.rule_for(name, argv), self.reply_count(name, argv))
+        return Step(self.vary_case(argv, spec), name, self.rule_for(name, argv), self.reply_count(name, argv))
 
     def rule_for(self, name, argv):
         if name in ("sort", "sort_ro") and not any(a.upper() == b"BY" for a in argv[2:]):
@@ -368,7 +369,7 @@ class Generator:
         return 1
 
     def repairs(self, step):
-        """What undoes the random part of a command's effect."""
+        """Returns steps that undo the nondeterministic effects of a command."""
         name = step.name
         argv = step.argv
         key = argv[1] if len(argv) > 1 else None
@@ -377,15 +378,15 @@ class Generator:
         if name in RANDOM_EFFECT and (name != "xadd" or b"*" in argv):
             undo = ["DEL", key]
         elif name == "set" and any(a.upper() in (b"EXAT", b"PXAT") for a in argv[3:]):
-            # A time in the past leaves a key that DBSIZE counts, until somebody looks at it or a timer does.
+            # An expiration time in the past leaves a key that DBSIZE counts until it is lazily or actively expired.
             undo = ["EXISTS", key]
         elif name in ("sort", "sort_ro"):
-            # Makes a skip list of a sorted set. Its levels are random, and they decide what a range by name finds in
-            # it where scores differ. What is stored anew is a list again.
+            # SORT converts a sorted set to a skip list. Its random levels affect lexicographic ranges if the scores
+            # differ. Storing the set again restores the compact encoding.
             undo = ["ZRANGESTORE", key, key, "0", "-1"]
         else:
             return []
-        # A mistaken call may have no key, or another word in its place.
+        # A mutated call may have no key, or another argument in its position.
         return [self.plain(undo)] if key in self.keys_of(argv) else []
 
     # ------------------------------------------------------------------------------------------------------- units
@@ -393,10 +394,10 @@ class Generator:
     inner_rule = staticmethod(exact)
     inner_random = None
     inner_call = False
-    favourite = None  # a key that has just been filled for the next command
+    preferred_key = None  # a key that was just populated for the next command
 
     def script_arguments(self):
-        """numkeys, keys and a command as arguments, for a script that runs it."""
+        """Returns numkeys, the keys and the arguments for a script that runs a random command."""
         outer = self.spec
         name = self.r.choice(self.keyed)
         while "noscript" in self.specs.callable[name].flags and self.r.random() < 0.9 or name in SPLIT:
@@ -413,7 +414,7 @@ class Generator:
         return [len(keys)] + keys + step.argv
 
     def unit(self):
-        """The next steps that belong together."""
+        """Returns the next group of related steps."""
         x = self.r.random()
         if x < 0.01:
             self.new_tag()
@@ -425,8 +426,8 @@ class Generator:
             return self.subscription()
         if x < 0.18:
             return self.unknown()
-        if x < 0.20 and self.refusals:
-            return self.refused()
+        if x < 0.20 and self.rejections:
+            return self.rejected()
         if x < 0.205:
             return self.quiet()
         if x < 0.21:
@@ -444,18 +445,18 @@ class Generator:
             self.rare_done.add(name)
         kind = KEY_TYPES.get(self.specs.callable[name].group)
         before = self.fill(kind) if kind and self.r.random() < 0.2 else []
-        self.favourite = before[0].argv[1].decode() if before else None
+        self.preferred_key = before[0].argv[1].decode() if before else None
         step = self.command(name)
-        self.favourite = None
-        return before + [step] + self.repairs(step) + [self.plain(argv) for argv in self.aftermath(name)]
+        self.preferred_key = None
+        return before + [step] + self.repairs(step) + [self.plain(argv) for argv in self.reset_commands(name)]
 
     def plain(self, argv):
-        """A step of words as they are."""
+        """Returns a step for a literal argv."""
         name = "|".join(argv[:2]).lower() if argv[0].lower() in self.specs.containers else argv[0].lower()
         return Step(argv, name, rule_of(name))
 
-    def aftermath(self, name):
-        """Back to the connection that the other steps expect."""
+    def reset_commands(self, name):
+        """Returns the commands that restore the connection state after a command."""
         if name in ("hello", "reset", "auth", "subscribe", "psubscribe", "ssubscribe"):
             return [["RESET"]] + ([["HELLO", "3"]] if self.protocol == 3 else [])
         if name == "multi":
@@ -470,7 +471,7 @@ class Generator:
         return [Step(["HELLO", 3], "hello", rule_of("hello"))] if self.protocol == 3 else []
 
     def transaction(self):
-        """MULTI ... EXEC in one slot, now and then WATCHed, discarded, or with mistakes."""
+        """Returns a single-slot MULTI/EXEC block. Some use WATCH or DISCARD, or contain invalid commands."""
         steps, inner = [], []
         if self.r.random() < 0.3:
             steps.append(Step(["WATCH"] + [self.key() for _ in range(self.r.randint(1, 2))], "watch"))
@@ -490,15 +491,15 @@ class Generator:
         return steps
 
     def queued_without_key(self):
-        """
-        Commands about the server or the connection inside a transaction: a transaction runs on one node, so Keyway may
-        refuse what it answers itself, or from several nodes.
+        """Returns a transaction with one keyless command.
+
+        A transaction runs on one node, so Keyway may reject commands that it handles itself or fans out.
         """
         names = [n for n in self.callable if n not in self.keyed and n not in NOT_QUEUED]
         step = self.command(self.r.choice(names))
         inner = [step.rule]
-        step.rule, step.may_refuse = exact, NOT_SUPPORTED % step.name
-        end = Step(["EXEC"], "exec", inner=inner, may_refuse="EXECABORT")
+        step.rule, step.may_reject = exact, NOT_SUPPORTED % step.name
+        end = Step(["EXEC"], "exec", inner=inner, may_reject="EXECABORT")
         return [Step(["MULTI"], "multi"), step, end]
 
     def keyed_steps(self):
@@ -511,7 +512,7 @@ class Generator:
         return [step] + self.repairs(step)
 
     def subscription(self):
-        """A subscribed connection: in RESP2 little else is allowed."""
+        """Returns a subscribe and unsubscribe sequence with other commands in between. RESP2 rejects most of them."""
         verb = self.r.choice(["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
         name = "sc" if verb == "SSUBSCRIBE" else "ch"
         channels = ["{%s}%s%d" % (self.tag, name, i) for i in range(self.r.randint(1, 3))]
@@ -524,16 +525,16 @@ class Generator:
             steps.append(Step(argv, "subscribed"))
             if argv[0] == "MULTI" and self.protocol == 3:
                 steps.append(Step(["DISCARD"], "discard"))
-        gone = {"SUBSCRIBE": "UNSUBSCRIBE", "PSUBSCRIBE": "PUNSUBSCRIBE", "SSUBSCRIBE": "SUNSUBSCRIBE"}[verb]
+        unsubscribe = {"SUBSCRIBE": "UNSUBSCRIBE", "PSUBSCRIBE": "PUNSUBSCRIBE", "SSUBSCRIBE": "SUNSUBSCRIBE"}[verb]
         x = self.r.random()
         if x < 0.5:
-            steps.append(Step([gone] + channels, gone.lower(), replies=len(channels)))
+            steps.append(Step([unsubscribe] + channels, unsubscribe.lower(), replies=len(channels)))
         elif x < 0.8:
-            steps.append(Step([gone], gone.lower(), replies=len(channels), rule=rule_of(gone.lower())))
+            steps.append(Step([unsubscribe], unsubscribe.lower(), replies=len(channels), rule=rule_of(unsubscribe.lower())))
         return steps + [Step(["RESET"], "reset")] + self.hello_step()
 
     def quiet(self):
-        """CLIENT REPLY: commands without a reply."""
+        """Returns commands whose replies are suppressed with CLIENT REPLY."""
         mute = [Step(["SET", self.key("str"), "quiet"], "set", replies=0)]
         if self.r.random() < 0.5:
             return [Step(["CLIENT", "REPLY", "SKIP"], "client|reply", replies=0)] + mute
@@ -546,7 +547,7 @@ class Generator:
         ]
 
     def unknown(self):
-        """What no server knows: commands, subcommands, containers alone."""
+        """Returns an unknown command, an unknown subcommand, or a container without a subcommand."""
         container = self.r.choice(sorted(self.specs.containers - {"cluster", "module", "debug"}))
         argv = self.r.choice(
             [["NOSUCH"], ["nosuch", "a", "b" * 200], [container], [container, "NOSUCH"], [container, "nosuch", "x", "y"],
@@ -556,21 +557,21 @@ class Generator:
             return [Step(argv, "command", unordered_deeply)]
         return [Step(argv, "unknown")]
 
-    def refused(self):
-        if not self.refused_deck:
-            self.refused_deck = list(self.refusals)
-            self.r.shuffle(self.refused_deck)
-        name = self.refused_deck.pop()
+    def rejected(self):
+        if not self.rejected_deck:
+            self.rejected_deck = list(self.rejections)
+            self.r.shuffle(self.rejected_deck)
+        name = self.rejected_deck.pop()
         argv = self.call(name)
         spec = self.specs.callable[name]
         while len(argv) < abs(spec.arity):
             argv.append(b"x")
         if spec.arity > 0:
             argv = argv[: spec.arity]
-        return [Step(argv, name, refused=NOT_SUPPORTED % name)]
+        return [Step(argv, name, rejected=NOT_SUPPORTED % name)]
 
     def program(self, count):
-        """About count steps, beginning with some data."""
+        """Returns about `count` steps, starting with steps that populate some keys."""
         self.new_tag()
         steps = []
         for kind in ALL_TYPES:
@@ -580,26 +581,26 @@ class Generator:
         return steps
 
 
-# Too slow, or forgetting too much, for every turn of the deck.
+# Commands that are too slow or too destructive to run on every pass through the deck.
 RARE = {"flushall", "flushdb", "script|flush", "function|flush", "command", "command|docs", "command|info", "command|list",
         "memory|malloc-stats", "client|pause", "memory|purge"}  # fmt: skip
 
-# Not for a transaction of a single command: these change the connection, or have no single reply.
+# Commands to keep out of transactions, because they change the connection state or do not have exactly one reply.
 NOT_QUEUED = {
     "auth", "client|reply", "client|tracking", "discard", "exec", "hello", "multi", "psubscribe", "punsubscribe", "reset",
     "script|flush", "function|flush", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe", "unwatch", "select",
-    # Refused by Keyway inside MULTI, and what they change at the judge would be missed by the steps that follow.
+    # Keyway rejects these inside MULTI, so the reference server's state would diverge.
     "client|setname", "config|set", "flushall", "flushdb", "function|delete", "function|load", "function|restore", "script|load",
 }  # fmt: skip
 
-# Inside a script and under a rule that needs the form of the reply: only that there is one.
+# The rules of these commands depend on the reply format, which scripts change. Any non-error reply is accepted there.
 LOOSE_IN_SCRIPTS = {
     "spop", "srandmember", "hrandfield", "zrandmember", "dump", "ttl", "pttl", "expiretime", "pexpiretime", "xadd", "sscan",
     "hscan", "zscan", "object|idletime", "memory|usage", "xinfo|stream", "xinfo|consumers", "xpending",
 }  # fmt: skip
 
 
-# ------------------------------------------------------------- makers, for what a specification does not tell enough
+# ------------------------------------------------------------------------------------------------ argument builders
 
 
 def _eval(g):
@@ -613,7 +614,7 @@ def _eval(g):
 
 def _evalsha(g):
     script = g.r.choice(SCRIPTS)
-    digest = hashlib.sha1(script).hexdigest() if g.r.random() < 0.9 else g.r.choice(words.SHA)
+    digest = hashlib.sha1(script).hexdigest() if g.r.random() < 0.9 else g.r.choice(command_values.SHA)
     return [digest] + g.script_arguments()
 
 
@@ -626,7 +627,7 @@ def _fcall(g):
 
 
 def _sha(g):
-    return g.r.choice([hashlib.sha1(s).hexdigest() for s in SCRIPTS] + words.SHA)
+    return g.r.choice([hashlib.sha1(s).hexdigest() for s in SCRIPTS] + command_values.SHA)
 
 
 def _sort(g):
@@ -635,7 +636,7 @@ def _sort(g):
     if by:
         out += ["BY", "nosort"]
     if not by and g.r.random() < 0.3:
-        out += ["LIMIT", words.integer(g), words.integer(g)]
+        out += ["LIMIT", command_values.integer(g), command_values.integer(g)]
     if g.r.random() < 0.4:
         out.append(g.r.choice(["ASC", "DESC", "desc"]))
     if g.r.random() < 0.7:
@@ -658,7 +659,7 @@ def _restore(g):
     payload = g.r.choice(g.payloads)
     if g.r.random() < 0.1:
         payload = g.r.choice([b"", b"junk", payload[:-1] + b"\x00"])
-    out = [g.key(), words.restore_ttl(g), payload]
+    out = [g.key(), command_values.restore_ttl(g), payload]
     tokens = [["REPLACE"], ["ABSTTL"], ["IDLETIME", g.r.choice(["0", "30", "-1", "x"])], ["FREQ", g.r.choice(["3", "256"])]]
     for token in tokens:
         if g.r.random() < 0.3 or token == ["REPLACE"] and g.r.random() < 0.6:
@@ -674,9 +675,9 @@ def _copy(g):
 
 
 def _config_get(g):
-    some = ["hash-max-*", "maxmemory-samples", "nosuch*", "list-max-listpack-size", "set-max-intset-entries", "lfu-*",
+    samples = ["hash-max-*", "maxmemory-samples", "nosuch*", "list-max-listpack-size", "set-max-intset-entries", "lfu-*",
             "LIST-compress-depth", "hz", "zset-*"]  # fmt: skip
-    return g.r.sample(some, g.r.randint(1, 2))
+    return g.r.sample(samples, g.r.randint(1, 2))
 
 
 def _config_set(g):
@@ -687,10 +688,10 @@ def _config_set(g):
 
 
 def _client_kill(g):
-    some = [["127.0.0.1:1"], ["ID", "987654321"], ["ADDR", "1.2.3.4:5"], ["LADDR", "1.2.3.4:5"], ["USER", "nobody"],
+    samples = [["127.0.0.1:1"], ["ID", "987654321"], ["ADDR", "1.2.3.4:5"], ["LADDR", "1.2.3.4:5"], ["USER", "nobody"],
             ["TYPE", "master"], ["ID", "x"], ["TYPE", "nosuch"], ["SKIPME", "yes", "ID", "987654321"], ["SKIPME", "maybe"],
             ["ID", "987654321", "ADDR", "1.2.3.4:5"], ["NOSUCH", "x"]]  # fmt: skip
-    return g.r.choice(some)
+    return g.r.choice(samples)
 
 
 def _client_list(g):
@@ -730,14 +731,14 @@ def _function_restore(g):
 
 def _zrange(g):
     mode = g.r.choice(["", "", "BYSCORE", "BYLEX"])
-    word = {"": words.integer, "BYSCORE": words.bound, "BYLEX": words.lex}[mode]
-    out = [g.key("zset")] + ([g.key("zset")] if g.spec.name == "zrangestore" else []) + [word(g), word(g)]
+    endpoint = {"": command_values.integer, "BYSCORE": command_values.bound, "BYLEX": command_values.lex}[mode]
+    out = [g.key("zset")] + ([g.key("zset")] if g.spec.name == "zrangestore" else []) + [endpoint(g), endpoint(g)]
     if mode:
         out.append(mode)
     if g.r.random() < 0.3:
         out.append("REV")
     if mode and g.r.random() < 0.3 or g.r.random() < 0.03:
-        out += ["LIMIT", words.integer(g), words.integer(g)]
+        out += ["LIMIT", command_values.integer(g), command_values.integer(g)]
     if g.spec.name == "zrange" and g.r.random() < 0.3:
         out.append("WITHSCORES")
     return out
@@ -752,10 +753,10 @@ def _client_reply(g):
 
 
 def _wait(g):
-    return [g.r.choice(["0", "0", "-1", "x", "0"]), words.timeout_ms(g)]
+    return [g.r.choice(["0", "0", "-1", "x", "0"]), command_values.timeout_ms(g)]
 
 
-MAKERS = {
+ARGUMENT_BUILDERS = {
     "auth": _auth,
     "client|kill": _client_kill,
     "client|list": _client_list,

@@ -9,5 +9,5 @@ ROW = re.compile(r"^\| `([^`]+)`( \(Valkey 8\))? \| (.*?) \| (.*) \|$", re.M)
 
 
 def printed():
-    made = subprocess.run([harness.bin_path("keyway-proxy"), "--commands"], capture_output=True, text=True, check=True)
-    return made.stdout
+    result = subprocess.run([harness.bin_path("keyway-proxy"), "--commands"], capture_output=True, text=True, check=True)
+    return result.stdout

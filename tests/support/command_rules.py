@@ -1,18 +1,19 @@
-"""
-What "the same reply" means. Replies are compared as raw bytes; a command whose reply is not determined by what it was
-given has a rule here, with its reason. Errors are never under a rule: their bytes must be equal.
+"""Defines when two replies are equivalent.
 
-A reply is parsed to (kind, data): kind is the RESP type byte, data bytes, or a list for what has elements (a map is
-the flat list of its keys and values), or None for the nulls of RESP2.
+Replies are compared as raw bytes. A command with a nondeterministic reply has an entry in RULES, along with the reason.
+Rules never apply to errors, which must match exactly.
+
+A parsed reply is (kind, data). `kind` is the RESP type byte. `data` is bytes, a list for aggregates (a map is a flat
+list of keys and values), or None for RESP2 nulls.
 """
 
 AGGREGATES = b"*~%>"
 MINUTE = 60000
-EPOCH = 10**11  # milliseconds: larger numbers are points in time
+EPOCH = 10**11  # milliseconds; larger numbers are treated as timestamps
 
 
 def parse(raw, pos=0):
-    """One reply from position pos on: ((kind, data), position behind it)."""
+    """Parses the reply at `pos`. Returns ((kind, data), offset of the next reply)."""
     end = raw.index(b"\r\n", pos)
     kind, rest, pos = raw[pos : pos + 1], raw[pos + 1 : end], end + 2
     if kind in (b"$", b"=", b"!"):
@@ -31,7 +32,7 @@ def parse(raw, pos=0):
 
 
 def values(raw):
-    """Every reply in the bytes."""
+    """Parses all replies in `raw`."""
     pos, out = 0, []
     while pos < len(raw):
         value, pos = parse(raw, pos)
@@ -47,8 +48,8 @@ def is_list(value):
     return isinstance(value[1], list)
 
 
-# ------------------------------------------------------------------------------------------------------- the rules
-# Each takes (want, got), parsed, of which neither is an error.
+# ----------------------------------------------------------------------------------------------------------- rules
+# Each rule takes two parsed replies (want, got). Neither is an error.
 
 
 def exact(want, got):
@@ -56,12 +57,12 @@ def exact(want, got):
 
 
 def unordered(want, got):
-    """The same elements in any order."""
+    """Matches the same elements in any order."""
     return want[0] == got[0] and is_list(want) and is_list(got) and sorted(map(repr, want[1])) == sorted(map(repr, got[1]))
 
 
 def unordered_pairs(want, got):
-    """The same pairs in any order: a RESP3 map, or its flat RESP2 form."""
+    """Matches the same pairs in any order, in a RESP3 map or a flat RESP2 array."""
 
     def pairs(value):
         return sorted(repr(p) for p in zip(value[1][::2], value[1][1::2]))
@@ -78,29 +79,29 @@ def _canonical(value):
 
 
 def unordered_deeply(want, got):
-    """The same elements in any order at every depth."""
+    """Matches the same elements in any order, at every nesting level."""
     return want[0] == got[0] and _canonical(want) == _canonical(got)
 
 
 def kind(want, got):
-    """The same RESP type; null stays null."""
+    """Matches the same RESP type. A null matches only a null."""
     return want[0] == got[0] and (want[1] is None) == (got[1] is None)
 
 
 def text(want, got):
-    """Some text, in the same RESP type."""
+    """Matches any nonempty text of the same RESP type."""
     return kind(want, got) and bool(got[1])
 
 
 def length(want, got):
-    """The same type and number of elements, the elements of the same types."""
+    """Matches aggregates with the same length and element types."""
     if not is_list(want) or not is_list(got):
         return kind(want, got)
     return want[0] == got[0] and [v[0] for v in want[1]] == [v[0] for v in got[1]]
 
 
 def field_names(want, got):
-    """The same names of fields; of their values only the types."""
+    """Matches maps with the same field names and value types."""
     if not is_list(want) or not is_list(got) or want[0] != got[0]:
         return False
     names = [v for v in want[1][::2]] == [v for v in got[1][::2]]
@@ -108,7 +109,7 @@ def field_names(want, got):
 
 
 def near(tolerance):
-    """Numbers close to each other; negative ones are answers (-1, -2), not measures."""
+    """Returns a rule that matches integers within a tolerance. Negative values (-1, -2) must match exactly."""
 
     def rule(want, got):
         if want[0] != b":" or got[0] != b":":
@@ -119,19 +120,19 @@ def near(tolerance):
     return rule
 
 
-def half_to_double(want, got):
+def within_factor_of_two(want, got):
     if want[0] != b":" or got[0] != b":":
         return want == got
     return int(want[1]) <= 2 * int(got[1]) + 64 and int(got[1]) <= 2 * int(want[1]) + 64
 
 
-def times_apart(want, got, label=b""):
-    """Equal, but for points in time and idle times, which may differ by a minute."""
+def equal_except_times(want, got, label=b""):
+    """Requires equality, except that timestamps and idle times may differ by a minute."""
     if is_list(want) and is_list(got):
         if want[0] != got[0] or len(want[1]) != len(got[1]):
             return False
         labels = [b""] + [v[1] for v in want[1][:-1]]
-        return all(times_apart(w, g, l) for w, g, l in zip(want[1], got[1], labels))
+        return all(equal_except_times(w, g, l) for w, g, l in zip(want[1], got[1], labels))
     if want[0] == got[0] == b":" and want[1] is not None:
         a, b = int(want[1]), int(got[1])
         if label in (b"idle", b"inactive", b"seen-time", b"active-time") or (a > EPOCH and b > EPOCH):
@@ -140,7 +141,7 @@ def times_apart(want, got, label=b""):
 
 
 def pending(want, got):
-    """XPENDING with a range: [id, consumer, idle, deliveries]; the idle time may differ by a minute."""
+    """Matches XPENDING entries of the form [id, consumer, idle, deliveries]. The idle time may differ by a minute."""
     if not is_list(want) or not is_list(got) or len(want[1]) != len(got[1]):
         return want == got
     for w, g in zip(want[1], got[1]):
@@ -152,42 +153,42 @@ def pending(want, got):
 
 
 def dump(want, got):
-    """Same RDB type and size: sets are stored in the order of their hash table, consumers with the time."""
+    """Matches the same RDB type and size. The payload depends on hash table order and on consumer timestamps."""
     if want[1] is None or got[1] is None:
         return want == got
     return want[0] == got[0] and len(want[1]) == len(got[1]) and want[1][:1] == got[1][:1]
 
 
 def sizes(want, got):
-    """The same size."""
+    """Matches replies of the same length."""
     return want[0] == got[0] and len(want[1] or b"") == len(got[1] or b"")
 
 
 def scan(want, got):
-    """[cursor, elements]: the form only; that whole scans find the same is a test of its own."""
+    """Checks only the shape [cursor, elements]. A separate test compares complete scans."""
     form = [v[0] for v in want[1]] if is_list(want) else None
     return is_list(got) and want[0] == got[0] and form == [v[0] for v in got[1]] == [b"$", b"*"]
 
 
 def hello(want, got):
-    """The same fields in the same order; id, version and modules are each server's own."""
+    """Matches the same fields in the same order. The values of id, version and modules may differ."""
     if not is_list(want) or not is_list(got) or want[0] != got[0] or len(want[1]) != len(got[1]):
         return False
-    own = {b"id", b"version", b"modules"}
+    per_server = {b"id", b"version", b"modules"}
     pairs = zip(want[1][::2], want[1][1::2], got[1][::2], got[1][1::2])
-    return all(wk == gk and (wv == gv or wk[1] in own and wv[0] == gv[0]) for wk, wv, gk, gv in pairs)
+    return all(wk == gk and (wv == gv or wk[1] in per_server and wv[0] == gv[0]) for wk, wv, gk, gv in pairs)
 
 
 def role(want, got):
-    """A primary; its offset and its replicas are of its own."""
+    """Matches the same role. The offset and the replicas may differ."""
     return is_list(want) and is_list(got) and want[1][0] == got[1][0] and length(want, got)
 
 
-HASHED = "a set keeps its members in the order of a hash table that every process seeds for itself"
-RANDOM = "the answer is drawn at random"
-CLOCK = "the answer is a time, or was counted from one"
-OWN = "every server has its own identity, settings and history"
-GLOBAL = "the table of the server is a hash table"
+HASHED = "the order of set members depends on a per-process hash seed"
+RANDOM = "the reply is random"
+CLOCK = "the reply depends on the clock"
+PER_SERVER = "every server has its own identity, settings and history"
+GLOBAL = "the server iterates over a hash table"
 
 RULES = {
     "smembers": (unordered, HASHED),
@@ -198,7 +199,7 @@ RULES = {
     "hvals": (unordered, "a hash with a long value is a hash table"),
     "hgetall": (unordered_pairs, "a hash with a long value is a hash table"),
     "keys": (unordered, GLOBAL),
-    "scan": (scan, "the cursor is the position in a hash table, and through Keyway names the shard too"),
+    "scan": (scan, "the cursor is the position in a hash table, and Keyway also encodes the shard in it"),
     "sscan": (scan, "the cursor is the position in a hash table"),
     "hscan": (scan, "the cursor is the position in a hash table"),
     "zscan": (scan, "the cursor is the position in a hash table"),
@@ -218,27 +219,27 @@ RULES = {
     "lastsave": (kind, CLOCK),
     "object|idletime": (kind, "small integers are shared objects, so their idle time depends on all other keys of the server"),
     "xadd": (kind, "the id * is the time"),
-    "xinfo|consumers": (times_apart, CLOCK),
-    "xinfo|stream": (times_apart, CLOCK),
+    "xinfo|consumers": (equal_except_times, CLOCK),
+    "xinfo|stream": (equal_except_times, CLOCK),
     "xpending": (pending, CLOCK),
-    "memory|usage": (half_to_double, "how much a key takes depends on the allocator's mood and on its slot's bookkeeping"),
-    "memory|malloc-stats": (text, OWN),
-    "memory|stats": (kind, OWN),
-    "memory|doctor": (text, OWN),
-    "info": (kind, OWN),
-    "hello": (hello, OWN),
-    "role": (role, OWN),
+    "memory|usage": (within_factor_of_two, "a key's size depends on the allocator and on per-slot overhead"),
+    "memory|malloc-stats": (text, PER_SERVER),
+    "memory|stats": (kind, PER_SERVER),
+    "memory|doctor": (text, PER_SERVER),
+    "info": (kind, PER_SERVER),
+    "hello": (hello, PER_SERVER),
+    "role": (role, PER_SERVER),
     "lolwut": (text, RANDOM),
     "acl|genpass": (sizes, RANDOM),
     "acl|cat": (unordered, GLOBAL),
     "acl|getuser": (unordered_deeply, GLOBAL),
-    "acl|log": (kind, OWN),
+    "acl|log": (kind, PER_SERVER),
     "acl|list": (text, "passwords and rules are the server's own"),
-    "client|id": (kind, OWN),
-    "client|info": (text, OWN),
-    "client|list": (text, OWN),
-    "client|kill": (kind, OWN),
-    "client|trackinginfo": (unordered_deeply, "flags come in no promised order"),
+    "client|id": (kind, PER_SERVER),
+    "client|info": (text, PER_SERVER),
+    "client|list": (text, PER_SERVER),
+    "client|kill": (kind, PER_SERVER),
+    "client|trackinginfo": (unordered_deeply, "the order of the flags is unspecified"),
     "config|get": (unordered_pairs, GLOBAL),
     "command": (unordered_deeply, GLOBAL),
     "command|list": (unordered, GLOBAL),
@@ -247,20 +248,20 @@ RULES = {
     "command|getkeysandflags": (unordered_deeply, "flags are a set"),
     "function|list": (unordered_deeply, GLOBAL),
     "function|dump": (sizes, "libraries are kept in a hash table"),
-    "latency|histogram": (kind, "which commands ran, and how fast, is the server's own history"),
-    "latency|doctor": (text, OWN),
-    "slowlog|get": (kind, "what was slow is the server's own history"),
-    "slowlog|len": (kind, "what was slow is the server's own history"),
+    "latency|histogram": (kind, "the histogram depends on the server's history"),
+    "latency|doctor": (text, PER_SERVER),
+    "slowlog|get": (kind, "the slow log depends on the server's history"),
+    "slowlog|len": (kind, "the slow log depends on the server's history"),
     "pubsub|channels": (unordered, GLOBAL),
     "pubsub|shardchannels": (unordered, GLOBAL),
-    "unsubscribe": (kind, "a hash table says which channel is left first"),
-    "punsubscribe": (kind, "a list says which pattern is left first"),
-    "sunsubscribe": (kind, "a hash table says which channel is left first"),
+    "unsubscribe": (kind, "the order of the channels is unspecified"),
+    "punsubscribe": (kind, "the order of the patterns is unspecified"),
+    "sunsubscribe": (kind, "the order of the channels is unspecified"),
 }
 
 
 def same(step, want_raw, got_raw):
-    """Whether got answers the step as want does."""
+    """Returns True if the two raw replies are equivalent under the step's rule."""
     if want_raw == got_raw:
         return True
     if step.inner is not None:
@@ -280,7 +281,7 @@ def same_value(rule, want, got):
 
 
 def _same_exec(step, want_raw, got_raw):
-    """EXEC: every element under the rule of the command that was queued."""
+    """Compares each element of an EXEC reply under the rule of its queued command."""
     want, got = parse(want_raw)[0], parse(got_raw)[0]
     if not is_list(want) or not is_list(got) or len(want[1]) != len(got[1]) or len(want[1]) != len(step.inner):
         return False

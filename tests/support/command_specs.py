@@ -1,11 +1,11 @@
-"""
-What a server says about its own commands: COMMAND DOCS and COMMAND INFO as plain Python objects, one a command or
-subcommand that can be called ("get", "xgroup|create"); containers are named apart.
+"""Parses a server's COMMAND DOCS and COMMAND INFO replies.
+
+There is one Spec for each callable command or subcommand ("get", "xgroup|create"). Containers are listed separately.
 """
 
 
 def _maps(value):
-    """Client answers RESP3 maps as lists of pairs; here they become dictionaries."""
+    """Recursively converts RESP3 maps, which Client returns as lists of pairs, to dicts."""
     if isinstance(value, list):
         if value and all(isinstance(x, tuple) for x in value):
             return {k.decode(): _maps(v) for k, v in value}
@@ -18,11 +18,11 @@ def _flags(key_spec):
 
 
 class Spec:
-    """One callable command: its words so far, how many words it takes, its arguments as COMMAND DOCS has them."""
+    """The name, arity, flags and COMMAND DOCS arguments of a callable command."""
 
     def __init__(self, info, docs):
         self.name = info[0].decode()
-        self.words = [w.encode() for w in self.name.split("|")]
+        self.name_args = [w.encode() for w in self.name.split("|")]
         self.arity = info[1]
         self.flags = {f.decode() for f in info[2]}
         self.args = docs.get("arguments", [])
@@ -31,7 +31,7 @@ class Spec:
 
 
 class Specs:
-    """Every command of a server. Needs a connection of its own, which it turns to RESP3."""
+    """All commands of a server. Needs a dedicated connection, which it switches to RESP3."""
 
     def __init__(self, client):
         client.ok("HELLO", 3)
@@ -52,5 +52,5 @@ class Specs:
 
 
 def names(client):
-    """COMMAND LIST: containers and subcommands too."""
+    """Returns the names in COMMAND LIST, including containers and subcommands."""
     return {n.decode() for n in client.ok("COMMAND", "LIST")}

@@ -17,7 +17,7 @@ EVENT_MARKERS = (b"{a}events", b"{b}events", b"{c}events")
 TRACKING_MARKERS = (b"{a}tracking", b"{b}tracking", b"{c}tracking")
 
 
-def words(step):
+def to_argv(step):
     return step.split() if isinstance(step, str) else step
 
 
@@ -25,9 +25,8 @@ def multi(*steps):
     return ("MULTI", *steps, "EXEC")
 
 
-class ComparisonTest(harness.JudgedTest):
-    """
-    Three shards with a metadata service, a proxy, and a plain server as the reference (`judge`).
+class ComparisonTest(harness.ReferenceTest):
+    """Three shards with a metadata service, a proxy, and a standalone server (`reference`).
 
     The keys b, c and a are on shards 0, 1 and 2. The key f shares a shard with b, but not a slot.
     """
@@ -56,7 +55,7 @@ class ComparisonTest(harness.JudgedTest):
     def setUp(self):
         self.c = self.client()
         self.c.ok("FLUSHALL")
-        self.judge("FLUSHALL")
+        self.reference("FLUSHALL")
 
     def tearDown(self):
         def leftovers():
@@ -67,7 +66,7 @@ class ComparisonTest(harness.JudgedTest):
     @contextlib.contextmanager
     def both(self, resp):
         """Yields a connection to the proxy and one to the plain server, after flushing both."""
-        with self.proxy.client() as proxy, self.judge.client() as plain:
+        with self.proxy.client() as proxy, self.reference.client() as plain:
             for c in (proxy, plain):
                 self.assertNoErrors(c.pipeline([("FLUSHALL",), ("HELLO", resp)]))
             yield proxy, plain
@@ -77,7 +76,7 @@ class ComparisonTest(harness.JudgedTest):
         differences = []
         for step in steps:
             for c in (proxy, plain):
-                reply = c(*words(step))
+                reply = c(*to_argv(step))
                 while isinstance(reply, harness.Push):
                     reply = c.read()
             if proxy.raw != plain.raw:

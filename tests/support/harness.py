@@ -30,7 +30,7 @@ import time
 import unittest
 
 import processes
-from processes import HOST, at_end, end_process, free_port, hold_port, spawn, temp_dir  # noqa: F401 (re-exported)
+from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spawn, temp_dir  # noqa: F401 (re-exported)
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
@@ -40,13 +40,13 @@ SLOTS = 16384
 
 
 def bin_path(name):
-    """The path of a built program, wherever this build put it."""
-    folder = os.environ.get("KEYWAY_BIN_DIR") or os.path.join(REPO, "build", "bin")
-    return os.path.join(folder, name)
+    """Returns the path of a program in the build under test."""
+    directory = os.environ.get("KEYWAY_BIN_DIR") or os.path.join(REPO, "build", "bin")
+    return os.path.join(directory, name)
 
 
 def redis_server():
-    """The name of the server program that plays the shards."""
+    """Returns the server program that runs the shards."""
     return os.environ.get("KEYWAY_REDIS_SERVER", "redis-server")
 
 
@@ -69,7 +69,7 @@ def server_release():
 
 
 def sanitizer_of(path):
-    """'address', 'thread' or '' for a program, told by the runtime that is linked into it."""
+    """Returns "address", "thread" or "", depending on the sanitizer runtime that is linked into a program."""
     try:
         with open(path, "rb") as f:
             image = f.read()
@@ -86,8 +86,8 @@ SANITIZER = sanitizer_of(bin_path("keyway-proxy"))
 TIME_SCALE = float(os.environ.get("KEYWAY_TIME_SCALE", "5" if SANITIZER else "1"))
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
 
-# Lua: busy(seconds) keeps a node at work for at least about so long. TIME stands still within a script since Redis 7.2; newer
-# servers have os.clock there, and where neither helps the steps are counted.
+# Lua: busy(seconds) blocks a node for about that long. Since Redis 7.2, TIME is frozen during a script. Newer servers
+# provide os.clock(). If neither clock advances, an iteration limit stops the loop.
 LUA_BUSY = """
 local function busy(seconds)
     local function now()
@@ -103,7 +103,7 @@ end
 
 
 class Machine:
-    """Where a process runs, and the address that others reach it by: here, on loopback. tests/chaos/net.py has others."""
+    """The network environment of a process: loopback by default. tests/chaos/net.py provides network namespaces."""
 
     host = HOST
 
@@ -115,11 +115,11 @@ LOCAL = Machine()
 
 
 class WaitTimeout(AssertionError):
-    """A condition did not come true in time."""
+    """Raised when wait_until() times out."""
 
 
 def wait_until(cond, timeout=15.0, what=None):
-    """Polls cond() until it is true and answers its value. Connection errors count as 'not yet'."""
+    """Polls cond() until it is true, and returns its value. Connection errors and error replies count as false."""
     deadline = time.monotonic() + timeout * TIME_SCALE
     pause = 0.002
     last = None
@@ -137,7 +137,7 @@ def wait_until(cond, timeout=15.0, what=None):
 
 
 def rss_kb(pid, field="VmRSS"):
-    """Resident memory of a process, kB; VmHWM is its high-water mark."""
+    """Returns a process's resident memory in kB. Pass "VmHWM" for the peak."""
     with open("/proc/%d/status" % pid) as f:
         for line in f:
             if line.startswith(field + ":"):
@@ -149,11 +149,11 @@ def rss_kb(pid, field="VmRSS"):
 
 
 class ConnectionClosed(Exception):
-    """The peer closed the connection where a reply was due."""
+    """The peer closed the connection while a reply was expected."""
 
 
 class ReplyError(Exception):
-    """An error reply. Client.read() answers it as a value; Client.ok() raises it."""
+    """An error reply. Client.read() returns it as a value, and Client.ok() raises it."""
 
     def __init__(self, text):
         super().__init__(text)
@@ -174,7 +174,7 @@ class ReplyError(Exception):
 
 
 class Status(bytes):
-    """A simple string reply: compares as bytes, prints as what it is."""
+    """A simple string reply. Compares equal to bytes, but prints with a leading "+"."""
 
     def __repr__(self):
         return "+" + self.decode("latin1")
@@ -191,7 +191,7 @@ def to_bytes(value):
 
 
 def encode(*args):
-    """One command as a RESP array of bulk strings."""
+    """Encodes a command as a RESP array of bulk strings."""
     out = [b"*%d\r\n" % len(args)]
     for arg in args:
         arg = to_bytes(arg)
@@ -199,13 +199,13 @@ def encode(*args):
     return b"".join(out)
 
 
-TLS_PORTS = {}  # port: the SSLContext with which a Client connects to it; see tls_harness.py
+TLS_PORTS = {}  # port -> SSLContext that a Client uses for it; see tls_harness.py
 
 
 class Client:
-    """
-    A blocking socket and a RESP reader. Calling it sends one command and answers its reply; an error reply is a
-    ReplyError *value*. read() takes the next reply, and raw holds that reply's bytes exactly as they came.
+    """A blocking RESP client. Calling it sends one command and returns the reply. Errors are returned, not raised.
+
+    read() returns the next reply, and `raw` holds the exact bytes of that reply.
     """
 
     def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None):
@@ -245,14 +245,14 @@ class Client:
         return self.read()
 
     def ok(self, *args):
-        """The reply, which must not be an error."""
+        """Sends a command and returns the reply. Raises ReplyError on an error reply."""
         reply = self(*args)
         if isinstance(reply, ReplyError):
             raise reply
         return reply
 
     def pipeline(self, commands):
-        """Sends all, then reads all; for pipelines that fit the socket buffers of both ends."""
+        """Sends all commands, then reads all replies. The pipeline must fit in the socket buffers."""
         self.send(b"".join(encode(*c) for c in commands))
         return [self.read() for _ in commands]
 
@@ -278,7 +278,7 @@ class Client:
         while len(self.buf) - self.pos < n + 2:
             self._fill()
         data = bytes(self.buf[self.pos : self.pos + n])
-        assert self.buf[self.pos + n : self.pos + n + 2] == b"\r\n", "bulk without its line end"
+        assert self.buf[self.pos + n : self.pos + n + 2] == b"\r\n", "bulk string is not terminated by CRLF"
         self.pos += n + 2
         return data
 
@@ -316,7 +316,7 @@ class Client:
         raise AssertionError("not RESP: %r" % line[:200])
 
     def read(self, timeout=None):
-        """The next reply. Raises ConnectionClosed at end of file, socket.timeout when nothing comes."""
+        """Returns the next reply. Raises ConnectionClosed on EOF, and socket.timeout if no reply arrives in time."""
         if timeout is not None:
             self.sock.settimeout(timeout * TIME_SCALE)
         start = self.pos
@@ -338,7 +338,7 @@ class Client:
         return [self.read() for _ in range(n)]
 
     def read_until_close(self, timeout=10.0):
-        """Every byte up to the end of the stream; fails when the peer keeps the connection open."""
+        """Returns all remaining bytes up to EOF. Fails if the peer keeps the connection open."""
         self.sock.settimeout(timeout * TIME_SCALE)
         out = bytes(self.buf[self.pos :])
         self.buf, self.pos = bytearray(), 0
@@ -354,7 +354,7 @@ class Client:
             raise AssertionError("connection still open after %g s, got %r" % (timeout, out[-300:]))
 
     def closed(self):
-        """True once the peer has closed, False when it is open with nothing to read."""
+        """Returns True if the peer has closed the connection and no data is left on the socket. Does not block."""
         self.sock.setblocking(False)
         try:
             return self.sock.recv(1, socket.MSG_PEEK) == b""
@@ -367,33 +367,34 @@ class Client:
 
 
 def worker_of(client):
-    """The worker thread of the proxy that serves this client."""
+    """Returns the index of the proxy worker that serves this client."""
     line = client.ok("KEYWAY", "CLIENTS", "ID", client.ok("CLIENT", "ID"))
     return int(re.search(rb" worker=(\d+) ", line)[1])
 
 
-def _confirmed(primary):
-    """How many replicas have a write that is made now."""
+def _acknowledging_replicas(primary):
+    """Writes to the primary and returns the number of replicas that acknowledge the write."""
     myself = next(line for line in primary("CLUSTER", "NODES").decode().split("\n") if "myself" in line)
-    own = [tuple(map(int, (word + "-" + word).split("-")[:2])) for word in myself.split()[8:] if word[0] != "["]
-    if not own:
+    ranges = [tuple(map(int, (field + "-" + field).split("-")[:2])) for field in myself.split()[8:] if field[0] != "["]
+    if not ranges:
         return 0
-    key = next(key for key in map(str, range(1 << 20)) if any(first <= slot_of(key) <= last for first, last in own))
+    key = next(key for key in map(str, range(1 << 20)) if any(first <= slot_of(key) <= last for first, last in ranges))
     with primary.client() as c:
         c.ok("EVAL", "redis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])", 1, key)
         return c.ok("WAIT", 9, 20)
 
 
 def replicas_online(nodes):
+    """Returns the number of replicas that currently receive writes.
+
+    INFO replication is not enough. After a diskless sync, the primary reports a replica as online but sends it nothing
+    until its next acknowledgment, which can take a second.
     """
-    How many replicas get what is written. Their word that the link is up does not tell, nor does the primary's that they are
-    online: after a copy without a file it sends nothing until the next confirmation, for up to a second.
-    """
-    return sum(_confirmed(node) for node in nodes if node.info("replication")["role"] == "master")
+    return sum(_acknowledging_replicas(node) for node in nodes if node.info("replication")["role"] == "master")
 
 
 def parse_info(text):
-    """INFO text as a dict of strings."""
+    """Parses an INFO reply into a dict of strings."""
     if isinstance(text, bytes):
         text = text.decode()
     return dict(line.split(":", 1) for line in text.split("\r\n") if ":" in line and not line.startswith("#"))
@@ -403,7 +404,7 @@ def parse_info(text):
 
 
 def slot_of(key):
-    """The hash slot of a key, hash tags respected."""
+    """Returns the hash slot of a key, honoring hash tags."""
     key = to_bytes(key)
     start = key.find(b"{")
     if start >= 0:
@@ -424,9 +425,9 @@ def lock_hash(key):
 
 
 class Server:
-    """
-    One redis-server process; standalone unless a Cluster made it. By default, only cluster nodes load keyway.so. In an
-    ASan build, module="instrumented" loads a copy that is built with the sanitizers, which slows the whole server down.
+    """A redis-server process, standalone unless it belongs to a Cluster. By default, only cluster nodes load keyway.so.
+
+    In an ASan build, module="instrumented" loads a sanitized build of the module, which slows down the entire server.
     """
 
     def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None):
@@ -477,7 +478,7 @@ class Server:
         return self.module == "instrumented" and SANITIZER == "address"
 
     def spawn(self):
-        """Starts the process without waiting; takes other ports as long as none was ever used."""
+        """Starts the process without waiting for it. The first call allocates the ports, and restarts reuse them."""
         if not self.port:
             self.port = free_port()
             self.bus_port = free_port()
@@ -489,7 +490,7 @@ class Server:
     def wait_ready(self, loading_ok=False):
         def ready():
             if self.proc.poll() is not None:
-                raise AssertionError("%s ended: %s" % (self.program, self.log_tail()))
+                raise AssertionError("%s exited: %s" % (self.program, self.log_tail()))
             with Client(self.port, self.machine.host, timeout=2) as c:
                 if self.password:
                     c("AUTH", self.password)
@@ -519,7 +520,7 @@ class Server:
         return Client(self.port, self.machine.host, password=self.password, **kw)
 
     def __call__(self, *args):
-        """One command on a connection of its own; an error reply raises."""
+        """Runs one command on a new connection. Raises ReplyError on an error reply."""
         with self.client() as c:
             return c.ok(*args)
 
@@ -527,12 +528,12 @@ class Server:
         return parse_info(self("INFO", section))
 
     def error_count(self, code):
-        """How many error replies of this code the server has given (INFO errorstats)."""
+        """Returns the number of error replies with this code, from INFO errorstats."""
         value = self.info("errorstats").get("errorstat_" + code, "count=0")
         return int(value.split("=")[1])
 
     def calls(self, command):
-        """How often a command ran here (INFO commandstats)."""
+        """Returns the number of calls of a command, from INFO commandstats."""
         value = self.info("commandstats").get("cmdstat_" + command.lower(), "calls=0,")
         return int(re.match(r"calls=(\d+)", value).group(1))
 
@@ -545,7 +546,7 @@ class Server:
         return {row[2]: int(row[4].split(":")[1], 16) for row in ours}
 
     def unread_bytes(self):
-        """Bytes that the kernel holds for this frozen server."""
+        """Returns the number of bytes in the kernel's receive queues of this frozen server."""
         return sum(self._receive_queues().values())
 
     @contextlib.contextmanager
@@ -563,7 +564,7 @@ class Server:
         return self.proc is not None and self.proc.poll() is None
 
     def kill(self, sig=signal.SIGKILL):
-        end_process(self.proc, sig)
+        stop_process(self.proc, sig)
         self.frozen = False
 
     def freeze(self):
@@ -580,19 +581,20 @@ class Server:
             return "".join(f.readlines()[-lines:])
 
 
-class SlotMove:
-    """
-    One slot on its way to another primary, step by step, so that a test can stop half-way: begin() marks it,
-    move(keys) carries keys over, finish() hands the ownership over.
+class SlotMigration:
+    """Migrates one slot in separate steps, so that a test can stop halfway.
+
+    begin() marks the slot as importing and migrating, move() transfers keys, and finish() assigns the slot to the
+    target.
     """
 
     def __init__(self, cluster, slot, dst):
         self.cluster, self.slot, self.dst = cluster, slot, dst
         self.src = cluster.owner(slot)
-        assert self.src is not dst, "slot %d is there already" % slot
+        assert self.src is not dst, "the target already owns slot %d" % slot
 
     def begin(self):
-        # Two nodes that bumped to the same epoch settle that between them; a move in the middle of it can be undone.
+        # Resolving a config epoch collision can revert a concurrent migration, so wait for that first.
         wait_until(self.cluster.epochs_settled, 10, "the epochs to settle")
         self.dst("CLUSTER", "SETSLOT", self.slot, "IMPORTING", self.src.id)
         self.src("CLUSTER", "SETSLOT", self.slot, "MIGRATING", self.dst.id)
@@ -621,9 +623,9 @@ class SlotMove:
 
 
 class Cluster:
-    """
-    N primaries, each with R replicas: nodes[0..N-1] begin as primaries with even shares of the slots, and
-    replicas_of(primary) are theirs. Roles change in tests; owner(slot) and primary_of(shard) ask the nodes.
+    """A Redis Cluster of N primaries with R replicas each. Initially, nodes[0..N-1] are the primaries and split the
+    slots evenly. Roles can change during a test, so owner() and primary_of() query the nodes.
+
     Every node loads keyway.so unless `module` is False. `program` can be a list with the server of each node.
     """
 
@@ -664,7 +666,7 @@ class Cluster:
             node("CLUSTER", "REPLICATE", self.nodes[i % n].id)
         self.wait_ok()
         if self.replicas:
-            # CLUSTER SLOTS leaves out replicas of whose offset it has not heard anything but 0.
+            # CLUSTER SLOTS omits replicas whose replication offset is still 0.
             for i in range(n):
                 self.nodes[i]("SET", self.key(i), "x")
                 self.nodes[i]("DEL", self.key(i))
@@ -676,7 +678,7 @@ class Cluster:
     def _all_met(self):
         known = self.nodes[0]("CLUSTER", "NODES").decode()
         for node in self.nodes[1:]:
-            # Told once, or again where the handshake took too long and was given up.
+            # Send MEET again if the previous handshake timed out.
             if ":%d@" % node.port not in known:
                 self.nodes[0]("CLUSTER", "MEET", node.machine.host, node.port, node.bus_port)
         for node in self.nodes:
@@ -686,7 +688,7 @@ class Cluster:
         return True
 
     def _all_ok(self):
-        """All slots are served, every replica is in sync, and no live node thinks ill of another."""
+        """Returns True if all slots are served, all replicas are in sync, and no live node is flagged as failing."""
         live = self.live_nodes()
         ids = {node.id for node in live}
         for node in live:
@@ -704,7 +706,7 @@ class Cluster:
         return True
 
     def wait_ok(self):
-        wait_until(self._all_ok, 40, "the cluster to be whole")
+        wait_until(self._all_ok, 40, "the cluster to be healthy")
         return self
 
     def addresses(self):
@@ -714,7 +716,7 @@ class Cluster:
         return [node for node in self.nodes if node.alive() and not node.frozen]
 
     def node_table(self, at=None):
-        """CLUSTER NODES as a list of (node id, flags set, primary id or '-', slot ranges)."""
+        """Returns CLUSTER NODES as a list of (node ID, set of flags, primary ID or "-", slot ranges)."""
         rows = []
         for line in (at or self.live_nodes()[0])("CLUSTER", "NODES").decode().splitlines():
             f = line.split()
@@ -722,15 +724,15 @@ class Cluster:
         return rows
 
     def by_id(self, node_id):
-        """The node with an id; None for a stranger's."""
+        """Returns the node with this ID, or None if it is not part of this cluster."""
         return next((node for node in self.nodes if node.id == node_id), None)
 
     def shard_slot(self, shard):
-        """The first slot of the even share that shard number `shard` began with."""
+        """Returns the first slot of a shard's initial range."""
         return SLOTS * shard // self.primaries
 
-    def owner_told(self, slot, at):
-        """(node, config epoch) that one node believes to be the primary of a slot; None when it knows of none."""
+    def owner_reported(self, slot, at):
+        """Returns the slot's (owner, config epoch) according to the node `at`, or None if it knows of no owner."""
         for line in at("CLUSTER", "NODES").decode().splitlines():
             f = line.split()
             node = self.by_id(f[0])
@@ -740,23 +742,23 @@ class Cluster:
                     return node, int(f[6])
         return None
 
-    def owner_seen(self, slot):
-        """
-        The primary that serves a slot now; None in the moment when none does. What a node says of itself counts, since
-        what others have heard may be of a moment ago; of two that claim the slot the one with the higher epoch is right.
-        Where no live node claims it, it is the (dead or frozen) one that the others still name.
+    def current_owner(self, slot):
+        """Returns the slot's current primary, or None if it has none.
+
+        A node's claim about itself takes precedence over gossip, which can be stale. Among several claims, the highest
+        epoch wins. If no live node claims the slot, returns the dead or frozen owner that the other nodes still list.
         """
         if slot in self._owner and not self.replicas:
             return self._owner[slot]
-        told = [(at, self.owner_told(slot, at)) for at in self.live_nodes()]
-        for claims in ([t for at, t in told if t and t[0] is at], [t for _, t in told if t]):
+        reported = [(at, self.owner_reported(slot, at)) for at in self.live_nodes()]
+        for claims in ([t for at, t in reported if t and t[0] is at], [t for _, t in reported if t]):
             if claims:
                 return max(claims, key=lambda t: t[1])[0]
         return None
 
     def owner(self, slot):
-        """The primary that serves a slot. While a failover is under way a node can see none: that moment is waited out."""
-        return wait_until(lambda: self.owner_seen(slot), 15, "an owner of slot %d" % slot)
+        """Returns the slot's primary. Waits if the slot briefly has no owner during a failover."""
+        return wait_until(lambda: self.current_owner(slot), 15, "an owner of slot %d" % slot)
 
     def primary_of(self, shard):
         return self.owner(self.shard_slot(shard))
@@ -766,7 +768,7 @@ class Cluster:
         return [node for node in found if node is not None]
 
     def tag(self, shard, n=0):
-        """A hash tag (without braces) whose slot lies in the even share of the shard; n picks different slots."""
+        """Returns a hash tag, without braces, in the shard's initial slot range. Each n selects a different slot."""
         low, high = self.shard_slot(shard), self.shard_slot(shard + 1)
         i = 0
         seen = set()
@@ -779,48 +781,49 @@ class Cluster:
             i += 1
 
     def key(self, shard, name="k", n=0):
-        """A key on a shard: same shard and n, same slot."""
+        """Returns a key on a shard. Keys with the same shard and n share a slot."""
         return "{%s}%s" % (self.tag(shard, n), name)
 
     def move(self, slot, dst):
-        return SlotMove(self, slot, dst)
+        return SlotMigration(self, slot, dst)
 
     def migrate_slot(self, slot, dst):
-        """The whole move at once, in the way of redis-cli."""
+        """Migrates a slot from start to finish, as redis-cli does."""
         return self.move(slot, dst).begin().move_all().finish()
 
     def wait_promoted(self, shard, old, timeout=30):
-        """Waits until gossip made another node the primary of the shard and every live node knows it."""
+        """Waits until every live node reports the same new primary for the shard, and returns it."""
 
         def promoted():
             slot = self.shard_slot(shard)
-            new = self.owner_seen(slot)
+            new = self.current_owner(slot)
             if new is None or new is old:
                 return None
-            told = [self.owner_told(slot, node) for node in self.live_nodes()]
-            return new if all(t and t[0] is new for t in told) else None
+            reported = [self.owner_reported(slot, node) for node in self.live_nodes()]
+            return new if all(t and t[0] is new for t in reported) else None
 
         return wait_until(promoted, timeout, "a new primary of shard %d" % shard)
 
     def failover(self, shard):
-        """
-        A planned failover of a shard; answers (old primary, new primary). Primaries do not vote twice about one shard
-        within two node timeouts, so a second failover waits for that. A replica gives up a failover that was not voted
-        for in five seconds, and refuses one while it has no link to its primary: then it is asked again.
+        """Runs a manual failover of a shard and returns (old primary, new primary).
+
+        Primaries vote only once per shard within two node timeouts, so a second failover waits that long. The command
+        is retried because a replica aborts the failover after five seconds without votes, and rejects it while its
+        replication link is down.
         """
         last = self._failovers.get(shard, 0)
         wait_until(lambda: time.monotonic() > last + 2.2 * self.node_timeout / 1000, 60, "votes to be allowed again")
         old = self.primary_of(shard)
         replica = wait_until(lambda: self.replicas_of(old), 15, "a replica of shard %d" % shard)[0]
-        again_at = 0
+        retry_at = 0
 
         def replaced():
-            nonlocal again_at
-            if self.owner_seen(self.shard_slot(shard)) not in (None, old):
+            nonlocal retry_at
+            if self.current_owner(self.shard_slot(shard)) not in (None, old):
                 return True
-            if time.monotonic() > again_at:
+            if time.monotonic() > retry_at:
                 replica("CLUSTER", "FAILOVER")
-                again_at = time.monotonic() + 6
+                retry_at = time.monotonic() + 6
             return False
 
         wait_until(replaced, 40, "the replica of shard %d to take over" % shard)
@@ -833,11 +836,11 @@ class Cluster:
             self.primary_of(i)("FLUSHALL")
 
     def errors(self, code):
-        """Error replies of a code, summed over the live nodes."""
+        """Returns the number of error replies with this code across all live nodes."""
         return sum(node.error_count(code) for node in self.live_nodes())
 
     def heal(self):
-        """Thaws what is frozen, starts what is dead, waits until all is well."""
+        """Thaws frozen nodes, restarts dead ones, and waits until the cluster is healthy."""
         for node in self.nodes:
             if node.frozen:
                 node.thaw()
@@ -848,11 +851,11 @@ class Cluster:
         return self.wait_ok()
 
     def epochs_settled(self):
-        """Every live node knows of the highest epoch, and no two primaries share one."""
+        """Returns True if all live nodes agree on the current epoch and the primaries have distinct config epochs."""
         live = self.live_nodes()
         infos = [parse_info(n("CLUSTER", "INFO")) for n in live]
-        mine = [i["cluster_my_epoch"] for n, i in zip(live, infos) if n.info("replication")["role"] == "master"]
-        return len({i["cluster_current_epoch"] for i in infos}) == 1 and len(set(mine)) == len(mine)
+        epochs = [i["cluster_my_epoch"] for n, i in zip(live, infos) if n.info("replication")["role"] == "master"]
+        return len({i["cluster_current_epoch"] for i in infos}) == 1 and len(set(epochs)) == len(epochs)
 
     def stop(self):
         for node in self.nodes:
@@ -972,12 +975,12 @@ class Proxy:
             self.proc = self.machine.spawn(self.argv, out, err, cwd=self.dir, env=self.env)
         self.proc.log_paths = self._log_paths()
         if wait:
-            wait_until(self._answers, 20, "keyway-proxy on port %d" % self.port)
+            wait_until(self._responds, 20, "keyway-proxy on port %d" % self.port)
         return self
 
-    def _answers(self):
+    def _responds(self):
         if self.proc.poll() is not None:
-            raise AssertionError("keyway-proxy ended with %r: %s" % (self.proc.returncode, self.log()[-3000:]))
+            raise AssertionError("keyway-proxy exited with status %r: %s" % (self.proc.returncode, self.log()[-3000:]))
         with Client(self.port, self.machine.host, timeout=5, password=self.password) as c:
             return c("PING") == b"PONG"
 
@@ -1001,7 +1004,7 @@ class Proxy:
         return Client(self.port, self.machine.host, **kw)
 
     def cluster_client(self, **kw):
-        """A connection to the port for cluster clients."""
+        """Returns a connection to the proxy's cluster-port."""
         kw.setdefault("password", self.password)
         return Client(self.cluster_port, self.machine.host, **kw)
 
@@ -1030,7 +1033,7 @@ class Proxy:
         return rss_kb(self.pid, "VmHWM")
 
     def reset_peak(self):
-        """Makes VmHWM start anew from the present size."""
+        """Resets the peak resident size (VmHWM) to the current size."""
         with open("/proc/%d/clear_refs" % self.pid, "w") as f:
             f.write("5")
 
@@ -1051,22 +1054,22 @@ class Proxy:
         if proc.poll() is not None:
             raise AssertionError("keyway-proxy had already exited with status %d: %s" % (proc.returncode, self.log()[-3000:]))
         try:
-            status = end_process(proc, signal.SIGTERM, 30 * TIME_SCALE)
+            status = stop_process(proc, signal.SIGTERM, 30 * TIME_SCALE)
         except subprocess.TimeoutExpired:
-            end_process(proc)
+            stop_process(proc)
             raise AssertionError("keyway-proxy ignored SIGTERM: %s" % self.log()[-3000:])
         if status != 0:
             raise AssertionError("keyway-proxy exited with status %d after SIGTERM: %s" % (status, self.log()[-3000:]))
 
 
 def load_library(proxy):
-    """Loads the bundled functions through a proxy, by keyway-cli."""
+    """Loads the bundled function library through a proxy with keyway-cli."""
     argv = [bin_path("keyway-cli"), "library", "load", "--host", proxy.machine.host, "--port", str(proxy.port)]
     subprocess.run(argv, stdout=subprocess.DEVNULL, check=True, timeout=60)
 
 
 def directive_args(settings):
-    """Directives as command line arguments."""
+    """Formats directives as command-line arguments."""
     argv = []
     for name, value in settings.items():
         argv.append("--" + name)
@@ -1075,11 +1078,11 @@ def directive_args(settings):
 
 
 def directive_lines(settings):
-    """Directives as the text of a configuration file."""
+    """Formats directives as a configuration file."""
     lines = []
     for name, value in settings.items():
-        words = [str(v) for v in value] if isinstance(value, (list, tuple)) else [str(value)]
-        lines.append(" ".join([name] + [w if w and " " not in w else '"%s"' % w for w in words]))
+        quoted = [str(v) for v in value] if isinstance(value, (list, tuple)) else [str(value)]
+        lines.append(" ".join([name] + [w if w and " " not in w else '"%s"' % w for w in quoted]))
     return "\n".join(lines) + "\n"
 
 
@@ -1087,18 +1090,18 @@ def directive_lines(settings):
 
 
 def ensure_node_packages():
-    """Installs exactly what the lock file of tests/compat names, unless that is there."""
-    folder = os.path.join(REPO, "tests", "compat")
-    lock = os.path.join(folder, "package-lock.json")
-    there = os.path.join(folder, "node_modules", ".package-lock.json")
-    with open(lock) as held:
-        fcntl.flock(held, fcntl.LOCK_EX)  # test files run side by side
-        if not os.path.exists(there) or os.path.getmtime(there) < os.path.getmtime(lock):
-            subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=folder, check=True)
+    """Installs the packages in the lock file of tests/compat, unless they are up to date."""
+    directory = os.path.join(REPO, "tests", "compat")
+    lock = os.path.join(directory, "package-lock.json")
+    installed = os.path.join(directory, "node_modules", ".package-lock.json")
+    with open(lock) as lock_file:
+        fcntl.flock(lock_file, fcntl.LOCK_EX)  # test files run in parallel
+        if not os.path.exists(installed) or os.path.getmtime(installed) < os.path.getmtime(lock):
+            subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=directory, check=True)
 
 
 class Worker(threading.Thread):
-    """A thread whose exception is not lost: join() raises it in the test."""
+    """A thread that starts immediately. finish() returns its result or re-raises its exception."""
 
     def __init__(self, work, *args):
         super().__init__(daemon=True)
@@ -1116,7 +1119,7 @@ class Worker(threading.Thread):
     def finish(self, timeout=60):
         self.join(timeout * TIME_SCALE)
         if self.is_alive():
-            raise AssertionError("worker still runs after %g s: %r" % (timeout, self._work))
+            raise AssertionError("worker is still running after %g s: %r" % (timeout, self._work))
         if self.error is not None:
             raise self.error
         return self.result
@@ -1163,33 +1166,33 @@ class ProxyTest(unittest.TestCase):
             primaries=cls.PRIMARIES, replicas=cls.REPLICAS, node_timeout=cls.NODE_TIMEOUT, config=cls.NODE_CONFIG,
             password=cls.NODE_PASSWORD, program=cls.PROGRAM, module=cls.MODULE,
         )  # fmt: skip
-        at_end(lambda: CLUSTER_POOL.release(cluster))
+        add_cleanup(lambda: CLUSTER_POOL.release(cluster))
         return cluster
 
-    def alone(self, client):
-        """Waits until the proxy lists no clients but this one: those of before may not have been seen to leave yet."""
-        wait_until(lambda: client.ok("CLIENT", "LIST").count(b"\n") == 1, 10, "the other clients to be gone")
+    def wait_only_client(self, client):
+        """Waits until `client` is the proxy's only client. The proxy may not have noticed earlier disconnects yet."""
+        wait_until(lambda: client.ok("CLIENT", "LIST").count(b"\n") == 1, 10, "the other clients to disconnect")
 
     def client(self, **kw):
-        """A connection to the shared proxy, closed at the end of the test."""
+        """Returns a connection to the shared proxy. It is closed after the test."""
         c = self.proxy.client(**kw)
         self.addCleanup(c.close)
         return c
 
     def single_slot_client(self):
-        """A connection to a new proxy that has 'cross-slot' off."""
+        """Returns a connection to a new proxy with cross-slot execution disabled."""
         c = self.start_proxy({**self.DIRECTIVES, "cluster-port": 0, "cross-slot": "no"}).client()
         self.addCleanup(c.close)
         return c
 
     def start_proxy(self, directives=None, nodes=None, **kw):
-        """A proxy of this test's own; its orderly end is part of the test."""
+        """Starts a proxy for this test only. The test fails unless the proxy shuts down cleanly."""
         proxy = Proxy(nodes if nodes is not None else self.cluster, directives, **kw)
         self.addCleanup(proxy.stop)
         return proxy
 
     def assertError(self, reply, code):
-        """The reply is an error that starts with the text (or with one of a tuple of texts)."""
+        """Asserts that the reply is an error that starts with `code`, which is a string or a tuple of strings."""
         self.assertIsInstance(reply, ReplyError, "expected -%s, got %r" % (code, reply))
         self.assertTrue(reply.text.startswith(code), "expected -%s, got -%s" % (code, reply.text))
 
@@ -1198,17 +1201,17 @@ class ProxyTest(unittest.TestCase):
             self.assertNotIsInstance(reply, ReplyError, "reply %d of %d" % (i, len(replies)))
 
 
-class JudgedTest(ProxyTest):
-    """With one plain redis-server beside, `judge`, that says what is right."""
+class ReferenceTest(ProxyTest):
+    """A ProxyTest with a standalone server, `reference`, that provides the expected replies."""
 
-    judge = None
+    reference = None
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge = Server().start()
+        cls.reference = Server().start()
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()

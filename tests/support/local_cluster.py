@@ -13,7 +13,7 @@ from harness import Client, bin_path, free_port, temp_dir, wait_until
 
 
 def start_time(pid):
-    """Field 22 of /proc/PID/stat, or None when there is no such process or only its remains."""
+    """Returns a process's start time (field 22 of /proc/PID/stat), or None if it does not exist or is a zombie."""
     try:
         with open("/proc/%d/stat" % pid) as f:
             fields = f.read().rsplit(") ", 1)[1].split()
@@ -22,8 +22,8 @@ def start_time(pid):
     return None if fields[0] in "ZX" else int(fields[19])
 
 
-def run_to_end(argv, **kw):
-    """A program that has ended, with all that it wrote as its stdout."""
+def run_captured(argv, **kw):
+    """Runs a program to completion, with standard error merged into the captured standard output."""
     timeout = 150 * harness.TIME_SCALE
     return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=timeout, **kw)
 
@@ -34,13 +34,13 @@ class LocalCluster:
     def __init__(self, name="local"):
         self.dir = os.path.join(temp_dir(name), ".keyway")
         self.port = free_port()
-        harness.at_end(self.end)
+        harness.add_cleanup(self.close)
 
     def argv(self, action, *args):
         return [bin_path("keyway-cli"), "local", action, "--dir", self.dir] + [str(a) for a in args]
 
     def run(self, action, *args, **kw):
-        return run_to_end(self.argv(action, *args), **kw)
+        return run_captured(self.argv(action, *args), **kw)
 
     def up(self, *args):
         timeout = int(60 * min(harness.TIME_SCALE, 2))
@@ -51,7 +51,7 @@ class LocalCluster:
         return json.loads(self.run("status", "--json").stdout)
 
     def recorded(self):
-        """(pid, start) of everything that the state file names."""
+        """Returns (pid, start time) for each process in the state file."""
         try:
             with open(os.path.join(self.dir, "local.state")) as f:
                 text = f.read()
@@ -62,7 +62,7 @@ class LocalCluster:
     def running(self):
         return [pid for pid, start in self.recorded() if pid and start_time(pid) == start]
 
-    def end(self):
+    def close(self):
         """Stops the cluster, and has the supervisor check how its daemons exited while their logs still exist."""
         if self.running():
             self.run("down")
@@ -81,11 +81,11 @@ class LocalCluster:
             return f.read().strip()
 
     def meta(self, port):
-        """A connection to the metadata node on that port, logged in."""
+        """Returns an authenticated connection to the metadata node on this port."""
         return Client(port, password=self.secret())
 
     def meta_leader(self):
-        """The entry of the leading metadata node in `status`; after a vote there may be none for a moment."""
+        """Returns the metadata leader's entry in `status`. Waits if an election is in progress."""
         return wait_until(lambda: next((m for m in self.status()["meta"] if m.get("role") == "leader"), None), what="a leader")
 
     def edit_state(self, pattern, replacement):

@@ -1,18 +1,16 @@
-"""
-A metadata service under test: real keyway-meta processes on free loopback ports, each with a data folder of its own.
+"""Runs a metadata service for tests: keyway-meta processes on free loopback ports, each with its own data directory.
 
-    cluster = MetaCluster(3)                     started, and a leader is known
-    leader = cluster.leader()                    the node that the others follow, too
+    cluster = MetaCluster(3)                     starts the nodes and waits for a leader
+    leader = cluster.leader()                    the node that a majority follows
     with leader.client() as r:                   a redis-py connection
         r.execute_command("KEYWAY", "PUT", "config", "a", "1")
-    with leader.raw() as c:                      the raw RESP client of harness.py: errors are values
+    with leader.raw() as c:                      a harness.Client, which returns errors as values
         c("KEYWAY", "STATUS")
-    leader.kill(); cluster.wait_leader()         kill -9; stop() freezes, cont() thaws, end() is SIGTERM
-    leader.restart()                             the same folder, ports and id
-    cluster.close()                              everything is ended, the folders are gone
+    leader.kill(); cluster.wait_leader()         SIGKILL; stop() freezes, cont() thaws, terminate() sends SIGTERM
+    leader.restart()                             reuses the directory, ports and ID
+    cluster.close()                              stops all nodes and deletes their directories
 
-Waiting, processes and ports are those of harness.py: only processes that were started here are ever signalled, and
-nothing sleeps to synchronise.
+processes.py supervises the nodes and allocates their ports.
 """
 
 import os
@@ -22,16 +20,16 @@ import subprocess
 
 import harness
 import processes
-from harness import LOCAL, Client, ConnectionClosed, ReplyError, bin_path, end_process, free_port, wait_until
+from harness import LOCAL, Client, ConnectionClosed, ReplyError, bin_path, stop_process, free_port, wait_until
 
 SECRET = "a secret of the tests"
-# For tests that move much data and are not about elections: a busy machine must not cost them their leader or its disk.
-CALM = {"election-timeout": 2000, "disk-timeout": 20000}
-ANSWER_S = 2.0  # a node that is frozen or has no quorum answers later, or never
+# For data-heavy tests that are not about elections. A busy host must not trigger an election or a disk timeout.
+LONG_TIMEOUTS = {"election-timeout": 2000, "disk-timeout": 20000}
+REPLY_TIMEOUT_S = 2.0  # a node that is frozen or has no quorum may never reply
 
 
 def pairs(reply):
-    """A map as RESP2 (a flat list) or RESP3 (pairs) brings it, as a dict with text keys and values."""
+    """Converts a map reply, either a flat RESP2 list or RESP3 pairs, to a dict with decoded keys and values."""
     if reply and isinstance(reply[0], tuple):
         items = reply
     else:
@@ -50,14 +48,14 @@ def _plain(value):
 
 
 def _plain_entry(entry):
-    """An entry of a list: a map of its own where it begins with a name."""
+    """Decodes a list element, as a nested map if it starts with a field name."""
     if entry and isinstance(entry[0], (bytes, tuple)):
         return pairs(entry)
     return [_text(v) for v in entry]
 
 
 class MetaNode:
-    """One keyway-meta process with its folder."""
+    """A keyway-meta process and its directory."""
 
     def __init__(self, node_id, directory, secret=SECRET, directives=None, env=None, machine=LOCAL):
         self.machine = machine
@@ -79,7 +77,7 @@ class MetaNode:
 
     @property
     def full_addr(self):
-        """With the raft port, as `peers` and META ADD take it."""
+        """The address including the Raft port, in the form that `peers` and META ADD expect."""
         return "%s:%d:%d" % (self.machine.host, self.port, self.raft_port)
 
     @property
@@ -105,7 +103,7 @@ class MetaNode:
         return [self.program] + harness.directive_args(settings)
 
     def start(self, wait=True):
-        """Starts the process; with `wait` until it answers."""
+        """Starts the process. With `wait`, blocks until it responds to PING."""
         assert not self.alive()
         with open(os.path.join(self.dir, "stderr"), "ab") as err:
             self.proc = self.machine.spawn(self.argv(), err, err, cwd=self.dir, env=self.env)
@@ -117,8 +115,8 @@ class MetaNode:
     def wait_ready(self, timeout=20):
         def ready():
             if self.proc.poll() is not None:
-                raise AssertionError("keyway-meta %d ended with %r: %s" % (self.id, self.proc.returncode, self.log()[-3000:]))
-            with self.raw(timeout=ANSWER_S) as c:
+                raise AssertionError("keyway-meta %d exited with status %r: %s" % (self.id, self.proc.returncode, self.log()[-3000:]))
+            with self.raw(timeout=REPLY_TIMEOUT_S) as c:
                 return c("PING") == b"PONG"
 
         wait_until(ready, timeout, "keyway-meta %d on port %d" % (self.id, self.port))
@@ -128,8 +126,8 @@ class MetaNode:
         return self.proc is not None and self.proc.poll() is None
 
     def kill(self):
-        """kill -9."""
-        end_process(self.proc, signal.SIGKILL)
+        """Kills the process with SIGKILL."""
+        stop_process(self.proc, signal.SIGKILL)
         self.frozen = False
 
     def stop(self):
@@ -139,12 +137,12 @@ class MetaNode:
         self.frozen = True
 
     def cont(self):
-        """Thaws it."""
+        """Resumes a frozen process (SIGCONT)."""
         self.proc.send_signal(signal.SIGCONT)
         self.frozen = False
 
-    def end(self, timeout=20):
-        """An orderly end (SIGTERM); answers the exit code."""
+    def terminate(self, timeout=20):
+        """Shuts the node down with SIGTERM and returns its exit status."""
         if self.frozen:
             self.cont()
         if self.alive():
@@ -153,43 +151,43 @@ class MetaNode:
         return self.proc.returncode
 
     def restart(self, wait=True):
-        """The same id, folder and ports, whether it is still running (kill -9) or not."""
+        """Kills the node if it is running, and starts it with the same ID, directory and ports."""
         if self.alive():
             self.kill()
         return self.start(wait)
 
-    def wait_end(self, timeout=20):
-        """Waits for it to end by itself; answers the exit code."""
+    def wait_exit(self, timeout=20):
+        """Waits for the process to exit on its own, and returns its exit status."""
         return self.proc.wait(timeout * harness.TIME_SCALE)
 
     def wipe(self):
-        """Removes the data folder of a process that has ended."""
+        """Deletes the data directory. The process must have exited."""
         assert not self.alive()
         shutil.rmtree(self.data, ignore_errors=True)
 
     def raw(self, timeout=30.0, **kw):
-        """The raw RESP client of harness.py, logged in."""
+        """Returns an authenticated harness.Client."""
         kw.setdefault("password", self.secret or None)
         return Client(self.port, self.machine.host, timeout=timeout, **kw)
 
     def client(self, **kw):
-        """A redis-py connection."""
-        import redis  # only here: most tests need the raw client only
+        """Returns a redis-py connection."""
+        import redis  # imported lazily, because most tests need only the raw client
 
         kw.setdefault("password", self.secret or None)
         kw.setdefault("socket_timeout", 30 * harness.TIME_SCALE)
         return redis.Redis(host=self.machine.host, port=self.port, **kw)
 
     def __call__(self, *args):
-        """One command on a connection of its own; an error reply raises."""
+        """Runs one command on a new connection. Raises ReplyError on an error reply."""
         with self.raw() as c:
             return c.ok(*args)
 
     def keyway(self, *args):
         return self("KEYWAY", *args)
 
-    def status(self, timeout=ANSWER_S):
-        """KEYWAY STATUS as a dict."""
+    def status(self, timeout=REPLY_TIMEOUT_S):
+        """Returns KEYWAY STATUS as a dict."""
         with self.raw(timeout=timeout) as c:
             return pairs(c.ok("KEYWAY", "STATUS"))
 
@@ -201,13 +199,13 @@ class MetaNode:
 
 
 class MetaCluster:
-    """`n` nodes with ids 1..n, started as each other's first members."""
+    """A new metadata service whose initial members have the IDs 1 to n."""
 
     def __init__(self, n=3, directives=None, secret=SECRET, start=True, env=None, machines=None):
         self.dir = harness.temp_dir("meta")
         self.secret = secret
         self.directives = dict(directives or {})
-        # What a busy machine delays is not the leader's fault. Who measures or breaks elections says what they want.
+        # A busy host must not trigger elections. Tests that measure or provoke elections set their own timeout.
         self.directives.setdefault("election-timeout", int(max(1500, 300 * harness.TIME_SCALE)))
         if harness.TIME_SCALE > 1:
             self.directives.setdefault("disk-timeout", int(2000 * harness.TIME_SCALE))
@@ -244,7 +242,7 @@ class MetaCluster:
         wait_until(active, 30, "the format level to rise")
 
     def add_node(self, node_id=None, directives=None, env=None):
-        """A further process that waits to be added (join yes), started; META ADD is the caller's."""
+        """Starts an additional node with `join yes`. The caller must add it with META ADD."""
         node_id = node_id or max(node.id for node in self.nodes) + 1
         node = self._node(node_id, env)
         node.directives.pop("peers", None)
@@ -256,7 +254,7 @@ class MetaCluster:
         return next(node for node in self.nodes if node.id == node_id)
 
     def running(self):
-        """Those that are neither dead nor frozen."""
+        """Returns the nodes that are neither dead nor frozen."""
         return [node for node in self.nodes if node.alive() and not node.frozen]
 
     def _statuses(self):
@@ -265,26 +263,26 @@ class MetaCluster:
             try:
                 found[node.id] = node.status()
             except (OSError, ConnectionClosed, ReplyError):
-                continue  # it is about to start or to end
+                continue  # the node is starting or exiting
         return found
 
-    def leader_seen(self):
-        """The leader that a majority of the members follows in one term; None while there is none."""
+    def current_leader(self):
+        """Returns the leader that a majority of the voters follows in the same term, or None."""
         statuses = self._statuses()
         for node_id, status in statuses.items():
             if status["role"] != "leader":
                 continue
             voters = [m["id"] for m in status["members"] if m["voter"]]
-            of = [s for i, s in statuses.items() if i in voters and s["leader"] == node_id and s["term"] == status["term"]]
-            if len(of) > len(voters) // 2:
+            supporters = [s for i, s in statuses.items() if i in voters and s["leader"] == node_id and s["term"] == status["term"]]
+            if len(supporters) > len(voters) // 2:
                 return self.node(node_id)
         return None
 
     def wait_leader(self, other_than=None, timeout=20):
-        """Waits for a leader (another one than that) and answers its node."""
+        """Waits for a leader, optionally a different one than `other_than`, and returns it."""
 
         def elected():
-            node = self.leader_seen()
+            node = self.current_leader()
             return node if node is not None and node is not other_than else None
 
         try:
@@ -295,10 +293,10 @@ class MetaCluster:
     leader = wait_leader
 
     def followers(self):
-        """Those that run beside the leader, once each member among them follows it: one that came back may not yet."""
+        """Waits until all running members follow the leader, and returns the running nodes other than the leader."""
 
         def following():
-            leader = self.leader_seen()
+            leader = self.current_leader()
             if leader is None:
                 return None
             statuses = self._statuses()
@@ -310,13 +308,13 @@ class MetaCluster:
         return wait_until(following, 20, "the members to follow the leader")
 
     def wait_applied(self, timeout=20):
-        """Waits until every running node has applied what the leader has."""
+        """Waits until all running nodes have the same applied index."""
 
-        def level():
+        def in_sync():
             indexes = [s["applied_index"] for s in self._statuses().values()]
             return len(indexes) == len(self.running()) and len(set(indexes)) == 1
 
-        wait_until(level, timeout, "all nodes to have applied the same")
+        wait_until(in_sync, timeout, "all nodes to reach the same applied index")
 
     def wait_caught_up(self, timeout=20):
         """Waits until every running node has applied what any node has now. Unlike wait_applied(), works during writes."""
@@ -328,7 +326,7 @@ class MetaCluster:
         wait_until(caught_up, timeout, "all nodes to have applied index %d" % target)
 
     def client(self, node=None, **kw):
-        """A redis-py connection to a node, the leader unless it is said."""
+        """Returns a redis-py connection to a node, by default the leader."""
         return (node or self.leader()).client(**kw)
 
     def raw(self, node=None, **kw):
@@ -338,7 +336,7 @@ class MetaCluster:
         return [node.addr for node in self.nodes]
 
     def heal(self):
-        """Thaws what is frozen, starts what is dead, waits for a leader."""
+        """Thaws frozen nodes, restarts dead ones, and waits for a leader."""
         for node in self.nodes:
             if node.frozen:
                 node.cont()
@@ -355,11 +353,11 @@ class MetaCluster:
             if not node.alive():
                 continue
             try:
-                status = node.end()
+                status = node.terminate()
                 if status != 0:
                     problems.append("node %d exited with status %d after SIGTERM: %s" % (node.id, status, node.log()[-2000:]))
             except subprocess.TimeoutExpired:
-                end_process(node.proc)
+                stop_process(node.proc)
                 problems.append("node %d ignored SIGTERM: %s" % (node.id, node.log()[-2000:]))
         if not processes.keep_files():
             shutil.rmtree(self.dir, ignore_errors=True)
@@ -375,7 +373,7 @@ class MetaCluster:
         self.close(check=kind is None)
 
     def tails(self, lines=12):
-        """The last lines of each node's log, and how it ended if it did: for people who look at a failure."""
+        """Returns each node's state and last log lines, for failure messages."""
         parts = []
         for node in self.nodes:
             state = "not started" if node.proc is None else "frozen" if node.frozen else node.proc.poll()
@@ -385,7 +383,7 @@ class MetaCluster:
 
 
 class MetaTest(harness.ProxyTest):
-    """A service of NODES nodes that the tests of a class share; none for NODES = 0. Override the capitals."""
+    """A metadata service of NODES nodes that the tests of a class share. NODES = 0 starts no service."""
 
     NODES = 3
     DIRECTIVES = {}
@@ -402,18 +400,18 @@ class MetaTest(harness.ProxyTest):
             cls.meta.close()
 
     def raw(self, node=None, **kw):
-        """The raw client, at the leader unless a node is said; closed at the end of the test."""
+        """Returns a raw client for a node, by default the leader. It is closed after the test."""
         c = self.meta.raw(node, **kw)
         self.addCleanup(c.close)
         return c
 
     def keyway(self, *args):
-        """A KEYWAY command at the leader; errors are values."""
+        """Runs a KEYWAY subcommand on the leader. Errors are returned, not raised."""
         with self.meta.raw() as c:
             return c("KEYWAY", *args)
 
     def watcher(self, node=None, *args, resp=3, **kw):
-        """A connection that watches the map."""
+        """Returns a connection that is subscribed to slot map updates with KEYWAY WATCH."""
         c = self.raw(node, **kw)
         if resp == 3:
             c.ok("HELLO", "3")
@@ -421,7 +419,7 @@ class MetaTest(harness.ProxyTest):
         return c
 
     def next_push(self, c, what):
-        """The next push of a kind (b"map" or b"alive")."""
+        """Returns the next push message of the given type (b"map" or b"alive")."""
         while True:
             push = c.read(10)
             if push[1] == what:

@@ -88,10 +88,10 @@ class Process(subprocess.Popen):
     """
 
     def __init__(self, args, *positional, server=False, **options):
-        words = [] if isinstance(args, (str, bytes)) else [os.fsdecode(word) for word in args]
-        self.program = next((os.path.basename(w) for w in words if "/" in w and os.path.basename(w) in PROGRAMS), None)
+        argv = [] if isinstance(args, (str, bytes)) else [os.fsdecode(arg) for arg in args]
+        self.program = next((os.path.basename(w) for w in argv if "/" in w and os.path.basename(w) in PROGRAMS), None)
         self.exit_expected = not (server and self.program in SERVERS)
-        self.log_paths = _log_paths(words, options)
+        self.log_paths = _log_paths(argv, options)
         self.terminated = False  # asked to shut down with SIGTERM or SIGINT
         self._final_log = None
         with _lock:
@@ -137,9 +137,9 @@ class Process(subprocess.Popen):
         return returncode
 
 
-def _log_paths(words, options):
+def _log_paths(argv, options):
     paths = [getattr(options.get(stream), "name", None) for stream in ("stdout", "stderr")]
-    paths += [value for name, value in zip(words, words[1:]) if name == "--logfile"]
+    paths += [value for name, value in zip(argv, argv[1:]) if name == "--logfile"]
     paths = [os.path.join(options.get("cwd") or "", path) for path in paths if isinstance(path, str)]
     return [path for path in dict.fromkeys(paths) if not path.startswith("/dev/")]
 
@@ -260,7 +260,7 @@ class Scope:
             for path in [] if keep_files() else self.directories:
                 steps.callback(shutil.rmtree, path, ignore_errors=True)
             for process in self.processes:
-                steps.callback(end_process, process)
+                steps.callback(stop_process, process)
             for callback in self.callbacks:
                 steps.callback(callback)
             self.__init__()
@@ -281,7 +281,7 @@ def spawn(argv, stdout, stderr, cwd=None, env=None, stdin=subprocess.DEVNULL):
     return process
 
 
-def end_process(process, sig=signal.SIGKILL, timeout=20):
+def stop_process(process, sig=signal.SIGKILL, timeout=20):
     """Signals a process if it is still running (or stopped), reaps it, and returns its exit status."""
     if process.poll() is None:
         # SIGCONT must come first. During the exit, it would cancel the SIGSTOP that LeakSanitizer waits for.
@@ -299,8 +299,8 @@ def temp_dir(name):
     return path
 
 
-def at_end(callback):
-    """Calls callback() when the current scope closes, even after a signal. Use it for what end_process() cannot stop."""
+def add_cleanup(callback):
+    """Calls callback() when the current scope closes, even after a signal. Use it for what stop_process() cannot stop."""
     _scopes[-1].callbacks.append(callback)
 
 

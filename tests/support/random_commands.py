@@ -1,10 +1,10 @@
-"""
-Random commands compared with one plain redis-server, reply by reply and byte by byte: strings, hashes, lists, sets,
-sorted sets, streams with explicit ids, bitmaps, HyperLogLogs, scripts of one slot, MGET/MSET/DEL/EXISTS/TOUCH/UNLINK
-over several slots, wrong types, wrong arity, unknown commands. The proxy gets pipelines of up to 500 commands in
-chunks of random size; the judge gets the same bytes whole.
+"""Differential testing: sends random commands to the proxy and to a standalone server, and compares the raw replies.
 
-KEYWAY_RANDOM_COMMANDS says how many (default 200000), KEYWAY_TEST_SEED which ones.
+Covers all basic data types, single-slot scripts, cross-slot MGET, MSET, DEL, EXISTS, TOUCH and UNLINK, and invalid
+calls. The proxy receives pipelines of up to 500 commands in chunks of random size. The reference server receives the
+same bytes in one write.
+
+KEYWAY_RANDOM_COMMANDS sets the number of commands (default: 200000), and KEYWAY_TEST_SEED sets the seed.
 """
 
 import os
@@ -31,7 +31,7 @@ SCRIPTS = [
 
 
 class Generator:
-    """Commands over a small key space, so that types clash, keys exist and keys are gone."""
+    """Generates commands on a small keyspace, so that existing keys, missing keys and type errors are all common."""
 
     def __init__(self, seed, client):
         self.r = random.Random("%d/%d" % (seed, client))
@@ -67,7 +67,7 @@ class Generator:
         return r.randbytes(r.randrange(10000, 100000))
 
     def small(self):
-        """Members and fields: short enough to keep Redis's compact, ordered encodings."""
+        """Returns a member or field that is short enough for Redis's compact, ordered encodings."""
         return b"m%d" % self.r.randrange(12)
 
     def num(self):
@@ -173,7 +173,7 @@ class Generator:
         return self.pick(["PFADD", k, self.small()], ["PFCOUNT", k], ["PFCOUNT", k, other], ["PFMERGE", other, k])
 
     def expiry(self):
-        """Absolute times far away, so that the answers depend on no clock."""
+        """Uses absolute times in the distant future or past, so that the replies do not depend on the clock."""
         k = self.key()
         at = 4000000000 + self.r.randrange(1000)
         return self.pick(
@@ -183,7 +183,7 @@ class Generator:
         )  # fmt: skip
 
     def multi_key(self):
-        """The commands that the proxy splits over slots."""
+        """Returns a command that the proxy splits by slot."""
         keys = self.keys(1, 12)
         return self.pick(
             ["MGET"] + keys, ["MGET"] + keys, ["MGET"] + keys, ["MSET"] + [x for k in keys for x in (k, self.value())],
@@ -227,14 +227,14 @@ class Generator:
         return self.plain()
 
 
-class DifferentialTest(harness.JudgedTest):
+class DifferentialTest(harness.ReferenceTest):
     """Sends the same pipelines to the proxy and to a plain server, and compares the replies."""
 
     DIRECTIVES = {"workers": 2, "request-timeout": 600000}
     TEST_TIMEOUT = 3600
 
     def send_in_chunks(self, client, data, r):
-        """Random pieces: most large, some of few bytes."""
+        """Sends the data in chunks of random size: usually large, sometimes only a few bytes."""
         pos = 0
         style = r.random()
         while pos < len(data):
@@ -257,39 +257,39 @@ class DifferentialTest(harness.JudgedTest):
             return sorted(got) == sorted(want)
         return False
 
-    def round(self, generator, proxy, judge, history):
+    def round(self, generator, proxy, reference, history):
         r = generator.r
         commands = [generator.command() for _ in range(r.choice([1, 1, 2, 5, 20, 100, 500]))]
         data = b"".join(harness.encode(*c) for c in commands)
         sender = harness.Worker(self.send_in_chunks, proxy, data, random.Random(r.random()))
-        judge_sender = harness.Worker(judge.send, data)
+        reference_sender = harness.Worker(reference.send, data)
         for i, command in enumerate(commands):
-            want = judge.read()
+            want = reference.read()
             try:
                 got = proxy.read()
             except Exception as e:
                 self.fail("seed %d: no reply to %r (%r)" % (harness.SEED, command, e))
             history.append(command)
-            if not self.same(command, got, proxy.raw, want, judge.raw):
-                self.mismatch(command, proxy.raw, judge.raw, history)
+            if not self.same(command, got, proxy.raw, want, reference.raw):
+                self.mismatch(command, proxy.raw, reference.raw, history)
         sender.finish()
-        judge_sender.finish()
+        reference_sender.finish()
         del history[:-2000]
         return len(commands)
 
     def mismatch(self, command, got, want, history):
-        about = [c for c in history[:-1] if len(c) > 1 and any(k in command[1:] for k in c[1:] if k in command)]
+        related = [c for c in history[:-1] if len(c) > 1 and any(k in command[1:] for k in c[1:] if k in command)]
         self.fail(
-            "seed %d: %r\n  proxy: %r\n  redis: %r\n  before it, on its keys:\n    %s"
-            % (harness.SEED, command, got[:400], want[:400], "\n    ".join(repr(c)[:300] for c in about[-12:]))
+            "seed %d: %r\n  proxy: %r\n  redis: %r\n  earlier commands on these keys:\n    %s"
+            % (harness.SEED, command, got[:400], want[:400], "\n    ".join(repr(c)[:300] for c in related[-12:]))
         )
 
     def one_client(self, number, count):
         generator = Generator(harness.SEED, number)
         history = []
         done = 0
-        with self.proxy.client() as proxy, self.judge.client() as judge:
+        with self.proxy.client() as proxy, self.reference.client() as reference:
             while done < count:
-                done += self.round(generator, proxy, judge, history)
+                done += self.round(generator, proxy, reference, history)
             self.assertEqual(proxy("ECHO", "end"), b"end")
         return done

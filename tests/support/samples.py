@@ -23,7 +23,7 @@ def directives(page, heading):
     """Returns the settings in the section's conf block, in the form that harness.Proxy takes."""
     (block,) = docs.blocks(page, "conf", heading)
     lines = (shlex.split(line, comments=True) for line in block.text.splitlines())
-    return {words[0]: words[1:] for words in lines if words}
+    return {fields[0]: fields[1:] for fields in lines if fields}
 
 
 def _require_node():
@@ -92,5 +92,5 @@ class Section:
             harness.wait_until(lambda: process.poll() is not None or text in path.read_text(), 60, repr(text))
         finally:
             print(path.read_text())  # pytest shows this if the test fails
-            harness.end_process(process)
+            harness.stop_process(process)
         assert text in path.read_text()

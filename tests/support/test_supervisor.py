@@ -72,7 +72,7 @@ def test_sigsegv_of_a_proxy_fails_the_run_and_prints_its_log(run, tmp_path):
 
 @pytest.mark.parametrize(
     "after_the_crash",
-    ["proxy.start()", "proxy.wait()", "proxy.proc.expect_exit()", "harness.end_process(proxy.proc)", "pytest.skip()", "pytest.xfail()"],
+    ["proxy.start()", "proxy.wait()", "proxy.proc.expect_exit()", "harness.stop_process(proxy.proc)", "pytest.skip()", "pytest.xfail()"],
 )
 def test_nothing_excuses_a_crash(run, after_the_crash):
     assert_fails(run("def test_crash(proxy):\n    crash(proxy.proc)\n    " + after_the_crash), "was killed by SIGSEGV", PROXY_LOG)
@@ -92,7 +92,7 @@ def test_error_exit_after_sigterm_fails(run, tmp_path):
         def test_shutdown():
             process = harness.spawn(["./keyway-meta"], None, None)
             harness.wait_until(lambda: os.path.exists("ready"))
-            harness.end_process(process, signal.SIGTERM)
+            harness.stop_process(process, signal.SIGTERM)
         """
     )
     assert_fails(result, "Unplanned exit: keyway-meta", "exited with status 3")
@@ -126,7 +126,7 @@ def test_planned_exits_pass(run):
     result = run(
         """
         def test_kill_and_stop(proxy):
-            harness.end_process(proxy.proc)
+            harness.stop_process(proxy.proc)
             proxy.start().stop()
 
         def test_declared(proxy):
@@ -213,7 +213,7 @@ def test_crash_fails_a_standalone_program():
 
 def test_pool_reuses_only_clusters_that_it_can_reset():
     pool = harness.ClusterPool()
-    harness.at_end(pool.close)
+    harness.add_cleanup(pool.close)
     cluster = pool.acquire(primaries=1)
     node = cluster.nodes[0]
     node("SET", "key", "value")

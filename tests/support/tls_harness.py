@@ -1,9 +1,8 @@
-"""
-Certificates for tests, and servers that speak only TLS.
+"""Creates test certificates and starts TLS-only servers.
 
     ca = Authority()
     ann = ca.issue("ann")                        .directives() for a server, .flags() for a tool, .context() for Python
-    Proxy(cluster, machine=TlsOnly(ann))         also Server, Cluster and MetaCluster; their clients speak TLS by themselves
+    Proxy(cluster, machine=TlsOnly(ann))         also for Server, Cluster and MetaCluster; their clients then use TLS
 """
 
 import os
@@ -19,8 +18,8 @@ def openssl(*args):
 
 class Certificate:
     def __init__(self, name, ca, *options):
-        folder = harness.temp_dir("cert")
-        self.cert, self.key, self.ca = os.path.join(folder, "cert.pem"), os.path.join(folder, "key.pem"), ca
+        directory = harness.temp_dir("cert")
+        self.cert, self.key, self.ca = os.path.join(directory, "cert.pem"), os.path.join(directory, "key.pem"), ca
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", self.key]
         openssl("req", "-x509", "-days", "2", "-subj", "/CN=" + name, "-out", self.cert, *key, *options)
 
@@ -31,7 +30,7 @@ class Certificate:
         return ["--tls", "--cacert", self.ca.cert, "--cert", self.cert, "--key", self.key]
 
     def context(self):
-        return self.ca.trusting(self)
+        return self.ca.client_context(self)
 
 
 class Authority(Certificate):
@@ -42,17 +41,18 @@ class Authority(Certificate):
         extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=" + hosts]
         return Certificate(name, self, "-CA", self.cert, "-CAkey", self.key, *extensions)
 
-    def trusting(self, shown=None):
-        """The context of a client that trusts this authority, and shows that certificate."""
+    def client_context(self, certificate=None):
+        """Returns a client SSLContext that trusts this authority and optionally presents a client certificate."""
         context = ssl.create_default_context(cafile=self.cert)
         context.check_hostname = False
-        if shown:
-            context.load_cert_chain(shown.cert, shown.key)
+        if certificate:
+            context.load_cert_chain(certificate.cert, certificate.key)
         return context
 
 
 class TlsOnly(harness.Machine):
-    """Starts a server with its port as tls-port. The directives are the same for Redis, proxy and metadata node."""
+    """Starts a server with tls-port instead of port. Redis, the proxy and metadata nodes accept the same directives.
+    """
 
     def __init__(self, certificate):
         self.certificate = certificate
@@ -62,5 +62,5 @@ class TlsOnly(harness.Machine):
         settings = {"port": 0, "tls-port": argv[at + 1], "tls-cluster": "yes", "tls-replication": "yes", **self.certificate.directives()}
         port = int(argv[at + 1])
         harness.TLS_PORTS[port] = self.certificate.context()
-        harness.at_end(lambda: harness.TLS_PORTS.pop(port, None))
+        harness.add_cleanup(lambda: harness.TLS_PORTS.pop(port, None))
         return harness.spawn(argv[:at] + harness.directive_args(settings) + argv[at + 2 :], *args, **kw)

@@ -1,4 +1,4 @@
-"""HTTP, Prometheus's formats and a headless Chromium, for the tests of metrics-port."""
+"""An HTTP client, an OpenMetrics scraper and a headless Chromium driver, for testing metrics-port."""
 
 import base64
 import http.client
@@ -12,7 +12,10 @@ import harness
 
 
 def get(port, path, login=None, host=harness.HOST, source="", tls=None, **headers):
-    """The response, with its body as `text`. `login` is "user:password", `tls` an SSLContext."""
+    """Sends a GET request and returns the response, with the body in `text`.
+
+    `login` is "user:password", and `tls` is an SSLContext.
+    """
     if login is not None:
         headers["Authorization"] = "Basic " + base64.b64encode(login.encode()).decode()
     connection = http.client.HTTPConnection(host, port, timeout=30 * harness.TIME_SCALE, source_address=(source, 0) if source else None)
@@ -29,34 +32,34 @@ def get(port, path, login=None, host=harness.HOST, source="", tls=None, **header
 
 
 class Scrape:
-    """/metrics, read by the strict OpenMetrics parser of Prometheus's own client."""
+    """One scrape of /metrics, parsed with the strict OpenMetrics parser of the official Prometheus client."""
 
     def __init__(self, port, login=None):
-        from prometheus_client.openmetrics import parser  # `./dev test` does not install it, and the core tests do without
+        from prometheus_client.openmetrics import parser  # Imported lazily, because `./dev test` does not install it.
 
         self.text = get(port, "/metrics", login, Accept="application/openmetrics-text").text
         self.families = list(parser.text_string_to_metric_families(self.text))
         self.samples = [sample for family in self.families for sample in family.samples]
 
     def __call__(self, name, **labels):
-        """The sum of the samples that have these labels; None when there is none."""
+        """Returns the sum of the samples with these labels, or None if no sample matches."""
         values = [s.value for s in self.samples if s.name == name and labels.items() <= s.labels.items()]
         return sum(values) if values else None
 
 
 class Browser:
-    """One tab, driven by the DevTools protocol over a pair of pipes."""
+    """A browser tab, controlled with the DevTools protocol over two named pipes."""
 
     def __init__(self):
-        folder = harness.temp_dir("chromium")
-        orders, answers = (os.path.join(folder, name) for name in ("orders", "answers"))
-        for path in (orders, answers):
+        directory = harness.temp_dir("chromium")
+        commands, replies = (os.path.join(directory, name) for name in ("commands", "replies"))
+        for path in (commands, replies):
             os.mkfifo(path)
-        self.orders, self.answers = os.open(orders, os.O_RDWR), os.open(answers, os.O_RDWR)
+        self.commands, self.replies = os.open(commands, os.O_RDWR), os.open(replies, os.O_RDWR)
         command = ("exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-proxy-server --hide-scrollbars "
-                   "--disable-background-networking --user-data-dir=profile --remote-debugging-pipe 3<orders 4>answers")
-        env = dict(os.environ, HOME=folder, TMPDIR=folder)
-        self.proc = harness.spawn(["sh", "-c", command], subprocess.DEVNULL, subprocess.DEVNULL, cwd=folder, env=env)
+                   "--disable-background-networking --user-data-dir=profile --remote-debugging-pipe 3<commands 4>replies")
+        env = dict(os.environ, HOME=directory, TMPDIR=directory)
+        self.proc = harness.spawn(["sh", "-c", command], subprocess.DEVNULL, subprocess.DEVNULL, cwd=directory, env=env)
         self.unread, self.last_id, self.events, self.session = b"", 0, [], {}
         tab = self.call("Target.createTarget", url="about:blank")
         self.session = self.call("Target.attachToTarget", flatten=True, **tab)
@@ -64,25 +67,25 @@ class Browser:
             self.call(domain + ".enable")
 
     def close(self):
-        os.killpg(self.proc.pid, signal.SIGKILL)  # harness.spawn has made it the leader of a group
-        harness.end_process(self.proc)
-        os.close(self.orders)
-        os.close(self.answers)
+        os.killpg(self.proc.pid, signal.SIGKILL)  # harness.spawn() made it a process group leader
+        harness.stop_process(self.proc)
+        os.close(self.commands)
+        os.close(self.replies)
 
     def _message(self):
         while b"\0" not in self.unread:
-            assert select.select([self.answers], [], [], 120)[0], "Chromium does not answer"
-            self.unread += os.read(self.answers, 1 << 20)
+            assert select.select([self.replies], [], [], 120)[0], "Chromium is not responding"
+            self.unread += os.read(self.replies, 1 << 20)
         message, self.unread = self.unread.split(b"\0", 1)
         return json.loads(message)
 
     def call(self, method, **params):
         self.last_id += 1
-        os.write(self.orders, json.dumps(dict(self.session, id=self.last_id, method=method, params=params)).encode() + b"\0")
+        os.write(self.commands, json.dumps(dict(self.session, id=self.last_id, method=method, params=params)).encode() + b"\0")
         while (message := self._message()).get("id") != self.last_id:
             self.events.append(message)
         if "error" in message:
-            raise ConnectionError(message["error"])  # "not yet" to wait_until: the tab may be between two pages
+            raise ConnectionError(message["error"])  # wait_until() retries: the tab may be navigating
         return message["result"]
 
     def run(self, script):
@@ -96,22 +99,22 @@ class Browser:
 
     def open(self, url, width=1360, scheme="light"):
         self.call("Page.navigate", url="about:blank")
-        harness.wait_until(lambda: not self.text("#who"), 60, "the page before to go")
+        harness.wait_until(lambda: not self.text("#who"), 60, "the previous page to unload")
         self.events.clear()
         self.call("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=width < 600)
         self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         self.call("Page.navigate", url=url)
         self.wait_text("#who", "version")
 
-    def told(self, method):
+    def events_of(self, method):
         return [event["params"] for event in self.events if event.get("method") == method]
 
-    def complaints(self):
-        """Exceptions of the page's scripts, and what its Content-Security-Policy has refused."""
-        return self.told("Runtime.exceptionThrown") + [p for p in self.told("Log.entryAdded") if p["entry"]["source"] == "security"]
+    def page_errors(self):
+        """Returns the page's uncaught exceptions and Content-Security-Policy violations."""
+        return self.events_of("Runtime.exceptionThrown") + [p for p in self.events_of("Log.entryAdded") if p["entry"]["source"] == "security"]
 
     def screenshot(self, path, height=None):
-        """The whole page, or so many pixels from its top."""
+        """Saves a PNG of the entire page, or of its top `height` pixels."""
         clip = dict(self.call("Page.getLayoutMetrics")["cssContentSize"], scale=1)
         clip["height"] = height or clip["height"]
         with open(path, "wb") as f:

@@ -19,12 +19,12 @@ clang_format=clang-format-14
 
 # build_configure DIRECTORY OPTION...: runs CMake, and prints its output only if it fails.
 build_configure() {
-    local folder=$1
+    local directory=$1
     shift
     local launcher=()
     local text
     command -v ccache >/dev/null && launcher=(-DCMAKE_C_COMPILER_LAUNCHER=ccache)
-    if ! text=$(cmake -S . -B "$folder" -G Ninja "${launcher[@]}" "$@" 2>&1); then
+    if ! text=$(cmake -S . -B "$directory" -G Ninja "${launcher[@]}" "$@" 2>&1); then
         printf '%s\n' "$text" >&2
         return 1
     fi

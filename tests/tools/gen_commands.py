@@ -1,16 +1,14 @@
 #!/usr/bin/env python3
-"""
-Writes cluster/catalog/command_table.inc, the command table, from what the supported servers say about themselves.
+"""Generates the command table, cluster/catalog/command_table.inc, from the supported servers.
 
-Happy path: a redis-server 7.0 and a valkey-server 8 start on free loopback ports, answer COMMAND and COMMAND DOCS, and
-end. The two answers are merged (Redis 7.0 decides where both know a command; Valkey adds what Redis lacks: commands,
-subcommands, a second arity, policies where Redis names none), Keyway's own commands are put behind them, the lookup
-index is computed, and rows are printed in a fixed order, so that the same servers always give the same bytes.
+Starts Redis 7.0 and Valkey 8 on free loopback ports and merges their COMMAND and COMMAND DOCS replies. Redis takes
+precedence. Valkey adds commands, subcommands, a second arity, and the policies that Redis does not declare. Keyway's
+own commands come last. The output, including the lookup index, is deterministic.
 
-    gen_commands.py             write the table
-    gen_commands.py --check     write nothing; print the difference and exit 1 if there is one
+    gen_commands.py             Write the table.
+    gen_commands.py --check     Print the differences instead, and exit with status 1 if there are any.
 
-Environment: KEYWAY_REDIS_SERVER, KEYWAY_VALKEY_SERVER (programs; defaults redis-server, valkey-server).
+KEYWAY_REDIS_SERVER and KEYWAY_VALKEY_SERVER select the programs (default: redis-server and valkey-server).
 """
 
 import difflib
@@ -25,10 +23,10 @@ import time
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TABLE = os.path.join(REPO, "cluster", "catalog", "command_table.inc")
 
-# Flags that the servers keep to themselves ("hidden on purpose" in their addReplyFlagsForCommand).
+# The servers do not report this flag (see "hidden on purpose" in their addReplyFlagsForCommand).
 MAY_REPLICATE = {"eval", "evalsha", "fcall", "pfcount", "publish", "spublish"}
 
-# The extractors that the servers fall back on where key specs do not tell (getkeys_proc in their commands.def).
+# The key extractors that the servers use if the key specs are not sufficient (getkeys_proc in their commands.def).
 EXTRACTORS = {
     "SORT": ["sort"],
     "SORT_RO": ["sort_ro"],
@@ -61,7 +59,7 @@ def own_container(summary, group):
     return {"arity": -2, "flags": set(), "cats": {"slow"}, "docs": {"summary": summary, "since": "0.1.0", "group": group}}
 
 
-# What Keyway adds. COMMAND tells of it by name only: its lists are those of one Redis.
+# Keyway's own commands. COMMAND reports them only when requested by name, so that its lists match those of Redis.
 OWN = {
     "fenced": {"arity": -5, "flags": {"write", "denyoom", "noscript"}, "cats": {"write", "slow"},
                "docs": {"summary": "Runs a command, script or transaction only if the fencing token is still valid.",
@@ -90,16 +88,16 @@ OWN = {
 
 
 class Connection:
-    """Just enough of RESP2 to ask and to read nested replies; texts are str, status replies lose their '+'."""
+    """A minimal RESP2 client. Bulk strings and status replies are returned as str."""
 
     def __init__(self, port):
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=30)
         self.file = self.sock.makefile("rb")
 
-    def __call__(self, *words):
-        parts = [b"*%d\r\n" % len(words)]
-        for word in words:
-            data = word if isinstance(word, bytes) else str(word).encode()
+    def __call__(self, *args):
+        parts = [b"*%d\r\n" % len(args)]
+        for arg in args:
+            data = arg if isinstance(arg, bytes) else str(arg).encode()
             parts.append(b"$%d\r\n%s\r\n" % (len(data), data))
         self.sock.sendall(b"".join(parts))
         return self.read()
@@ -128,7 +126,8 @@ class Connection:
 
 
 def free_port():
-    """From below the ephemeral range: a port of that is anybody's, and a connection to a free one may meet itself."""
+    """Returns a free port below the ephemeral range, where outgoing connections could take it or connect to themselves.
+    """
     for _ in range(1000):
         port = random.SystemRandom().randrange(22000, 28000)
         with socket.socket() as sock:
@@ -142,7 +141,7 @@ def free_port():
 
 
 class LiveServer:
-    """A server process of its own, without persistence; ends with the `with` block."""
+    """A context manager that runs a server without persistence and returns a connection to it."""
 
     def __init__(self, program):
         self.program = program
@@ -161,9 +160,9 @@ class LiveServer:
                 pass
             if time.monotonic() > deadline:
                 self.__exit__()
-                raise RuntimeError("%s does not start" % self.program)
+                raise RuntimeError("%s did not start" % self.program)
             if self.proc.poll() is not None:
-                self.start()  # another program took the port meanwhile
+                self.start()  # another process took the port
             time.sleep(0.02)
 
     def start(self):
@@ -185,7 +184,8 @@ def as_dict(flat):
 
 
 def read_server(program):
-    """{name: row} for every command and subcommand; row has the COMMAND fields, `docs`, and `subs` (names)."""
+    """Returns {name: row} for every command and subcommand. A row has the COMMAND fields, `docs` and `subs` (names).
+    """
     with LiveServer(program) as server:
         commands, docs = server("COMMAND"), as_dict(server("COMMAND", "DOCS"))
     rows = {}
@@ -216,7 +216,7 @@ def policy(tips, kind):
 
 
 def merge(redis, valkey):
-    """The union, in table order: commands by name, then the subcommands of each container by name."""
+    """Returns the merged rows in table order: commands by name, then the subcommands of each container by name."""
     rows = {}
     for name in sorted(set(redis) | set(valkey)):
         row = dict(redis.get(name) or valkey[name])
@@ -252,17 +252,17 @@ def spec_positions(spec, argc):
 
 
 def keys_simple(row):
-    """All keys of every call are first..last by step, whichever way they are computed."""
+    """Returns True if the key specs always yield the same keys as the legacy (first, last, step) range."""
     specs = [spec for spec in row["specs"] if "not_key" not in spec["flags"]]
     if not specs or len(specs) != len(row["specs"]) or row["first"] <= 0 or "movablekeys" in row["flags"]:
         return False
-    fewest = abs(row["arity"])
-    for argc in [fewest] if row["arity"] > 0 else range(fewest, fewest + 9):
-        told = [spec_positions(spec, argc) for spec in specs]
-        if None in told:
+    min_argc = abs(row["arity"])
+    for argc in [min_argc] if row["arity"] > 0 else range(min_argc, min_argc + 9):
+        positions = [spec_positions(spec, argc) for spec in specs]
+        if None in positions:
             return False
         last = row["last"] if row["last"] >= 0 else argc + row["last"]
-        if sorted(sum(told, [])) != list(range(row["first"], last + 1, row["step"])):
+        if sorted(sum(positions, [])) != list(range(row["first"], last + 1, row["step"])):
             return False
     return True
 
@@ -273,8 +273,9 @@ MASK = (1 << 64) - 1
 INDEX_BITS = 11
 
 
-def words_of(name):
-    """The two words by which command.c knows a name: its first and (beyond 8 bytes) its last 8 bytes."""
+def name_words(name):
+    """Returns the two 64-bit words that command.c uses as a name's key: its first 8 bytes and, if longer, its last 8.
+    """
     data = name.encode()
     head = int.from_bytes(data[:8], "little")
     tail = int.from_bytes(data[-8:], "little") if len(data) > 8 else 0
@@ -282,14 +283,14 @@ def words_of(name):
 
 
 def index_hash(name, scope, multiplier):
-    head, tail = words_of(name)
+    head, tail = name_words(name)
     mixed = ((head ^ (tail << 1 & MASK) ^ (tail >> 63)) + scope + len(name)) * multiplier & MASK
     mixed ^= mixed >> 29
     return mixed * multiplier & MASK
 
 
 def build_index(rows):
-    """Open addressing with linear probing; the multiplier with the fewest steps of 64 candidates."""
+    """Builds a hash table with linear probing. Picks the multiplier with the fewest probes out of 64 candidates."""
     ids = {row["name"]: i for i, row in enumerate(rows)}
     best = None
     state = 0x9E3779B97F4A7C15
@@ -328,7 +329,7 @@ def bits(prefix, values, known):
 
 
 class Pool:
-    """Runs of rows in one flat array; the same run is stored once."""
+    """Stores sequences of rows in one flat array, and deduplicates identical sequences."""
 
     def __init__(self):
         self.rows, self.starts = [], {}
@@ -355,7 +356,7 @@ def spec_row(spec):
 
 
 class ArgPool:
-    """Argument trees flattened: the children of one list are neighbours, parents point at them by index."""
+    """Flattens argument trees. Siblings are contiguous, and a parent refers to its children by index."""
 
     def __init__(self):
         self.rows = []
@@ -404,7 +405,7 @@ def render(rows):
     index = []
     for at, slot in enumerate(slots):
         if slot:
-            head, tail = words_of(slot[0])
+            head, tail = name_words(slot[0])
             index.append("SLOT(%d, 0x%016xULL, 0x%016xULL, %d, %d, %d)" % (
                 at, head, tail, slot[1], len(slot[0]), slot[2]))
 

@@ -1,13 +1,12 @@
-"""
-The lines by which the programs tell of trouble, read from their sources: every warning of the log, what goes to standard
-error before a program ends, and texts marked KW_TROUBLE. `python3 tests/tools/log_lines.py` prints them.
+"""Extracts warning and error messages from the C sources: log warnings, messages to standard error, and strings marked
+with KW_TROUBLE. Run `python3 tests/tools/log_lines.py` to print them.
 """
 
 import os
 import re
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-FOLDERS = ("base", "cluster", "lua", "raft", "proxy")
+DIRECTORIES = ("base", "cluster", "lua", "raft", "proxy")
 _LITERAL = r'"(?:[^"\\]|\\.)*"'
 _TEXT = r"(?P<text>(?:%s\s*|PRI\w+\s*)+)" % _LITERAL
 _CALLS = (
@@ -22,7 +21,7 @@ _CONVERSION = re.compile(r"%[-+ #0]*(?:\*|\d+)?(?:\.(?:\*|\d+))?(?:hh|h|ll|l|z|j
 
 
 def _join(text):
-    """The literals as one text; what is filled in becomes "..."."""
+    """Concatenates adjacent string literals and replaces each printf conversion with an ellipsis."""
     parts = re.findall(_LITERAL + r"|PRI\w+", text)
     joined = "".join("u" if p.startswith("PRI") else p[1:-1] for p in parts)
     joined = joined.replace("\\n", "").replace('\\"', '"').replace("%%", "\0")
@@ -31,8 +30,8 @@ def _join(text):
 
 
 def _sources():
-    for folder in FOLDERS:
-        for where, _, names in sorted(os.walk(os.path.join(REPO, folder))):
+    for directory in DIRECTORIES:
+        for where, _, names in sorted(os.walk(os.path.join(REPO, directory))):
             for name in sorted(names):
                 if not name.endswith((".c", ".h", ".inc")):
                     continue
@@ -41,23 +40,23 @@ def _sources():
                     yield os.path.relpath(path, REPO), f.read()
 
 
-def trouble_lines():
-    """(file, text) of each."""
+def warning_lines():
+    """Returns (file, message) for each warning and error message."""
     found = []
     for path, source in _sources():
         for call in _CALLS:
             for match in call.finditer(source):
                 text = _join(match.group("text"))
-                if len(re.sub(r"^keyway-\w+:|\W", "", text)) > 3:  # else all of it comes from elsewhere
+                if len(re.sub(r"^keyway-\w+:|\W", "", text)) > 3:  # skip formats that have no text of their own
                     found.append((path, text))
     return found
 
 
-def all_texts():
-    """Every text in the sources, whatever it is for."""
+def all_strings():
+    """Returns every string literal in the sources."""
     return [_join(m.group("text")) for _, source in _sources() for m in re.finditer(_TEXT, source)]
 
 
 if __name__ == "__main__":
-    for path, text in trouble_lines():
+    for path, text in warning_lines():
         print("%-36s %s" % (path, text))

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
-"""
-screenshots.py FOLDER [SECONDS]: starts a cluster, gives it traffic, locks and a slot move for so long (default 300), and
-takes pictures of the status page: desktop and phone, light and dark, healthy and with a dead shard. readme.png is
+"""Usage: screenshots.py DIRECTORY [SECONDS]
+
+Starts a cluster, runs traffic for SECONDS (default: 300), adds locks and a slot migration, and takes screenshots of the
+status page: desktop and phone, light and dark, healthy and with a failed shard. readme.png is the source of
 docs/images/status-page.png.
 """
 
@@ -32,7 +33,7 @@ def traffic(proxy, seconds):
     return clients
 
 
-def main(folder, seconds="300"):
+def main(directory, seconds="300"):
     cluster, meta = harness.Cluster(3, 1, config={"appendonly": "yes"}), meta_harness.MetaCluster(3, start=False)
     for node in meta.nodes:
         node.directives |= {"metrics-port": harness.free_port()}
@@ -54,8 +55,8 @@ def main(folder, seconds="300"):
     def shoot(name, url="http://127.0.0.1:%d/" % port, height=None, **view):
         browser.open(url, **view)
         browser.wait_text("#hotKeys", "Share")
-        browser.screenshot(os.path.join(folder, name + ".png"), height)
-        assert not browser.complaints(), browser.complaints()
+        browser.screenshot(os.path.join(directory, name + ".png"), height)
+        assert not browser.page_errors(), browser.page_errors()
 
     shoot("readme", width=1200, height=910)
     for scheme in ("light", "dark"):

@@ -1,6 +1,6 @@
-"""
-Passwords: what clients are told (compared with a redis-server that has the same password), and how the proxy gives
-its own to the nodes (default user, named user, wrong password).
+"""Password authentication, from clients to the proxy and from the proxy to the nodes.
+
+Replies to clients are compared with those of a redis-server that has the same password.
 """
 
 import pytest
@@ -16,51 +16,51 @@ class Clients(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge = harness.Server(password="secret").start()
+        cls.reference = harness.Server(password="secret").start()
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()
 
-    def same(self, *commands, proxy=None, judge=None):
-        """The same conversation on a fresh connection to both."""
-        with harness.Client((proxy or self.proxy).port) as p, harness.Client((judge or self.judge).port) as j:
+    def assert_same_replies(self, *commands, proxy=None, reference=None):
+        """Sends the commands to the proxy and the reference server on new connections, and compares the replies."""
+        with harness.Client((proxy or self.proxy).port) as p, harness.Client((reference or self.reference).port) as j:
             for command in commands:
                 want, got = j(*command), p(*command)
                 self.assertEqual((got, p.raw), (want, j.raw), "%r in %r" % (command, commands))
 
     def test_noauth(self):
-        self.same(["GET", "k"], ["SET", "k", "v"], ["PING"], ["ECHO", "x"], ["MULTI"], ["CONFIG", "GET", "port"], ["SELECT", "0"])
-        self.same(["INFO"], ["CLIENT", "ID"], ["COMMAND", "COUNT"], ["EVAL", "return 1", "0"], ["SUBSCRIBE", "c"])
+        self.assert_same_replies(["GET", "k"], ["SET", "k", "v"], ["PING"], ["ECHO", "x"], ["MULTI"], ["CONFIG", "GET", "port"], ["SELECT", "0"])
+        self.assert_same_replies(["INFO"], ["CLIENT", "ID"], ["COMMAND", "COUNT"], ["EVAL", "return 1", "0"], ["SUBSCRIBE", "c"])
 
     def test_invalid_commands_before_noauth(self):
-        self.same(["NOSUCH"], ["GET"], ["MGET"])
+        self.assert_same_replies(["NOSUCH"], ["GET"], ["MGET"])
 
     def test_errors_before_noauth(self):
-        self.same(["AUTH"], ["AUTH", "a", "b", "c"], ["HELLO", "x"])
+        self.assert_same_replies(["AUTH"], ["AUTH", "a", "b", "c"], ["HELLO", "x"])
 
     def test_wrong_passwords(self):
-        self.same(["AUTH", "wrong"], ["AUTH", "default", "wrong"], ["AUTH", "nobody", "secret"], ["AUTH", ""], ["GET", "k"])
+        self.assert_same_replies(["AUTH", "wrong"], ["AUTH", "default", "wrong"], ["AUTH", "nobody", "secret"], ["AUTH", ""], ["GET", "k"])
 
-    def test_a_second_password_while_clients_change(self):
+    def test_second_password_during_rotation(self):
         with harness.Client(self.proxy.port) as c:
             self.assertEqual(c("AUTH", "secret"), b"OK")
-            for second, answer in (("next", "OK"), ("", "WRONGPASS")):
+            for second, expected in (("next", "OK"), ("", "WRONGPASS")):
                 self.assertEqual(c("CONFIG", "SET", "requirepass-also", second), b"OK")
-                self.assertIn(answer, str(c("AUTH", "next")))
+                self.assertIn(expected, str(c("AUTH", "next")))
                 self.assertIn("WRONGPASS", str(c("AUTH", "")))
                 self.assertEqual(c("AUTH", "secret"), b"OK")
 
-    def test_right_passwords(self):
-        self.same(["AUTH", "secret"], ["GET", "none"], ["AUTH", "default", "secret"], ["PING"])
-        self.same(["AUTH", "default", "secret"], ["SET", "k", "v"], ["DEL", "k"])
+    def test_correct_passwords(self):
+        self.assert_same_replies(["AUTH", "secret"], ["GET", "none"], ["AUTH", "default", "secret"], ["PING"])
+        self.assert_same_replies(["AUTH", "default", "secret"], ["SET", "k", "v"], ["DEL", "k"])
 
-    def test_a_wrong_password_does_not_log_out(self):
-        self.same(["AUTH", "secret"], ["AUTH", "wrong"], ["GET", "none"])
+    def test_wrong_password_does_not_log_out(self):
+        self.assert_same_replies(["AUTH", "secret"], ["AUTH", "wrong"], ["GET", "none"])
 
     def test_reset_logs_out(self):
-        self.same(["AUTH", "secret"], ["PING"], ["RESET"], ["GET", "none"], ["AUTH", "secret"], ["GET", "none"])
+        self.assert_same_replies(["AUTH", "secret"], ["PING"], ["RESET"], ["GET", "none"], ["AUTH", "secret"], ["GET", "none"])
 
     def test_quit_needs_no_password(self):
         with harness.Client(self.proxy.port) as c:
@@ -68,10 +68,10 @@ class Clients(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"")
 
     def test_hello_without_credentials(self):
-        self.same(["HELLO"], ["HELLO", "2"])
+        self.assert_same_replies(["HELLO"], ["HELLO", "2"])
 
     def test_hello(self):
-        self.same(["HELLO", "2", "AUTH", "default", "wrong"], ["HELLO", "2", "AUTH", "default"])
+        self.assert_same_replies(["HELLO", "2", "AUTH", "default", "wrong"], ["HELLO", "2", "AUTH", "default"])
         with harness.Client(self.proxy.port) as c:
             reply = c.ok("HELLO", "2", "AUTH", "default", "secret")
             self.assertIn(b"server", reply)
@@ -94,19 +94,19 @@ class Clients(harness.ProxyTest):
 
     def test_no_password_configured(self):
         proxy = self.start_proxy({})
-        with harness.Server() as judge:
-            self.same(["AUTH", "x"], ["AUTH", "default", "anything"], ["GET", "none"], proxy=proxy, judge=judge)
-            self.same(["AUTH", "nobody", "x"], ["PING"], proxy=proxy, judge=judge)
+        with harness.Server() as reference:
+            self.assert_same_replies(["AUTH", "x"], ["AUTH", "default", "anything"], ["GET", "none"], proxy=proxy, reference=reference)
+            self.assert_same_replies(["AUTH", "nobody", "x"], ["PING"], proxy=proxy, reference=reference)
 
 
 @pytest.mark.core
 class Nodes(harness.ProxyTest):
-    """Nodes that want a password themselves."""
+    """Nodes that require a password."""
 
     NODE_PASSWORD = "nodesecret"
     DIRECTIVES = {"cluster-password": "nodesecret", "request-timeout": 20000}
 
-    def works(self, proxy):
+    def assert_serves_all_shards(self, proxy):
         with proxy.client() as c:
             for i in range(3):
                 key = self.cluster.key(i, "auth")
@@ -114,23 +114,23 @@ class Nodes(harness.ProxyTest):
             self.assertEqual(c("MGET", *[self.cluster.key(i, "auth") for i in range(3)]), [b"0", b"1", b"2"])
 
     def test_default_user(self):
-        self.works(self.proxy)
+        self.assert_serves_all_shards(self.proxy)
 
-    def test_links_made_again_authenticate_again(self):
-        self.works(self.proxy)
+    def test_reauthenticates_after_reconnect(self):
+        self.assert_serves_all_shards(self.proxy)
         for node in self.cluster.nodes:
             node("CLIENT", "KILL", "TYPE", "normal")
-        self.works(self.proxy)
+        self.assert_serves_all_shards(self.proxy)
 
     def test_named_user(self):
         for node in self.cluster.nodes:
             node("ACL", "SETUSER", "keyway", "on", ">userpass", "~*", "&*", "+@all")
-        self.works(self.start_proxy({"cluster-username": "keyway", "cluster-password": "userpass"}))
+        self.assert_serves_all_shards(self.start_proxy({"cluster-username": "keyway", "cluster-password": "userpass"}))
         for node in self.cluster.nodes:
             self.assertGreaterEqual(int(node.info("stats").get("total_connections_received")), 1)
 
-    def test_both_sides(self):
-        self.works(self.start_proxy({"requirepass": "front", "cluster-password": "nodesecret"}))
+    def test_client_and_node_passwords_together(self):
+        self.assert_serves_all_shards(self.start_proxy({"requirepass": "front", "cluster-password": "nodesecret"}))
 
     def test_wrong_password(self):
         for directives in ({"cluster-password": "wrong"}, {}):
@@ -142,5 +142,5 @@ class Nodes(harness.ProxyTest):
                     self.assertNotIn("nodesecret", reply.text)
                     self.assertNotEqual(reply.code, "INDOUBT")
                     self.assertEqual(c("PING"), b"PONG")
-                said = harness.re.compile("WRONGPASS|NOAUTH|password|authent")
-                harness.wait_until(lambda: said.search(proxy.log()), 10, "the log to say why")
+                pattern = harness.re.compile("WRONGPASS|NOAUTH|password|authent")
+                harness.wait_until(lambda: pattern.search(proxy.log()), 10, "the reason in the log")

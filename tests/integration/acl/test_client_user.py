@@ -1,6 +1,7 @@
-"""
-What clients may do at the nodes: everything but administer them, also from within a script, by whatever way their
-command goes. What Keyway itself has the nodes do needs these rights and has them. Redis and, where there is one, Valkey.
+"""The restricted ACL user under which client commands run on the nodes.
+
+Clients cannot run administrative commands by any route, including scripts. Keyway's own commands keep the permissions
+they need. Runs against Redis and, if it is installed, Valkey.
 """
 
 import shutil
@@ -11,7 +12,7 @@ from harness import wait_until
 
 USER = "keyway-client"
 VALKEY = shutil.which("valkey-server")
-# What a plain server lets scripts do; of each kind one.
+# One example of each kind of administrative command that a standalone server allows in scripts.
 FORBIDDEN = (
     ("CLUSTER", "BUMPEPOCH"), ("CLUSTER", "SAVECONFIG"), ("CLUSTER", "FORGET", "0" * 40), ("SLOWLOG", "RESET"),
     ("SLOWLOG", "GET"), ("LASTSAVE",), ("SWAPDB", "0", "0"), ("PFSELFTEST",), ("MIGRATE", "127.0.0.1", "1", "k", "0", "9"),
@@ -19,8 +20,8 @@ FORBIDDEN = (
 ALLOWED = (("KEYS", "nothing"), ("SORT", "nothing"), ("INFO", "server"), ("CLUSTER", "KEYSLOT", "a"), ("MEMORY", "USAGE", "nothing"))
 
 
-def call_of(words):
-    return "return redis.call(%s)" % ",".join("'%s'" % w for w in words)
+def script_calling(args):
+    return "return redis.call(%s)" % ",".join("'%s'" % w for w in args)
 
 
 class ClientUser(harness.ProxyTest):
@@ -47,21 +48,21 @@ class ClientUser(harness.ProxyTest):
         user = self.node("ACL", "GETUSER", USER)
         return user and user[user.index(b"flags") + 1]
 
-    def test_scripts_do_not_administer(self):
+    def test_scripts_cannot_run_admin_commands(self):
         for resp in (2, 3):
             c = self.client()
             c.ok("HELLO", resp)
-            for words in FORBIDDEN:
-                with self.subTest(words=words, resp=resp):
-                    self.assertDenied(c("EVAL", call_of(words), 0))
-                    self.assertDenied(c("EVAL", call_of(words), 1, "key"))
-        for words in ALLOWED:
-            with self.subTest(words=words):
-                self.assertNotIsInstance(c("EVAL", call_of(words), 0), harness.ReplyError)
+            for args in FORBIDDEN:
+                with self.subTest(args=args, resp=resp):
+                    self.assertDenied(c("EVAL", script_calling(args), 0))
+                    self.assertDenied(c("EVAL", script_calling(args), 1, "key"))
+        for args in ALLOWED:
+            with self.subTest(args=args):
+                self.assertNotIsInstance(c("EVAL", script_calling(args), 0), harness.ReplyError)
 
-    def test_by_whatever_way(self):
+    def test_admin_commands_are_denied_on_every_path(self):
         c = self.client()
-        script = call_of(FORBIDDEN[0])
+        script = script_calling(FORBIDDEN[0])
         epoch = self.node("CLUSTER", "INFO")
         self.assertDenied(c("EVAL", script, 1, "key", "x" * 200000))
         self.assertDenied(c("EVAL", script, 1, "key", "x" * (3 << 20)))
@@ -77,7 +78,7 @@ class ClientUser(harness.ProxyTest):
         self.assertDenied(c("EVAL", script, 1, "key"))
         self.assertEqual(self.node("CLUSTER", "INFO").splitlines()[5:8], epoch.splitlines()[5:8])
 
-    def test_commands_that_keyway_serves(self):
+    def test_supported_admin_commands_still_work(self):
         for resp in (2, 3):
             c = self.client()
             c.ok("HELLO", resp)
@@ -85,39 +86,39 @@ class ClientUser(harness.ProxyTest):
             c.ok("CONFIG", "SET", "hz", "11")
             got = c.ok("CONFIG", "GET", "hz")
             self.assertEqual(dict(got) if resp == 3 else dict([got]), {b"hz": b"11"})
-            for words in (("SLOWLOG", "GET"), ("LASTSAVE",), ("LATENCY", "LATEST"), ("LATENCY", "RESET"), ("MODULE", "LIST"), ("ROLE",),
+            for args in (("SLOWLOG", "GET"), ("LASTSAVE",), ("LATENCY", "LATEST"), ("LATENCY", "RESET"), ("MODULE", "LIST"), ("ROLE",),
                           ("CONFIG", "RESETSTAT"), ("KEYS", "*"), ("SORT", "nothing"), ("INFO",), ("MEMORY", "STATS"),
                           ("FUNCTION", "STATS"), ("CLIENT", "LIST"), ("CLIENT", "KILL", "ID", "999999"), ("FLUSHDB",)):  # fmt: skip
-                with self.subTest(words=words, resp=resp):
-                    self.assertNotIsInstance(c(*words), harness.ReplyError)
+                with self.subTest(args=args, resp=resp):
+                    self.assertNotIsInstance(c(*args), harness.ReplyError)
             self.assertError(c("SCRIPT", "KILL"), "NOTBUSY")
             self.assertEqual(c("ACL", "WHOAMI"), b"default")
             self.assertEqual(len(c.ok("ACL", "LIST")), 1)
 
-    def test_the_user_goes(self):
-        """Removed at a node, which closes its connections; and a node that comes back without it."""
+    def test_user_is_recreated_when_missing(self):
+        """The proxy recreates the user after ACL DELUSER, and after a node restarts without it."""
         c = self.client()
         c.ok("SET", "key", "1")
         self.assertEqual(self.node("ACL", "DELUSER", USER), 1)
-        wait_until(lambda: c("GET", "key") == b"1", 20, "the proxy to make the user again")
-        self.assertDenied(c("EVAL", call_of(FORBIDDEN[0]), 0))
+        wait_until(lambda: c("GET", "key") == b"1", 20, "the proxy to recreate the user")
+        self.assertDenied(c("EVAL", script_calling(FORBIDDEN[0]), 0))
         self.node.kill()
         self.node.start()
         self.cluster.wait_ok()
-        wait_until(lambda: c("SET", "key", "2") == b"OK", 20, "the proxy to make the user again")
-        self.assertDenied(c("EVAL", call_of(FORBIDDEN[0]), 0))
+        wait_until(lambda: c("SET", "key", "2") == b"OK", 20, "the proxy to recreate the user")
+        self.assertDenied(c("EVAL", script_calling(FORBIDDEN[0]), 0))
 
-    def test_making_it_disturbs_nobody(self):
-        """Another proxy finds the user, and makes it the same: those who are connected notice nothing."""
+    def test_redefining_user_keeps_connections(self):
+        """A second proxy redefines the existing user without affecting connected clients."""
         c, s = self.client(), self.client()
         s.ok("SUBSCRIBE", "news")
         b = self.client()
         b.cmd("BLPOP", "nolist", 0)
-        killed = self.node.info("stats")["total_connections_received"]
+        connections_before = self.node.info("stats")["total_connections_received"]
         other = self.start_proxy(self.directives)
         with other.client() as o:
-            self.assertDenied(o("EVAL", call_of(FORBIDDEN[0]), 0))
-        self.assertLess(int(self.node.info("stats")["total_connections_received"]) - int(killed), 12)
+            self.assertDenied(o("EVAL", script_calling(FORBIDDEN[0]), 0))
+        self.assertLess(int(self.node.info("stats")["total_connections_received"]) - int(connections_before), 12)
         self.assertEqual(c("PUBLISH", "news", "x"), 1)
         self.assertEqual(s.read(), [b"message", b"news", b"x"])
         self.assertEqual(c("LPUSH", "nolist", "y"), 1)
@@ -127,7 +128,7 @@ class ClientUser(harness.ProxyTest):
 class WithPassword(ClientUser):
     NODE_PASSWORD = "the nodes' own"
 
-    def test_it_has_a_password(self):
+    def test_user_has_password(self):
         self.client().ok("SET", "key", "1")
         self.assertNotIn(b"nopass", self.user_flags())
 
@@ -143,20 +144,20 @@ class Settings(harness.ProxyTest):
     def setUp(self):
         self.node = self.cluster.nodes[0]
 
-    def test_nobody_to_become(self):
+    def test_empty_username_disables_restriction(self):
         proxy = self.start_proxy({"cluster-client-username": ""})
         with proxy.client() as c:
-            self.assertIsInstance(c("EVAL", call_of(("LASTSAVE",)), 0), int)
+            self.assertIsInstance(c("EVAL", script_calling(("LASTSAVE",)), 0), int)
 
-    def test_the_restricted_user_cannot_change_at_run_time(self):
+    def test_restricted_user_is_immutable(self):
         with self.start_proxy().client() as c:
             for name in ("", "default", "other"):
                 self.assertIn("immutable", c("CONFIG", "SET", "cluster-client-username", name).text)
             self.assertIn("must differ", c("CONFIG", "SET", "cluster-username", "keyway-client").text)
             self.assertEqual(c("CONFIG", "GET", "cluster-username"), [b"cluster-username", b""])
-            self.assertError(c("EVAL", call_of(("LASTSAVE",)), 0), "NOPERM")
+            self.assertError(c("EVAL", script_calling(("LASTSAVE",)), 0), "NOPERM")
 
-    def test_the_restricted_user_cannot_be_an_administrator(self):
+    def test_restricted_user_cannot_be_admin(self):
         for admin, restricted in (("", "default"), ("admin", "admin"), ("admin", "default"), ("", "a b")):
             argv = [harness.bin_path("keyway-proxy"), "--port", str(harness.free_port()), "--cluster-nodes", self.node.addr,
                     "--cluster-username", admin, "--cluster-client-username", restricted]  # fmt: skip
@@ -165,21 +166,21 @@ class Settings(harness.ProxyTest):
             self.assertIn("cluster-client-username", result.stderr)
 
     def test_managed_users(self):
-        """Who may not make users goes on as what he is, and says so once."""
+        """A proxy that may not create users falls back to its own user and logs this once."""
         self.node("ACL", "SETUSER", "tenant", "on", ">pw", "~*", "&*", "+@all", "-acl")
         proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "workers": 2, "cluster-client-username": "mine"})
         for _ in range(4):
             with proxy.client() as c:
                 self.assertEqual(c("SET", "key", "1"), b"OK")
         self.assertEqual(proxy.log().count("Cannot create ACL user 'mine'"), 1, proxy.log())
-        # Made by who may, it is used.
+        # A user that an administrator created in advance is used.
         self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
         proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "cluster-client-username": "ready"})
         with proxy.client() as c:
-            self.assertError(c("EVAL", call_of(("LASTSAVE",)), 0), "NOPERM")
+            self.assertError(c("EVAL", script_calling(("LASTSAVE",)), 0), "NOPERM")
 
-    def test_the_nodes_get_a_password(self):
-        """No user without a password is left behind."""
+    def test_user_gets_password_when_nodes_do(self):
+        """The restricted user must not remain passwordless."""
         proxy = self.start_proxy({"cluster-client-username": "late"})
         with proxy.client() as c:
             c.ok("SET", "key", "1")
@@ -196,6 +197,6 @@ class Settings(harness.ProxyTest):
 
 @harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
 class ValkeySettings(Settings):
-    """Since Redis 7.2, and in Valkey, a pipelined AUTH that fails is not answered."""
+    """Redis 7.2 and later, and Valkey, do not reply to a pipelined AUTH that fails."""
 
     PROGRAM = VALKEY

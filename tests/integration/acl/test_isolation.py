@@ -23,14 +23,14 @@ class Unauthenticated(harness.ProxyTest):
         self.addCleanup(client.close)
         return client
 
-    def test_a_client_that_does_not_read_is_disconnected(self):
+    def test_disconnects_client_that_does_not_read(self):
         client, pings = self.connect(), b"PING\r\n" * (MEGABYTE // 6)
         with self.assertRaises((ConnectionError, harness.ConnectionClosed)):
             for _ in range(64):  # more than the kernel's socket buffers hold
                 client.sock.sendall(pings)
         wait_until(lambda: "has not authenticated and is not reading" in self.protected.log(), what="the log line")
 
-    def test_failed_logins_of_a_disconnected_client_name_its_address(self):
+    def test_logs_address_of_failed_login_after_disconnect(self):
         """The proxy delays each guess, so it runs the later ones after the client has reset the connection."""
         client, admin = self.connect(), self.connect()
         admin.ok("AUTH", "secret")
@@ -42,7 +42,7 @@ class Unauthenticated(harness.ProxyTest):
         self.assertNotIn("addr=?", repr(admin("ACL", "LOG")))
         self.assertNotIn("client ?", self.protected.log())
 
-    def test_a_pipeline_that_starts_with_auth_is_not_limited(self):
+    def test_pipeline_starting_with_auth_is_not_limited(self):
         client, count = self.connect(), 300000
         client.send(harness.encode("AUTH", "secret") + harness.encode("ECHO", "x" * 50) * count + harness.encode("RESET"))
         self.assertEqual([client.read() for _ in range(count + 2)], [b"OK"] + [b"x" * 50] * count + [b"RESET"])
@@ -62,7 +62,7 @@ class InternalLibraries(harness.ProxyTest):
         return client
 
     @pytest.mark.core
-    def test_only_users_who_manage_users_can_change_them(self):
+    def test_only_acl_admins_can_change_libraries(self):
         admin, node = self.enterContext(self.proxy.client()), self.enterContext(self.cluster.nodes[0].client())
         app, operator = self.login(admin, "app", "+@all -@dangerous"), self.login(admin, "operator", "+@all -keys")
         empty = admin.ok("FUNCTION", "DUMP")

@@ -1,6 +1,7 @@
-"""
-No secret is ever shown: each one that there is (passwords of clients, nodes and the metadata service, those that
-somebody types into a command) is a text of its own here, and looked for in everything that can be read afterwards.
+"""Secrets never appear in replies, logs or /proc.
+
+Each secret (client, node and metadata service passwords, and passwords in command arguments) is a unique string. The
+tests search all readable output for these strings.
 """
 
 import os
@@ -16,7 +17,7 @@ PLANTED = {
     name: "hush-%s-%s" % (name, os.urandom(6).hex())
     for name in ("front", "nodes", "meta", "masterauth", "masteruser", "key-pass", "typed", "asked", "acl", "migrate", "live", "late", "nested")
 }
-# What a reader may say at the proxy, beside everything that takes no argument.
+# Commands whose replies could leak a secret.
 READS = (
     "CONFIG GET *", "CONFIG GET *pass* *secret* *auth* *user*", "SLOWLOG GET -1", "CLIENT LIST", "CLIENT INFO", "INFO everything", "INFO all",
     "ACL LIST", "ACL USERS", "ACL GETUSER default", "ACL LOG", "LATENCY DOCTOR", "LATENCY LATEST", "MEMORY DOCTOR", "MEMORY STATS",
@@ -53,8 +54,8 @@ class Secrets(harness.ProxyTest):
         finally:
             cls.meta.close()
 
-    def say(self):
-        """Secrets in every place of a command where people put them."""
+    def send_secrets(self):
+        """Sends secrets in every argument position where a user might put one."""
         s = PLANTED
         c = self.client()
         lines = (
@@ -71,68 +72,68 @@ class Secrets(harness.ProxyTest):
             ("EVAL", "return redis.call('AUTH', '%s')" % "x", 0), ("AUTH", s["typed"]), ("AUTH", "default", s["typed"]), ("AUTH", "u", s["typed"], "x"),
             ("MULTI",), ("CONFIG", "SET", "masterauth", s["typed"]), ("AUTH", s["typed"]), ("DISCARD",), ("AUTH", s["front"]),
         )  # fmt: skip
-        for words in lines:
-            reply = c(*words)
+        for args in lines:
+            reply = c(*args)
             if isinstance(reply, ReplyError):
-                self.look("the answer to %r" % (words[:3],), reply.text.encode())
+                self.assert_no_secrets("the reply to %r" % (args[:3],), reply.text.encode())
         late = self.client()
         late.ok("CONFIG", "SET", "requirepass", s["late"])
         late.ok("CONFIG", "SET", "requirepass", s["front"])
 
-    def look(self, where, data, but=()):
+    def assert_no_secrets(self, source, data, allowed=()):
         data = data if isinstance(data, bytes) else repr(data).encode()
-        for name in PLANTED.keys() - set(but):
+        for name in PLANTED.keys() - set(allowed):
             secret = PLANTED[name]
-            self.assertNotIn(secret.encode(), data, "%s shows the secret '%s'" % (where, name))
+            self.assertNotIn(secret.encode(), data, "%s shows the secret '%s'" % (source, name))
 
-    def read_all(self, client, lines, where, but=()):
+    def check_replies(self, client, lines, source, allowed=()):
         for line in lines:
             client.send(encode(*line.split()))
             reply = client.read()
             self.assertFalse(isinstance(reply, ReplyError) and "unknown command" in reply.text, line)
-            self.look("%s at %s" % (line, where), repr(reply).encode(), but)
+            self.assert_no_secrets("%s at %s" % (line, source), repr(reply).encode(), allowed)
 
-    def test_nothing_shows_them(self):
-        self.say()
+    def test_secrets_never_appear_in_output(self):
+        self.send_secrets()
         c = self.client()
         for resp in (2, 3):
             c.ok("HELLO", resp)
-            self.read_all(c, READS, "the proxy")
+            self.check_replies(c, READS, "the proxy")
         with self.meta.nodes[0].raw() as m:
-            self.read_all(m, META_READS, "the metadata service")
+            self.check_replies(m, META_READS, "the metadata service")
         for node in self.cluster.nodes:
             with node.client() as n:
-                # A node hides less itself: of scripts nothing, and Redis 7.0 no passwords of TLS keys.
-                self.read_all(n, NODE_READS, "a node", but=("key-pass", "nested"))
-        # Everything that was monitored.
+                # Nodes redact less: nothing in scripts and, in Redis 7.0, no TLS key passphrases.
+                self.check_replies(n, NODE_READS, "a node", allowed=("key-pass", "nested"))
+        # Check all MONITOR output.
         c.ok("ECHO", "the end")
         line = b""
         while b"the end" not in line:
             line = self.monitor.read()
-            self.look("MONITOR", line)
-        self.look("the log of the proxy", self.proxy.log().encode())
+            self.assert_no_secrets("MONITOR", line)
+        self.assert_no_secrets("the log of the proxy", self.proxy.log().encode())
         for node in self.meta.nodes:
             with open(node.log_path, "rb") as f:
-                self.look("the log of the metadata service", f.read())
+                self.assert_no_secrets("the log of the metadata service", f.read())
         for node in self.cluster.nodes:
             with open(node.log_path, "rb") as f:
-                self.look("the log of a node", f.read())
+                self.assert_no_secrets("the log of a node", f.read())
         for pid in [self.proxy.pid] + [n.pid for n in self.meta.nodes]:
             for name in ("cmdline", "environ"):
                 with open("/proc/%d/%s" % (pid, name), "rb") as f:
-                    self.look("/proc/PID/%s" % name, f.read())
+                    self.assert_no_secrets("/proc/PID/%s" % name, f.read())
 
-    def test_whether_there_is_one_is_told(self):
+    def test_set_secrets_are_redacted_in_config_get(self):
         c = self.client()
         for name, value in (("requirepass", b"(redacted)"), ("cluster-password", b"(redacted)"), ("meta-secret", b"(redacted)"),
                             ("masterauth", b"(redacted)"), ("tls-client-key-file-pass", b""), ("port", b"%d" % self.proxy.port)):  # fmt: skip
             self.assertEqual(c.ok("CONFIG", "GET", name), [name.encode(), value])
-        # Who copies it back is told, instead of locking everybody out.
+        # Setting the placeholder as a password fails instead of locking out every client.
         for name in ("requirepass", "masterauth"):
             self.assertError(c("CONFIG", "SET", name, "(redacted)"), "ERR CONFIG SET failed (possibly related to argument '%s')" % name)
 
-    def test_from_the_environment_into_a_file_of_its_own(self):
-        """No secret on the command line; CONFIG REWRITE takes the rights of others to a file that now holds one."""
+    def test_rewrite_protects_secrets_from_environment(self):
+        """Secrets can come from the environment. CONFIG REWRITE then makes the file unreadable to others."""
         s = PLANTED
         path = os.path.join(harness.temp_dir("conf"), "keyway.conf")
         with open(path, "w") as f:
@@ -144,10 +145,10 @@ class Secrets(harness.ProxyTest):
         proxy = harness.Proxy(argv=[path], directives={"port": port, "requirepass": s["front"]}, env=env)
         self.addCleanup(proxy.stop)
         with proxy.client() as c:
-            wait_until(lambda: c("SET", "key", "1") == b"OK", 15, "the nodes to take the password")
+            wait_until(lambda: c("SET", "key", "1") == b"OK", 15, "the nodes to accept the password")
             c.ok("CONFIG", "REWRITE")
         with open(path) as f:
             self.assertIn('requirepass %s' % s["front"], f.read())
         self.assertEqual(stat.S_IMODE(os.stat(path).st_mode), 0o640)
         with open("/proc/%d/environ" % proxy.pid, "rb") as f:
-            self.look("/proc/PID/environ", f.read())
+            self.assert_no_secrets("/proc/PID/environ", f.read())

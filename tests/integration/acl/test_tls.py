@@ -1,4 +1,5 @@
-"""The TLS ports of a proxy: real clients, the directives, reloading, resumption, and peers that misbehave."""
+"""The proxy's TLS ports: client libraries, directives, certificate reload, session resumption and misbehaving peers.
+"""
 
 import os
 import shutil
@@ -16,7 +17,7 @@ from harness import HOST, Client, ConnectionClosed, encode, free_port, wait_unti
 from tls_harness import Authority, openssl
 
 CA = Authority()
-SERVER, ANN, STRANGER = CA.issue("server"), CA.issue("ann"), Authority("other").issue("ann")
+SERVER, ANN, UNTRUSTED = CA.issue("server"), CA.issue("ann"), Authority("other").issue("ann")
 
 
 def run(*argv, **kw):
@@ -24,24 +25,24 @@ def run(*argv, **kw):
     return done.stdout
 
 
-def old_version(context):
+def limit_to_tls12(context):
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     return context
 
 
-def name_shown(client):
+def peer_common_name(client):
     return client.sock.getpeercert()["subject"][0][0][1]
 
 
 class Tls(harness.ProxyTest):
-    """Each test has a proxy of its own, with plain and TLS ports side by side."""
+    """Each test starts its own proxy with both plaintext and TLS ports."""
 
     PRIMARIES = 2
 
     def setUp(self):
-        self.port, self.cluster_port, self.own = free_port(), free_port(), CA.issue("first")
+        self.port, self.cluster_port, self.cert_files = free_port(), free_port(), CA.issue("first")
         ports = {"tls-port": self.port, "tls-cluster-port": self.cluster_port}
-        self.proxy = self.start_proxy({"workers": 2, **ports, **self.own.directives()})
+        self.proxy = self.start_proxy({"workers": 2, **ports, **self.cert_files.directives()})
         self.plain = self.client()
 
     def tls(self, context=None, port=None, **kw):
@@ -50,7 +51,7 @@ class Tls(harness.ProxyTest):
         c.ok("PING")
         return c
 
-    def served(self, context, **kw):
+    def can_connect(self, context, **kw):
         try:
             return bool(self.tls(context, **kw))
         except (ssl.SSLError, ConnectionError, ConnectionClosed):
@@ -59,17 +60,17 @@ class Tls(harness.ProxyTest):
     def configure(self, *pairs):
         self.plain.ok("CONFIG", "SET", *pairs)
 
-    def logged(self, text):
+    def wait_for_log(self, text):
         wait_until(lambda: text in self.proxy.log(), what=text)
 
-    # ---- real clients
+    # ---- client libraries
 
     def test_redis_cli_and_s_client(self):
-        """redis-cli is hiredis with its TLS, which Debian 12 has in no other form."""
+        """redis-cli stands in for hiredis with TLS, which Debian 12 does not package separately."""
         self.assertEqual(run("redis-cli", "-p", self.port, *ANN.flags(), "MSET", "a", "one", "b", "two"), "OK\n")
         options = ["-CAfile", CA.cert, "-cert", ANN.cert, "-key", ANN.key, "-verify_return_error", "-quiet"]
-        said = run("openssl", "s_client", "-connect", "%s:%d" % (HOST, self.port), *options, input="GET b\nQUIT\n")
-        self.assertTrue(said.endswith("two\n+OK\n"), said)  # and no complaint of a missing close_notify
+        output = run("openssl", "s_client", "-connect", "%s:%d" % (HOST, self.port), *options, input="GET b\nQUIT\n")
+        self.assertTrue(output.endswith("two\n+OK\n"), output)  # no warning about a missing close_notify
 
     @pytest.mark.core
     def test_redis_py(self):
@@ -83,7 +84,7 @@ class Tls(harness.ProxyTest):
         program = os.path.join(os.path.dirname(__file__), "tls_clients.js")
         self.assertIn("done\n", run("node", program, self.port, self.cluster_port, CA.cert, ANN.cert, ANN.key))
 
-    def test_cluster_clients_are_told_ports_of_their_kind(self):
+    def test_cluster_commands_report_port_of_same_transport(self):
         self.configure("cluster-emulation", "yes", "cluster-announce-proxies", "localhost:%d" % self.cluster_port)
         c = self.tls(port=self.cluster_port)
         self.assertEqual(c("CLUSTER", "SLOTS")[0][2][:2], [b"localhost", self.cluster_port])
@@ -94,16 +95,16 @@ class Tls(harness.ProxyTest):
 
     @pytest.mark.core
     def test_auth_clients(self):
-        contexts = [CA.trusting(shown) for shown in (ANN, None, STRANGER)]
-        self.assertEqual(list(map(self.served, contexts)), [True, False, False])
-        self.logged("TLS: peer did not return a certificate")
+        contexts = [CA.client_context(identity) for identity in (ANN, None, UNTRUSTED)]
+        self.assertEqual(list(map(self.can_connect, contexts)), [True, False, False])
+        self.wait_for_log("TLS: peer did not return a certificate")
         self.configure("tls-auth-clients", "optional")
-        self.assertEqual(list(map(self.served, contexts)), [True, True, False])
+        self.assertEqual(list(map(self.can_connect, contexts)), [True, True, False])
         self.configure("tls-auth-clients", "no")
-        self.assertEqual(list(map(self.served, contexts)), [True, True, True])
+        self.assertEqual(list(map(self.can_connect, contexts)), [True, True, True])
 
     @pytest.mark.core
-    def test_certificate_names_the_user(self):
+    def test_certificate_selects_user(self):
         self.plain.ok("ACL", "SETUSER", "ann", "on", "~ann:*", "+@all")
         self.assertEqual(self.tls()("ACL", "WHOAMI"), b"default")
         self.configure("tls-auth-clients-user", "CN", "tls-auth-clients", "optional", "requirepass", "sesame")
@@ -112,23 +113,23 @@ class Tls(harness.ProxyTest):
         for c in (first, self.tls(context, session=first.sock.session)):
             self.assertEqual(c.pipeline([("ACL", "WHOAMI"), ("RESET",), ("SET", "ann:1", 1)]), [b"ann", b"RESET", b"OK"])
             self.assertError(c("GET", "bob:1"), "NOPERM")
-        for shown in (None, SERVER, CA.issue("ann/CN=bob")):
-            self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(shown))
+        for identity in (None, SERVER, CA.issue("ann/CN=bob")):
+            self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.client_context(identity))
         self.configure("tls-auth-clients", "no")
-        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.trusting(STRANGER))
+        self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls, CA.client_context(UNTRUSTED))
         self.configure("tls-auth-clients", "yes")
         self.plain.ok("ACL", "SETUSER", "ann", "off")
         self.assertRaisesRegex(harness.ReplyError, "NOAUTH", self.tls)
 
-    def test_folder_of_authorities(self):
-        folder = harness.temp_dir("authorities")
-        shutil.copy(STRANGER.ca.cert, folder)
-        openssl("rehash", folder)
-        self.configure("tls-ca-cert-dir", folder)
-        self.assertTrue(self.served(CA.trusting(STRANGER)))
+    def test_ca_cert_dir(self):
+        directory = harness.temp_dir("authorities")
+        shutil.copy(UNTRUSTED.ca.cert, directory)
+        openssl("rehash", directory)
+        self.configure("tls-ca-cert-dir", directory)
+        self.assertTrue(self.can_connect(CA.client_context(UNTRUSTED)))
 
     def test_protocols_and_ciphers(self):
-        old, small, large = old_version(ANN.context()), "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"
+        old, small, large = limit_to_tls12(ANN.context()), "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"
         old.set_ciphers(large + ":" + small)
         self.configure("tls-ciphers", small + ":" + large, "tls-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256")
         self.assertEqual(self.tls().sock.cipher()[0], "TLS_CHACHA20_POLY1305_SHA256")
@@ -136,19 +137,19 @@ class Tls(harness.ProxyTest):
         self.configure("tls-prefer-server-ciphers", "yes")
         self.assertEqual(self.tls(old).sock.cipher()[0], small)
         self.configure("tls-protocols", "TLSv1.3")
-        self.assertFalse(self.served(old))
+        self.assertFalse(self.can_connect(old))
         self.configure("tls-protocols", "TLSv1.2")
         self.assertEqual(self.tls().sock.version(), "TLSv1.2")
 
     def test_key_with_passphrase(self):
-        locked = self.own.key + ".locked"
-        openssl("pkey", "-in", self.own.key, "-aes128", "-passout", "pass:sesame", "-out", locked)
+        locked = self.cert_files.key + ".locked"
+        openssl("pkey", "-in", self.cert_files.key, "-aes128", "-passout", "pass:sesame", "-out", locked)
         self.assertIn("passphrase", self.plain("CONFIG", "SET", "tls-key-file", locked).text)
         self.configure("tls-key-file", locked, "tls-key-file-pass", "sesame")
         self.assertEqual(self.tls()("CONFIG", "GET", "tls-key-file-pass")[1], b"(redacted)")
 
-    def test_mistakes_are_named_at_the_start_and_later(self):
-        for name, value, said in (
+    def test_reports_invalid_settings_at_startup_and_runtime(self):
+        for name, value, message in (
             ("tls-cert-file", "", "requires 'tls-cert-file'"),
             ("tls-cert-file", "/nowhere", "'/nowhere': No such file"),
             ("tls-cert-file", __file__, "not in PEM format"),
@@ -160,9 +161,9 @@ class Tls(harness.ProxyTest):
             ("tls-ciphers", "ROT13", "no cipher match"),
         ):
             settings = {"port": 0, "tls-port": free_port(), **SERVER.directives(), name: value}
-            self.assertIn(said, run(harness.bin_path("keyway-proxy"), *harness.directive_args(settings)))
-            self.assertIn(said, self.plain("CONFIG", "SET", name, value).text)
-        self.assertEqual(name_shown(self.tls()), "first")
+            self.assertIn(message, run(harness.bin_path("keyway-proxy"), *harness.directive_args(settings)))
+            self.assertIn(message, self.plain("CONFIG", "SET", name, value).text)
+        self.assertEqual(peer_common_name(self.tls()), "first")
 
     # ---- reloading and resumption
 
@@ -170,26 +171,26 @@ class Tls(harness.ProxyTest):
     @pytest.mark.core
     def test_reload_keeps_clients(self):
         before = self.tls()
-        shutil.copy(SERVER.cert, self.own.cert)
+        shutil.copy(SERVER.cert, self.cert_files.cert)
         self.proxy.proc.send_signal(signal.SIGHUP)
-        self.logged("previous TLS certificates remain in use")
-        self.assertEqual(name_shown(self.tls()), "first")
-        shutil.copy(SERVER.key, self.own.key)
+        self.wait_for_log("previous TLS certificates remain in use")
+        self.assertEqual(peer_common_name(self.tls()), "first")
+        shutil.copy(SERVER.key, self.cert_files.key)
         self.proxy.proc.send_signal(signal.SIGHUP)
-        self.logged("Reloaded the TLS certificates")
-        self.assertEqual(name_shown(self.tls()), "server")
-        shutil.copy(ANN.cert, self.own.cert)
-        shutil.copy(ANN.key, self.own.key)
-        before.ok("CONFIG", "SET", "tls-cert-file", self.own.cert)
-        self.assertEqual(name_shown(self.tls()), "ann")
+        self.wait_for_log("Reloaded the TLS certificates")
+        self.assertEqual(peer_common_name(self.tls()), "server")
+        shutil.copy(ANN.cert, self.cert_files.cert)
+        shutil.copy(ANN.key, self.cert_files.key)
+        before.ok("CONFIG", "SET", "tls-cert-file", self.cert_files.cert)
+        self.assertEqual(peer_common_name(self.tls()), "ann")
         self.assertEqual(before("PING"), b"PONG")
         info = self.proxy.info("keyway")
         self.assertEqual(info["tls_reloads_failed"], "1")
         self.assertAlmostEqual(int(info["tls_server_cert_expires_in_seconds"]), 2 * 86400, delta=3600)
 
     @pytest.mark.tsan
-    def test_resumption_at_any_worker(self):
-        contexts = [ANN.context(), old_version(ANN.context()), old_version(ANN.context())]
+    def test_resumption_on_any_worker(self):
+        contexts = [ANN.context(), limit_to_tls12(ANN.context()), limit_to_tls12(ANN.context())]
         contexts[2].options |= ssl.OP_NO_TICKET
         for context in contexts:
             session = self.tls(context).sock.session
@@ -201,29 +202,29 @@ class Tls(harness.ProxyTest):
         for context in contexts:
             self.assertFalse(self.tls(context, session=self.tls(context).sock.session).sock.session_reused)
 
-    def test_no_resumption_under_another_authority(self):
+    def test_no_resumption_after_ca_change(self):
         context = ANN.context()
         session = self.tls(context).sock.session
-        self.configure("tls-ca-cert-file", STRANGER.ca.cert)
-        self.assertFalse(self.served(context, session=session))
+        self.configure("tls-ca-cert-file", UNTRUSTED.ca.cert)
+        self.assertFalse(self.can_connect(context, session=session))
 
-    # ---- the stream
+    # ---- data transfer
 
-    def test_pipeline_that_is_written_before_anything_is_read(self):
-        """Reading stops and goes on many times, also with requests that only OpenSSL still has."""
+    def test_large_pipeline_written_before_reading(self):
+        """Backpressure pauses and resumes reading many times, even while requests are buffered inside OpenSSL."""
         self.configure("client-max-inflight", 8)
         c, value = self.tls(rcvbuf=65536), os.urandom(3 << 20)
         replies = c.pipeline([("SET", "large", value)] + [("GET", "large")] * 5 + [("INCR", "n")] * 20000)
         self.assertTrue(replies == [b"OK"] + [value] * 5 + list(range(1, 20001)))
 
-    def test_closed_sending_side_is_answered(self):
+    def test_replies_after_half_close(self):
         c = self.tls()
         c.send(encode("INCR", "half") * 5000)
         socket.socket.shutdown(c.sock, socket.SHUT_WR)
         self.assertEqual(c.read_n(5000)[-1], 5000)
         self.assertEqual(c.read_until_close(), b"")
 
-    def test_blocked_client_that_leaves_takes_nothing(self):
+    def test_disconnected_blocked_client_consumes_nothing(self):
         c, node = self.tls(), self.cluster.owner(harness.slot_of("jobs"))
         c.cmd("BLPOP", "jobs", 0)
         wait_until(lambda: node.info("clients")["blocked_clients"] == "1")
@@ -231,21 +232,21 @@ class Tls(harness.ProxyTest):
         os.waitpid(self.proxy.pid, os.WUNTRACED)
         node("RPUSH", "jobs", "job")
         c.sock.setblocking(False)
-        self.assertRaises(ssl.SSLWantReadError, c.sock.unwrap)  # close_notify stands before the end of the socket
+        self.assertRaises(ssl.SSLWantReadError, c.sock.unwrap)  # sends close_notify before the FIN
         c.close()
         self.proxy.proc.send_signal(signal.SIGCONT)
         wait_until(lambda: node("LRANGE", "jobs", 0, -1) == [b"job"])
 
-    def test_plain_client_is_closed_and_health_check_is_no_failure(self):
+    def test_closes_plaintext_client_and_ignores_tcp_probe(self):
         Client(self.port).close()
         with Client(self.port) as c:
             c.cmd("PING")
             self.assertNotIn(b"PONG", c.read_until_close())
-        self.logged("the peer is not using TLS")
-        self.alone(self.plain)
+        self.wait_for_log("the peer is not using TLS")
+        self.wait_only_client(self.plain)
         self.assertEqual(self.proxy.info("keyway")["tls_handshakes_accepted"], "full=0,resumed=0,failed=1")
 
-    def test_forged_record_ends_only_its_connection(self):
+    def test_forged_record_closes_only_its_connection(self):
         others, c = [self.tls() for _ in range(4)], self.tls()
         os.write(c.sock.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
         self.assertRaises((ssl.SSLError, ConnectionClosed), c.read)
@@ -258,5 +259,5 @@ class Tls(harness.ProxyTest):
         with Client(self.port) as c:
             c.send(b"\x16\x03\x01")
             self.assertEqual(c.read_until_close(), b"")
-        self.logged("handshake timed out")
+        self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")

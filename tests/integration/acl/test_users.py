@@ -1,6 +1,6 @@
-"""
-Users: what one Redis cannot be asked about (test_users_random.py has the rest). Ways round the check, scripts that try to
-leave their rights, limits, files, and several proxies with a metadata service.
+"""ACL behavior that cannot be compared with a single Redis (test_users_random.py covers the rest).
+
+Covers permission bypasses, script sandbox escapes, limits, ACL files, and users shared through the metadata service.
 """
 
 import hashlib
@@ -19,7 +19,7 @@ from meta_harness import SECRET, MetaCluster
 NO_KEY = ("NOPERM this user has no permissions to access one of the keys", "NOPERM No permissions to access a key")
 NO_COMMAND = ("NOPERM this user has no permissions to run", "NOPERM User ")
 IN_SCRIPT = "ERR The user executing the script can't"
-ESCAPES = [  # each would answer the value of KEY
+ESCAPES = [  # each one tries to read KEY
     "return redis.call('get',KEY)",
     "return server.call('get',KEY)",
     "return redis['ca'..'ll']('g'..'et',KEY)",
@@ -55,7 +55,7 @@ class UsersTest(harness.ProxyTest):
         return c
 
     def user(self, rules, name="ann"):
-        """A connection of a new user."""
+        """Creates a user and returns a connection that is authenticated as that user."""
         self.admin.ok("ACL", "SETUSER", name, "reset", "on", ">pw", *rules.split())
         self.addCleanup(self.admin, "ACL", "DELUSER", name)
         return self.connect(name=name)
@@ -76,13 +76,13 @@ class ServerRules(UsersTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge_server = harness.Server().start()
-        cls.addClassCleanup(cls.judge_server.kill)
-        cls.judge = cls.judge_server.client()
-        cls.addClassCleanup(cls.judge.close)
+        cls.reference_server = harness.Server().start()
+        cls.addClassCleanup(cls.reference_server.kill)
+        cls.reference = cls.reference_server.client()
+        cls.addClassCleanup(cls.reference.close)
 
     def assertSame(self, *argv):
-        got, want = self.admin(*argv), self.judge(*argv)
+        got, want = self.admin(*argv), self.reference(*argv)
         if argv[1] == "CAT":
             got, want = ({name.lower() for name in names} for names in (got, want))
         self.assertEqual(repr(got) if isinstance(got, ReplyError) else got, repr(want) if isinstance(want, ReplyError) else want, argv)
@@ -94,7 +94,7 @@ class ServerRules(UsersTest):
             self.assertSame("ACL", "CAT", category)
             self.assertSame("ACL", "SETUSER", "ann", "reset", b"+@" + category)
         self.assertSame("ACL", "SETUSER", "ann", "+@nosuch")
-        if b"array" in self.judge("ACL", "CAT"):
+        if b"array" in self.reference("ACL", "CAT"):
             c = self.user("~a* +@array -ardel +eval")
             self.assertEqual(c("ARSET", "a", 0, "v"), 1)
             self.assertEqual(c("EVAL", "return redis.call('ARGET', KEYS[1], 0)", 1, "a"), b"v")
@@ -103,11 +103,11 @@ class ServerRules(UsersTest):
                 self.assertNotEqual(self.admin("ACL", "DRYRUN", "ann", *argv), b"OK")
             self.assertError(self.user("~* +@all -@array", "bob")("ARGET", "a", 0), "NOPERM")
 
-    def test_denials_have_the_servers_wording(self):
+    def test_denials_match_server_wording(self):
         rules = "~a* &c +get +publish"
-        self.judge.ok("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
+        self.reference.ok("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
         ours = self.user(rules)
-        with self.judge_server.client() as theirs:
+        with self.reference_server.client() as theirs:
             theirs.ok("AUTH", "ann", "pw")
             for argv in (("set", "a", 1), ("get", "b"), ("publish", "d", 1)):
                 self.assertEqual(repr(ours(*argv)), repr(theirs(*argv)))
@@ -117,17 +117,17 @@ class ServerRules(UsersTest):
         self.addCleanup(self.admin, "ACL", "DELUSER", "ann")
         for rule in ("db=3,1,1", "DB=02", "resetdbs", "alldbs", "(db=2 +get ~*)", "db=", "db=1,", "db=,1", "db=a", "db=-1", "db=99999999999"):
             if self.assertSame("ACL", "SETUSER", "ann", "reset", rule) == b"OK":
-                self.assertEqual(self.admin("ACL", "GETUSER", "ann")[4:], self.judge("ACL", "GETUSER", "ann")[4:])
+                self.assertEqual(self.admin("ACL", "GETUSER", "ann")[4:], self.reference("ACL", "GETUSER", "ann")[4:])
 
     def test_database_rules_are_enforced(self):
-        if isinstance(self.judge("ACL", "SETUSER", "probe", "db=1"), ReplyError):
+        if isinstance(self.reference("ACL", "SETUSER", "probe", "db=1"), ReplyError):
             self.skipTest("the server has no db= rules")
         rules = "+@all db=1,3 ~* (+@all db=2 ~two*)"
-        self.judge("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
+        self.reference("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
         ours = self.user(rules)
         steps = ("GET a, PING, DBSIZE, SELECT 4, SELECT 99, SELECT 1, SET a 1, MOVE a 0, COPY a b DB 4, COPY a b DB 3, MOVE a 3, FLUSHALL, "
                  "FLUSHDB, MULTI, SELECT 0, EXEC, SELECT 2, GET two, SELECT 3, MGET a b, SELECT 0")  # fmt: skip
-        with self.judge_server.client() as theirs:
+        with self.reference_server.client() as theirs:
             theirs.ok("AUTH", "ann", "pw")
             for step in steps.split(", "):
                 self.assertEqual(repr(ours(*step.split())), repr(theirs(*step.split())), step)
@@ -148,7 +148,7 @@ class ServerRules(UsersTest):
 
 
 @pytest.mark.core
-class Rights(UsersTest):
+class Permissions(UsersTest):
     DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"]}
 
     def test_large_values(self):
@@ -156,18 +156,18 @@ class Rights(UsersTest):
         for size in (100_000, 3_000_000):
             value = b"x" * size
             self.assertEqual([c("SET", "mine", value), c("SET", "drop", value)], [b"OK", b"OK"])
-            for words in (["SET", "other", value], ["SET", "drop", value, "GET"], ["SET", "drop", 1, b"GET\0" + value],
+            for args in (["SET", "other", value], ["SET", "drop", value, "GET"], ["SET", "drop", 1, b"GET\0" + value],
                           ["MSET", "mine", value, "other", 1], ["GET", value]):  # fmt: skip
-                self.assertError(c(*words), NO_KEY)
+                self.assertError(c(*args), NO_KEY)
             self.assertError(c("PUBLISH", "other", value), "NOPERM")
             self.assertError(c("EVAL", b"return redis.call('get','other') --" + value, 0), IN_SCRIPT)
         self.assertEqual(self.admin("EXISTS", "other"), 0)
 
-    def test_sort_patterns_in_scripts_cannot_name_internal_keys(self):
+    def test_script_sort_patterns_cannot_reach_internal_keys(self):
         c = self.user("+@all -keys ~*")
         self.assertError(c("EVAL", "return redis.pcall('sort',KEYS[1],'GET',ARGV[1])", 1, "{t}a", "keyway:{t}*"), IN_SCRIPT)
 
-    def test_options_that_name_keys(self):
+    def test_checks_keys_in_options(self):
         c = self.user("+@all ~{t}a")
         for database in (0, 2):
             c.ok("SELECT", database)
@@ -176,11 +176,11 @@ class Rights(UsersTest):
                 self.assertError(c(*text.split()), NO_KEY)
                 self.assertError(c("EVAL", "return redis.pcall(unpack(ARGV))", 1, "{t}a", *text.split()), IN_SCRIPT)
             for option in ("BY", "GET"):
-                refusal = "ERR %s option of SORT denied due to insufficient ACL" % option
-                self.assertError(c("SORT", "{t}a", option, "{t}*"), refusal)
-                self.assertError(c("EVAL", "return redis.pcall('sort',KEYS[1],ARGV[1],'{t}*')", 1, "{t}a", option), refusal)
+                denial = "ERR %s option of SORT denied due to insufficient ACL" % option
+                self.assertError(c("SORT", "{t}a", option, "{t}*"), denial)
+                self.assertError(c("EVAL", "return redis.pcall('sort',KEYS[1],ARGV[1],'{t}*')", 1, "{t}a", option), denial)
 
-    def test_no_script_leaves_its_rights(self):
+    def test_scripts_cannot_escape_permissions(self):
         c = self.user("+@all ~{t}mine ~cart:1:mine %W~*")
         for database, prefix in ((0, "{t}"), (0, "cart:1:"), (4, "{t}")):
             for one in (c, self.admin):
@@ -188,7 +188,7 @@ class Rights(UsersTest):
             self.admin.ok("SET", prefix + "other", "hidden")
             self.try_escapes(c, prefix + "other", prefix + "mine")
 
-    def test_no_pattern_opens_a_stored_name(self):
+    def test_patterns_do_not_expose_internal_key_names(self):
         self.assertNoErrors(self.admin.pipeline([["SELECT", 3], ["SET", "secret", "hidden"]]))
         for rules in ("~*", "~*{*}* ~<*", "~{* ~<db* ~key*"):
             c, text = self.user("+@all -select " + rules), "return redis.call('exists',ARGV[1])"
@@ -198,7 +198,7 @@ class Rights(UsersTest):
         for one, text in ((c, "MOVE {db3q}secret 2"), (c, "COPY {db3q}secret {a} DB 2"), (self.admin, "COPY secret {db2s}a DB 0")):
             self.assertError(one(*text.split()), "ERR Key names that begin with")
 
-    def test_a_pattern_that_matches_the_tag_of_a_family(self):
+    def test_pattern_matching_family_hash_tag(self):
         self.admin.ok("SET", "cart:7:other", "hidden")
         c, text = self.user("+@all ~*{7}*"), "return redis.call('get',ARGV[1])"
         self.assertIsNone(c("GET", "cart:{7}:other"))
@@ -206,19 +206,19 @@ class Rights(UsersTest):
         c.ok("SET", "{7}", "mine")
         self.assertEqual([c("EVAL", text, 1, "{7}", "{7}"), c("EVAL", "return ARGV", 0, "a")], [b"mine", [b"a"]])
 
-    def test_scripts_while_somebody_monitors(self):
+    def test_scripts_are_checked_during_monitor(self):
         monitor, c = self.client(), self.user("+@all ~mine")
         monitor.ok("MONITOR")
         self.assertError(c("EVAL", "return redis.call('get','other')", 0), IN_SCRIPT)
         self.assertTrue(monitor.read().endswith(b'''"EVAL" "return redis.call('get','other')" "0"'''))
 
-    def test_a_script_that_only_the_nodes_know(self):
+    def test_rejects_script_loaded_only_on_nodes(self):
         sha1 = [node("SCRIPT", "LOAD", "return redis.call('dbsize')") for node in self.cluster.nodes][0]
         c = self.user("+evalsha +fcall")
         self.assertError(c("EVALSHA", sha1, 0), "NOSCRIPT")
         self.assertError(c("FCALL", "nosuch", 0), "ERR Function not found")
 
-    def test_scripts_that_the_nodes_have_lost(self):
+    def test_reloads_scripts_flushed_from_nodes(self):
         c = self.user("+@all ~mine*")
         sha1 = c.ok("SCRIPT", "LOAD", "return redis.call('incr',KEYS[1])")
         self.assertEqual(c("EVALSHA", sha1, 1, "mine:lost"), 1)
@@ -235,7 +235,7 @@ class Rights(UsersTest):
         self.admin.ok("ACL", "SETUSER", "ann", "-exists")
         self.assertError(c("EXEC")[0], "NOPERM ACLs rules changed")
 
-    def test_new_key_patterns_apply_to_each_database_of_a_queued_transaction(self):
+    def test_new_key_patterns_apply_to_queued_transaction_in_each_database(self):
         c = self.user("+@all ~*")
         c.pipeline([["MULTI"], ["SELECT", 3], ["EXISTS", "mine"], ["EXISTS", "other"], ["SELECT", 4], ["EXISTS", "mine"]])
         self.admin.ok("ACL", "SETUSER", "ann", "resetkeys", "~mine", "~{*")
@@ -243,13 +243,13 @@ class Rights(UsersTest):
         self.assertError(replies.pop(2), "NOPERM ACLs rules changed")
         self.assertEqual(replies, [b"OK", 0, b"OK", 0])
 
-    def test_the_library(self):
+    def test_library_functions_are_checked(self):
         harness.load_library(self.proxy)
         c = self.user("+@all -del ~once")
         self.assertEqual(c("FCALL", "kw_once_begin", 1, "once", "me", 60000), [b"run", 60000])
         self.assertError(c("FCALL", "kw_once_cancel", 1, "once", "me"), IN_SCRIPT)
 
-    def test_administration(self):
+    def test_admin_commands_require_permission(self):
         for rules in ("+@read +@write +@lock", "+@all -@keyway", "+@all -@admin", "+@all -@dangerous"):
             c = self.user(rules + " ~*")
             for text in ("KEYWAY CLIENTS", "CONFIG SET timeout 0", "CLIENT KILL ID 1", "LOCK FORCE a", "ACL SETUSER ann +@all"):
@@ -266,7 +266,7 @@ class Rights(UsersTest):
         self.assertEqual(self.admin("CLIENT", "KILL", "USER", "ann"), 1)
         self.assertClosed(c)
 
-    def test_nothing_runs_behind_the_own_deletion(self):
+    def test_commands_after_deleting_own_user_do_not_run(self):
         c = self.user("+acl")
         c.send(harness.encode("ACL", "DELUSER", "ann") + harness.encode("SET", "late", 1))
         self.assertEqual(c.read_until_close(), b":1\r\n")
@@ -284,11 +284,11 @@ class Limits(UsersTest):
         self.assertEqual(self.admin("ACL", "GETUSER", "ann")[-2:], [b"limits", b"max-connections=1"])
 
     def test_requests(self):
-        began = time.monotonic()
+        start = time.monotonic()
         clients = [self.user("+@all ~* max-requests=20"), self.connect(name="ann")]
         replies = [reply for c in clients for reply in c.pipeline([["INCR", "n"]] * 500)]
         ran = int(self.admin("GET", "n"))
-        self.assertTrue(20 <= ran <= 21 + 20 * (time.monotonic() - began), ran)
+        self.assertTrue(20 <= ran <= 21 + 20 * (time.monotonic() - start), ran)
         self.assertEqual(sum(isinstance(reply, ReplyError) and reply.code == "LIMIT" for reply in replies), 1000 - ran)
         replies = clients[0].pipeline([["MULTI"]] + [["INCR", "n"]] * 500 + [["EXEC"]])
         self.assertError(replies[-1], "EXECABORT")
@@ -296,12 +296,12 @@ class Limits(UsersTest):
         wait_until(lambda: clients[0]("PING") == b"PONG")
 
     def test_bytes(self):
-        for name, words in (("writer", ["SET", "big", "x" * 2_000_000]), ("reader", ["GET", "big"])):
+        for name, args in (("writer", ["SET", "big", "x" * 2_000_000]), ("reader", ["GET", "big"])):
             c = self.user("+@all ~* max-bytes=1kb", name)
-            c.ok(*words)
+            c.ok(*args)
             self.assertError(c("PING"), "LIMIT User '%s' exceeded max-bytes=1024" % name)
         c = self.user("+@all max-bytes=1kb")
-        c.pipeline([["PING"]] * 2000)  # the refusals alone would be the bytes of minutes
+        c.pipeline([["PING"]] * 2000)  # would block the user for minutes if error replies counted
         wait_until(lambda: c("PING") == b"PONG")
 
 
@@ -349,30 +349,30 @@ class Files(UsersTest):
         with open(path) as f:
             self.assertNotIn("plain-word", f.read())
 
-    def test_the_cli_where_default_is_off(self):
+    def test_cli_with_default_user_disabled(self):
         proxy = self.start_proxy({"user": ["ops", "on", ">pw", "+@all", "~*"]})
         self.connect(proxy).ok("ACL", "SETUSER", "default", "off")
         login = {"KEYWAY_PROXY_USER": "ops", "KEYWAY_PROXY_PASSWORD": "pw", "KEYWAY_REQUIREPASS": "another"}
-        for words in (["databases"], ["families", "list"], ["library", "load"]):
-            argv = [harness.bin_path("keyway-cli"), *words, "--port", str(proxy.port)]
+        for args in (["databases"], ["families", "list"], ["library", "load"]):
+            argv = [harness.bin_path("keyway-cli"), *args, "--port", str(proxy.port)]
             codes = [subprocess.run(argv, env={**os.environ, **more}, capture_output=True, check=False).returncode for more in ({}, login)]
-            self.assertEqual(codes, [1, 0], words)
+            self.assertEqual(codes, [1, 0], args)
 
-    def test_mistakes_end_the_start(self):
-        for words, said in (("--user a >plain-word -flushal", "-flushal': Unknown command"), ("--user a plain-word", "Syntax error"),
+    def test_invalid_users_abort_startup(self):
+        for flags, message in (("--user a >plain-word -flushal", "-flushal': Unknown command"), ("--user a plain-word", "Syntax error"),
                             ("--user a --user a", "Duplicate user"), ("--aclfile nosuch", "opening file"),
                             ("--user a --aclfile x", "not both")):  # fmt: skip
-            argv = ["--port", str(harness.free_port()), "--cluster-nodes", self.cluster.nodes[0].addr] + words.split()
+            argv = ["--port", str(harness.free_port()), "--cluster-nodes", self.cluster.nodes[0].addr] + flags.split()
             proxy = harness.Proxy(argv=argv, wait=False)
             self.assertIn(proxy.wait(), (1, 2))
-            self.assertIn(said, proxy.log())
+            self.assertIn(message, proxy.log())
             self.assertNotIn("plain-word", proxy.log())
 
 
 @pytest.mark.tsan
 @pytest.mark.core
-class Shared(UsersTest):
-    """Each test has a metadata service of its own, and two proxies."""
+class SharedUsers(UsersTest):
+    """Each test starts its own metadata service and two proxies."""
 
     def setUp(self):
         for node in self.cluster.nodes:  # an earlier test's marker would tell the proxies that the users were lost
@@ -386,18 +386,18 @@ class Shared(UsersTest):
     def new_proxy(self, more=None, **kw):
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:", "cross-slot": "yes"}
         proxy = self.start_proxy({**settings, **(more or {})}, **kw)
-        if self.meta.running():  # on a slow machine it may have begun without the service
+        if self.meta.running():  # on a slow host, the proxy may start before it reaches the service
             c = self.connect(proxy)
             wait_until(lambda: "default" in str(c("ACL", "DELUSER", "default")), 30, "the users to be read")
         return proxy
 
-    def wait_agreed(self):
+    def wait_in_sync(self):
         c = self.connect(self.other)
         wait_until(lambda: c("ACL", "LIST") == self.admin("ACL", "LIST"))
 
-    def test_changes_reach_the_other_proxy(self):
+    def test_changes_propagate_to_other_proxy(self):
         self.user("+@all ~* &a &b >plain-word")
-        self.wait_agreed()
+        self.wait_in_sync()
         loses, keeps, blocked = (self.connect(self.other, "ann") for _ in range(3))
         loses.ok("SUBSCRIBE", "a")
         keeps.ok("SUBSCRIBE", "b")
@@ -412,22 +412,22 @@ class Shared(UsersTest):
         self.assertClosed(keeps)
         self.assertClosed(blocked)
 
-    def test_changes_at_once_lose_nothing(self):
+    def test_concurrent_changes_are_not_lost(self):
         clients = [self.connect(proxy) for proxy in (self.proxy, self.other) * 2]
         for n, c in enumerate(clients):
             c.send(b"".join(harness.encode("ACL", "SETUSER", "ann", "~%d:%d" % (n, i)) for i in range(15)))
         for c in clients:
             self.assertNoErrors(c.read_n(15))
-        self.wait_agreed()
+        self.wait_in_sync()
         self.assertEqual(self.admin("ACL", "LIST")[0].count(b"~"), 60)
 
-    def test_the_configuration_only_begins(self):
+    def test_config_file_only_seeds_users(self):
         lines = {"user": ["ann", "on", ">pw", "+ping"]}
         self.connect(self.new_proxy(lines), "ann")
         self.assertEqual(self.admin("ACL", "DELUSER", "ann"), 1)
         self.assertError(self.connect(self.new_proxy(lines))("AUTH", "ann", "pw"), "WRONGPASS")
 
-    def test_without_the_service(self):
+    def test_metadata_service_unavailable(self):
         ann, node = self.user("+@all ~*"), self.meta.leader()
         self.admin.ok("ACL", "SETUSER", "default", "-get")
         wait_until(lambda: all(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
@@ -441,11 +441,11 @@ class Shared(UsersTest):
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
-        blind = self.connect(self.new_proxy({"cluster-nodes": ""}))  # it cannot ask the shards either
+        isolated = self.connect(self.new_proxy({"cluster-nodes": ""}))  # cannot query the shards either
         for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
-            self.assertError(blind(*text.split()), "NOQUORUM Keyway has not loaded the users")
+            self.assertError(isolated(*text.split()), "NOQUORUM Keyway has not loaded the users")
         node.start()
-        self.assertClosed(blind)
+        self.assertClosed(isolated)
         wait_until(lambda: c("PING") == b"PONG")
         self.assertError(c("GET", "k"), NO_COMMAND)
         c.ok("ACL", "SETUSER", "default", "+@all")
@@ -453,16 +453,16 @@ class Shared(UsersTest):
 
     def test_requirepass(self):
         def accepted(proxy):
-            return [word for word in ("old", "new", "own") if self.connect(proxy)("AUTH", word) == b"OK"]
+            return [password for password in ("old", "new", "own") if self.connect(proxy)("AUTH", password) == b"OK"]
 
-        there = self.connect(self.other)
-        there.ok("CONFIG", "SET", "requirepass", "old", "requirepass-also", "new")
+        other_client = self.connect(self.other)
+        other_client.ok("CONFIG", "SET", "requirepass", "old", "requirepass-also", "new")
         self.admin.ok("ACL", "SETUSER", "default", "nopass", "-lolwut")
-        wait_until(lambda: b"-lolwut" in there("ACL", "LIST")[0])
+        wait_until(lambda: b"-lolwut" in other_client("ACL", "LIST")[0])
         self.assertEqual((accepted(self.proxy), accepted(self.other)), ([], ["old", "new"]))
         self.admin.ok("ACL", "SETUSER", "default", ">own")
         wait_until(lambda: accepted(self.other) == ["new", "own"])
-        there.ok("CONFIG", "SET", "requirepass", "new", "requirepass-also", "")
+        other_client.ok("CONFIG", "SET", "requirepass", "new", "requirepass-also", "")
         wait_until(lambda: accepted(self.proxy) == accepted(self.other) == ["new"])
 
     def test_locks(self):
@@ -481,14 +481,14 @@ class Shared(UsersTest):
         self.assertEqual(self.admin("GET", "lock:other"), b"it")
         self.assertEqual(c("EVAL", "if redis.call('get',KEYS[1])=='me' then return redis.call('del',KEYS[1]) end", 1, "lock:mine"), 1)
 
-    def test_over_several_slots(self):
+    def test_cross_slot_commands(self):
         c = self.user("+@all ~*mine %W~*")
-        here, beside, there = (self.cluster.key(shard, "mine", n) for shard, n in ((0, 0), (0, 1), (1, 0)))
+        first, same_shard, other_shard = (self.cluster.key(shard, "mine", n) for shard, n in ((0, 0), (0, 1), (1, 0)))
         other = self.cluster.key(0, "other")
-        self.admin.ok("MSET", other, "hidden", there, "seen")
-        self.assertError(c("SUNION", there, other), NO_KEY)
-        self.assertEqual(c("EVAL_RO", "return redis.call('get',KEYS[2])", 2, here, there), b"seen")
-        self.assertError(c("EVAL_RO", "return redis.call('get',ARGV[1])", 2, here, there, other), IN_SCRIPT)
-        if "valkey_version" not in self.cluster.nodes[0].info("server"):  # there nothing writes over several slots
-            self.try_escapes(c, other, here, beside)
-            self.try_escapes(c, other, here, there)
+        self.admin.ok("MSET", other, "hidden", other_shard, "seen")
+        self.assertError(c("SUNION", other_shard, other), NO_KEY)
+        self.assertEqual(c("EVAL_RO", "return redis.call('get',KEYS[2])", 2, first, other_shard), b"seen")
+        self.assertError(c("EVAL_RO", "return redis.call('get',ARGV[1])", 2, first, other_shard, other), IN_SCRIPT)
+        if "valkey_version" not in self.cluster.nodes[0].info("server"):  # Valkey does not support cross-slot writes
+            self.try_escapes(c, other, first, same_shard)
+            self.try_escapes(c, other, first, other_shard)

@@ -1,6 +1,6 @@
-"""
-What the proxy answers itself: INFO, SLOWLOG, CLIENT, COMMAND, HELLO and the small ones. Texts are compared with those
-of a plain redis-server wherever they must be the same.
+"""Commands that the proxy handles locally: INFO, SLOWLOG, CLIENT, COMMAND, HELLO and others.
+
+Replies are compared with those of a standalone redis-server wherever they must match.
 """
 
 import time
@@ -10,17 +10,17 @@ import pytest
 import harness
 
 
-class Admin(harness.JudgedTest):
+class Admin(harness.ReferenceTest):
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
         self.cluster.flush()
         self.c = self.client()
-        self.alone(self.c)
-        self.j = self.judge.client()
+        self.wait_only_client(self.c)
+        self.j = self.reference.client()
         self.addCleanup(self.j.close)
 
-    def same(self, *commands):
+    def assert_same_replies(self, *commands):
         for command in commands:
             with self.subTest(command=command):
                 want, got = self.j(*command), self.c(*command)
@@ -30,14 +30,14 @@ class Admin(harness.JudgedTest):
         return harness.parse_info(self.c.ok("INFO", section))
 
 
-class Small(Admin):
+class BasicCommands(Admin):
     def test_ping_echo_select(self):
-        self.same(["PING"], ["PING", "hello"], ["PING", "a", "b"], ["ECHO", "x"], ["ECHO", ""], ["ECHO"], ["ECHO", "a", "b"])
-        self.same(["SELECT", "0"], ["SELECT"], ["SELECT", "x"], ["SELECT", "99999"], ["SELECT", "-1"], ["ping"], ["pInG"])
+        self.assert_same_replies(["PING"], ["PING", "hello"], ["PING", "a", "b"], ["ECHO", "x"], ["ECHO", ""], ["ECHO"], ["ECHO", "a", "b"])
+        self.assert_same_replies(["SELECT", "0"], ["SELECT"], ["SELECT", "x"], ["SELECT", "99999"], ["SELECT", "-1"], ["ping"], ["pInG"])
 
     def test_unknown_subcommands(self):
-        self.same(["CLIENT", "NOSUCH"], ["CONFIG", "NOSUCH"], ["COMMAND", "NOSUCH"], ["SLOWLOG", "NOSUCH"], ["OBJECT", "NOSUCH", "k"])
-        self.same(["CLIENT"], ["CONFIG"], ["SLOWLOG"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["CONFIG", "SET", "x"])
+        self.assert_same_replies(["CLIENT", "NOSUCH"], ["CONFIG", "NOSUCH"], ["COMMAND", "NOSUCH"], ["SLOWLOG", "NOSUCH"], ["OBJECT", "NOSUCH", "k"])
+        self.assert_same_replies(["CLIENT"], ["CONFIG"], ["SLOWLOG"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["CONFIG", "SET", "x"])
 
     def test_hello(self):
         reply = self.c.ok("HELLO", "2")
@@ -48,13 +48,13 @@ class Small(Admin):
         for field in (b"server", b"proto", b"mode", b"role", b"modules"):
             self.assertEqual(got[field], want[field])
         self.assertEqual(got[b"id"], self.c.ok("CLIENT", "ID"))
-        self.same(["HELLO", "4"], ["HELLO", "1"], ["HELLO", "x"], ["HELLO", "2", "NOSUCH"], ["HELLO", "2", "SETNAME", "a b"])
+        self.assert_same_replies(["HELLO", "4"], ["HELLO", "1"], ["HELLO", "x"], ["HELLO", "2", "NOSUCH"], ["HELLO", "2", "SETNAME", "a b"])
         self.c.ok("HELLO", "2", "SETNAME", "named")
         self.assertEqual(self.c("CLIENT", "GETNAME"), b"named")
 
     def test_reset(self):
         self.c.ok("CLIENT", "SETNAME", "x")
-        self.same(["RESET"], ["CLIENT", "GETNAME"], ["PING"])
+        self.assert_same_replies(["RESET"], ["CLIENT", "GETNAME"], ["PING"])
 
     def test_cluster_wide(self):
         keys = ["wide%d" % i for i in range(200)]
@@ -82,12 +82,12 @@ class Small(Admin):
                 break
         self.assertEqual(set(found), keys)
         self.assertGreater(rounds, 3)
-        self.same(["SCAN", "x"], ["SCAN"], ["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "NOSUCH"], ["SCAN", "0", "COUNT"])
+        self.assert_same_replies(["SCAN", "x"], ["SCAN"], ["SCAN", "0", "COUNT", "0"], ["SCAN", "0", "NOSUCH"], ["SCAN", "0", "COUNT"])
 
 
 @pytest.mark.core
 class Info(Admin):
-    def test_what_clients_read(self):
+    def test_fields_used_by_clients(self):
         info = self.info()
         self.assertRegex(info["redis_version"], r"^\d+\.\d+\.\d+")
         want = {"cluster_enabled": "0", "role": "master", "loading": "0", "tcp_port": str(self.proxy.port)}
@@ -99,7 +99,7 @@ class Info(Admin):
             "total_net_output_bytes rejected_connections connected_slaves used_cpu_sys used_cpu_user"
         ).split():
             self.assertIn(field, info)
-        mode = "redis_mode" if "redis_mode" in self.judge.info("server") else "server_mode"  # Valkey's name
+        mode = "redis_mode" if "redis_mode" in self.reference.info("server") else "server_mode"  # Valkey's name
         self.assertEqual(info[mode], "standalone")
 
     def test_sections(self):
@@ -143,7 +143,7 @@ class Info(Admin):
         self.assertEqual(info["errorstat_ERR"], "count=1")
         self.assertRegex(info["cmdstat_config|resetstat"], r"^calls=1,")
 
-    def test_counters_move(self):
+    def test_counters_increase(self):
         before = self.info()
         with self.client() as other:
             other.ok("PING")
@@ -157,7 +157,7 @@ class Info(Admin):
 @pytest.mark.core
 class Slowlog(Admin):
     @pytest.mark.core
-    def test_commands_that_the_proxy_answers(self):
+    def test_logs_local_commands(self):
         commands = [
             ("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET"), ("PING",), ("CLIENT", "SETNAME", "me"), ("INFO", "cpu"),
             ("AUTH", "someone", "hush"), ("CONFIG", "SET", "masterauth", ""), ("ACL", "SETUSER", "slow", ">hush"), ("DBSIZE",),
@@ -168,7 +168,7 @@ class Slowlog(Admin):
             logs = [[client(*command) for command in commands][-1] for client in (c, j)]
         self.assertEqual(*([(entry[3], entry[5]) for entry in log] for log in logs))
 
-    def test_everything_logged(self):
+    def test_zero_threshold_logs_everything(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 0, "slowlog-max-len": 5})
         with proxy.client() as c:
             c.ok("CLIENT", "SETNAME", "slow")
@@ -194,15 +194,15 @@ class Slowlog(Admin):
             c.ok("SLOWLOG", "RESET")
             self.assertLessEqual(c("SLOWLOG", "LEN"), 1)
 
-    def test_only_slow_ones(self):
+    def test_logs_only_slow_commands(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 100000})
         with proxy.client() as c:
-            # Where the machine stands still for a moment, a quick one is slow too: its client has waited as long.
+            # If the host stalls, a fast command is logged too, so count the commands that were slow for the client.
             waited = 0
             for _ in range(20):
-                began = time.monotonic()
+                start = time.monotonic()
                 c.ok("GET", "quick")
-                waited += time.monotonic() - began >= 0.1
+                waited += time.monotonic() - start >= 0.1
             c.ok("EVAL", harness.LUA_BUSY + "busy(0.25) return 1", 1, "busy")
             logged = c.ok("SLOWLOG", "GET", -1)
             entries = [e for e in logged if e[3][0] == b"EVAL"]
@@ -210,7 +210,7 @@ class Slowlog(Admin):
             self.assertGreaterEqual(entries[0][2], 200000)
             self.assertLessEqual(len(logged) - 1, waited)
 
-    def test_long_arguments_are_cut_as_redis_does(self):
+    def test_truncates_long_arguments_like_redis(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 0})
         commands = [["SET", "{cut}a", "x" * n] for n in (0, 127, 128, 129, 1000, 20000)]
         commands += [["DEL"] + ["{cut}%d" % i for i in range(n)] for n in (30, 31, 32, 100)]
@@ -226,7 +226,7 @@ class Slowlog(Admin):
 
                 self.assertEqual(logged(c), logged(self.j))
 
-    def test_who_it_was_is_as_it_was_then(self):
+    def test_records_client_name_and_address_at_execution(self):
         proxy = self.start_proxy({"slowlog-log-slower-than": 0})
         addresses = []
         for i in range(3):
@@ -240,7 +240,7 @@ class Slowlog(Admin):
         self.assertEqual(found, {b"who%d" % i: [addresses[i], b"%d" % i * 63] for i in range(3)})
 
     def test_errors(self):
-        self.same(["SLOWLOG", "GET", "x"], ["SLOWLOG", "GET", "-2"], ["SLOWLOG", "LEN", "x"])
+        self.assert_same_replies(["SLOWLOG", "GET", "x"], ["SLOWLOG", "GET", "-2"], ["SLOWLOG", "LEN", "x"])
 
 
 @pytest.mark.core
@@ -252,13 +252,13 @@ class Clients(Admin):
         mine = self.c.ok("CLIENT", "ID")
         with self.client() as other:
             self.assertGreater(other.ok("CLIENT", "ID"), mine)
-        self.same(["CLIENT", "GETNAME"], ["CLIENT", "SETNAME", "me"], ["CLIENT", "GETNAME"], ["CLIENT", "SETNAME", "a b"])
-        self.same(["CLIENT", "SETNAME", "a\n"], ["CLIENT", "SETNAME"], ["CLIENT", "SETNAME", ""], ["CLIENT", "GETNAME"])
+        self.assert_same_replies(["CLIENT", "GETNAME"], ["CLIENT", "SETNAME", "me"], ["CLIENT", "GETNAME"], ["CLIENT", "SETNAME", "a b"])
+        self.assert_same_replies(["CLIENT", "SETNAME", "a\n"], ["CLIENT", "SETNAME"], ["CLIENT", "SETNAME", ""], ["CLIENT", "GETNAME"])
 
     def test_setinfo(self):
-        """Redis 7.0 does not have it, so clients in front of it hear what Redis says (test_valkey.py has the other half)."""
-        for words in (("LIB-NAME", "redis-py"), ("NOSUCH", "x")):
-            self.assertEqual(self.c("CLIENT", "SETINFO", *words), self.j("CLIENT", "SETINFO", *words))
+        """Redis 7.0 lacks CLIENT SETINFO, so clients get its error. test_valkey.py covers servers that have it."""
+        for args in (("LIB-NAME", "redis-py"), ("NOSUCH", "x")):
+            self.assertEqual(self.c("CLIENT", "SETINFO", *args), self.j("CLIENT", "SETINFO", *args))
 
     def test_info_and_list(self):
         self.c.ok("CLIENT", "SETNAME", "first")
@@ -275,7 +275,7 @@ class Clients(Admin):
             by_id = self.c.ok("CLIENT", "LIST", "ID", other.ok("CLIENT", "ID")).decode()
             self.assertEqual(self.fields(by_id)["name"], "second")
             self.assertEqual(self.c("CLIENT", "LIST", "TYPE", "replica"), b"")
-        self.same(["CLIENT", "LIST", "NOSUCH"], ["CLIENT", "LIST", "TYPE", "nosuch"], ["CLIENT", "LIST", "ID", "x"])
+        self.assert_same_replies(["CLIENT", "LIST", "NOSUCH"], ["CLIENT", "LIST", "TYPE", "nosuch"], ["CLIENT", "LIST", "ID", "x"])
 
     def test_kill(self):
         def victim():
@@ -295,7 +295,7 @@ class Clients(Admin):
         self.assertEqual(self.c("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"), 2)
         self.assertEqual(three.read_until_close() + four.read_until_close(), b"")
         self.assertEqual(self.c("PING"), b"PONG")
-        self.same(["CLIENT", "KILL", "1.2.3.4:5"], ["CLIENT", "KILL", "ID", "x"], ["CLIENT", "KILL", "NOSUCH", "1"])
+        self.assert_same_replies(["CLIENT", "KILL", "1.2.3.4:5"], ["CLIENT", "KILL", "ID", "x"], ["CLIENT", "KILL", "NOSUCH", "1"])
         with victim() as five:
             self.assertEqual(five("CLIENT", "KILL", "ID", five.ok("CLIENT", "ID"), "SKIPME", "no"), 1)
             self.assertEqual(five.read_until_close(), b"")
@@ -306,7 +306,7 @@ class Clients(Admin):
         data = harness.encode("CLIENT", "REPLY", "OFF") + harness.encode("SET", "r", "2") + harness.encode("NOSUCH")
         self.c.send(data + harness.encode("CLIENT", "REPLY", "ON") + harness.encode("GET", "r"))
         self.assertEqual(self.c.read_n(2), [b"OK", b"2"])
-        self.same(["CLIENT", "REPLY", "NOSUCH"], ["CLIENT", "NO-EVICT", "ON"], ["CLIENT", "NO-EVICT", "x"])
+        self.assert_same_replies(["CLIENT", "REPLY", "NOSUCH"], ["CLIENT", "NO-EVICT", "ON"], ["CLIENT", "NO-EVICT", "x"])
 
 
 class Command(Admin):
@@ -336,7 +336,7 @@ class Command(Admin):
         self.assertEqual(len(reply), 2)
 
     def test_getkeys(self):
-        self.same(
+        self.assert_same_replies(
             ["COMMAND", "GETKEYS", "GET", "k"],
             ["COMMAND", "GETKEYS", "MSET", "a", "1", "b", "2"],
             ["COMMAND", "GETKEYS", "EVAL", "return 1", "2", "a", "b", "c"],

@@ -1,6 +1,7 @@
-"""
-Settings: each bad one is refused at start with a message that names it and an exit code other than 0; file, command
-line and CONFIG SET override each other in this order; CONFIG REWRITE keeps what people wrote.
+"""Configuration: validation at startup, precedence, CONFIG GET, CONFIG SET and CONFIG REWRITE.
+
+An invalid setting fails startup with a message that names it. CONFIG SET overrides the command line, which overrides
+the file. CONFIG REWRITE preserves comments and layout.
 """
 
 import os
@@ -13,7 +14,7 @@ import harness
 NODE = "127.0.0.1:1"
 
 BAD = [
-    # arguments after a valid set of others, and a word that the message must contain
+    # (arguments appended to a valid command line, text that the error must contain)
     (["--port", "70000"], "port"),
     (["--port", "abc"], "port"),
     (["--port", "-1"], "port"),
@@ -47,48 +48,48 @@ BAD = [
 
 
 class BadSettings(harness.unittest.TestCase):
-    def refused(self, argv, word):
+    def assert_startup_fails(self, argv, expected):
         proxy = harness.Proxy(argv=argv, wait=False)
         try:
             code = proxy.wait(10)
         except harness.subprocess.TimeoutExpired:
-            self.fail("it runs with %r: %s" % (argv, proxy.log()))
+            self.fail("the proxy started with %r: %s" % (argv, proxy.log()))
         finally:
-            harness.end_process(proxy.proc)
+            harness.stop_process(proxy.proc)
         self.assertNotEqual(code, 0, "exit code 0 with %r" % argv)
         self.assertGreater(code, 0, "killed by a signal with %r: %s" % (argv, proxy.log()))
-        self.assertIn(word, proxy.log())
+        self.assertIn(expected, proxy.log())
         return proxy.log()
 
     def test_bad_arguments(self):
-        for args, word in BAD:
+        for args, expected in BAD:
             with self.subTest(args=args):
-                self.refused(["--port", str(harness.free_port()), "--cluster-nodes", NODE] + args, word)
+                self.assert_startup_fails(["--port", str(harness.free_port()), "--cluster-nodes", NODE] + args, expected)
 
     def test_empty_nodes(self):
-        self.refused(["--port", str(harness.free_port()), "--cluster-nodes", ""], "cluster-nodes")
+        self.assert_startup_fails(["--port", str(harness.free_port()), "--cluster-nodes", ""], "cluster-nodes")
 
     def test_missing_file(self):
-        self.refused(["/nonexistent/keyway.conf"], "/nonexistent/keyway.conf")
+        self.assert_startup_fails(["/nonexistent/keyway.conf"], "/nonexistent/keyway.conf")
 
     def test_bad_line_in_file(self):
         path = os.path.join(harness.temp_dir("conf"), "keyway.conf")
-        for line, word in (("nosuch yes", "nosuch"), ("port many", "port"), ('requirepass "open', "keyway.conf")):
+        for line, expected in (("nosuch yes", "nosuch"), ("port many", "port"), ('requirepass "open', "keyway.conf")):
             with self.subTest(line=line):
                 with open(path, "w") as f:
                     f.write("# comment\ncluster-nodes %s\n%s\n" % (NODE, line))
-                text = self.refused([path], word)
-                self.assertIn("3", text, "the line is not named")
+                text = self.assert_startup_fails([path], expected)
+                self.assertIn("3", text, "the error lacks the line number")
 
     def test_secrets_are_not_shown(self):
-        log = self.refused(["--requirepass", "hunter2hunter2", "--port", "x", "--cluster-nodes", NODE], "port")
+        log = self.assert_startup_fails(["--requirepass", "hunter2hunter2", "--port", "x", "--cluster-nodes", NODE], "port")
         self.assertNotIn("hunter2", log)
 
     def test_help_and_version(self):
-        for option, word in (("--help", "cluster-nodes"), ("--version", "0.")):
+        for option, expected in (("--help", "cluster-nodes"), ("--version", "0.")):
             proxy = harness.Proxy(argv=[option], wait=False)
             self.assertEqual(proxy.wait(), 0)
-            self.assertIn(word, proxy.log())
+            self.assertIn(expected, proxy.log())
 
 
 class Settings(harness.ProxyTest):
@@ -109,7 +110,7 @@ class Settings(harness.ProxyTest):
         self.addCleanup(proxy.stop)
         with open(path) as f:
             proxy.port = int(harness.re.search(r"^port (\d+)", f.read(), harness.re.M).group(1))
-        harness.wait_until(proxy._answers, 20, "the proxy")
+        harness.wait_until(proxy._responds, 20, "the proxy")
         return proxy
 
     def file_text(self, port):
@@ -120,7 +121,7 @@ class Settings(harness.ProxyTest):
         )
 
     @pytest.mark.core
-    def test_file_then_command_line_then_set(self):
+    def test_precedence_of_file_command_line_and_config_set(self):
         path = self.write_file(self.file_text(harness.free_port()))
         proxy = self.start_from(path, "--maxclients", "70", "--timeout", "300")
         with proxy.client() as c:
@@ -167,14 +168,14 @@ class Settings(harness.ProxyTest):
 
     @pytest.mark.core
     def test_invalid_loglevel_lists_the_choices(self):
-        with harness.Server() as judge, judge.client() as j:
+        with harness.Server() as reference, reference.client() as j:
             self.assertEqual(self.client()("CONFIG", "SET", "loglevel", "chatty"), j("CONFIG", "SET", "loglevel", "chatty"))
 
     @pytest.mark.core
     def test_set_errors(self):
         c = self.client()
-        with harness.Server() as judge:
-            with judge.client() as j:
+        with harness.Server() as reference:
+            with reference.client() as j:
                 for args in (
                     ["maxclients"],
                     ["no-such", "1"],
@@ -183,25 +184,25 @@ class Settings(harness.ProxyTest):
                 ):
                     with self.subTest(args=args):
                         self.assertEqual(c("CONFIG", "SET", *args), j("CONFIG", "SET", *args))
-        # Longer than Redis's words by a hint, otherwise the same.
-        for name, value, words in (
+        # These match the Redis errors, except that Keyway appends a hint.
+        for name, value, message in (
             ("maxclients", "many", "argument couldn't be parsed into an integer"),
             ("timeout", "-1", "argument must be between 0 and"),
             ("port", "1", "can't set immutable config"),
         ):
-            start = "ERR CONFIG SET failed (possibly related to argument '%s') - %s" % (name, words)
+            start = "ERR CONFIG SET failed (possibly related to argument '%s') - %s" % (name, message)
             self.assertError(c("CONFIG", "SET", name, value), start)
         self.assertError(c("CONFIG", "SET", "workers", "4"), "ERR CONFIG SET failed (possibly related to argument 'workers')")
         self.assertNotEqual(self.get(c, "slowlog-max-len"), {b"slowlog-max-len": b"5"})
 
-    def test_a_pipeline_is_done_in_its_order(self):
+    def test_pipelined_sets_apply_in_order(self):
         with self.client() as c:
-            for turn in range(20):
-                first = 1000 + 10 * turn
+            for iteration in range(20):
+                first = 1000 + 10 * iteration
                 settings = [["CONFIG", "SET", "slowlog-max-len", str(first + i)] for i in range(5)]
                 replies = c.pipeline(settings + [["CONFIG", "GET", "slowlog-max-len"]])
                 last = str(first + 4).encode()
-                self.assertEqual(replies, [b"OK"] * 5 + [[b"slowlog-max-len", last]], "turn %d" % turn)
+                self.assertEqual(replies, [b"OK"] * 5 + [[b"slowlog-max-len", last]], "iteration %d" % iteration)
                 self.assertEqual(c.ok("CONFIG", "GET", "slowlog-max-len")[1], last)
             c.ok("CONFIG", "SET", "slowlog-max-len", "128")
 
@@ -216,13 +217,13 @@ class Settings(harness.ProxyTest):
             c.ok("CONFIG", "SET", "requirepass", "")
             with harness.Client(proxy.port) as other:
                 self.assertEqual(other("GET", "nothing"), None)
-            # Long enough for the client that goes on talking not to be idle where the machine stands still for a moment.
+            # Long enough that the active client does not time out if the host stalls.
             c.ok("CONFIG", "SET", "timeout", max(5, 2 * int(harness.TIME_SCALE)))
             with harness.Client(proxy.port) as idle:
                 idle.ok("PING")
                 harness.wait_until(lambda: c.ok("PING") and idle.closed(), 20, "the new timeout to work")
             c.ok("CONFIG", "SET", "timeout", "0")
-            self.alone(c)
+            self.wait_only_client(c)
             c.ok("CONFIG", "SET", "maxclients", "2")
             with harness.Client(proxy.port) as second:
                 self.assertEqual(second("PING"), b"PONG")
@@ -240,9 +241,9 @@ class Settings(harness.ProxyTest):
     @pytest.mark.core
     def test_reference_pages_are_current(self):
         for program, name in (("keyway-proxy", "reference/proxy-configuration.md"), ("keyway-meta", "reference/meta-configuration.md")):
-            made = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
+            generated = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
             with open(os.path.join(harness.REPO, "docs", name)) as page:
-                self.assertTrue(page.read().endswith(made.stdout), "docs/%s is not what %s --reference prints" % (name, program))
+                self.assertTrue(page.read().endswith(generated.stdout), "docs/%s differs from the output of %s --reference" % (name, program))
 
     @pytest.mark.core
     def test_every_directive_has_one_topic(self):
@@ -254,8 +255,8 @@ class Settings(harness.ProxyTest):
             self.assertCountEqual(re.findall(r"^### `(.+)`$", page, re.M), directives, "update the settings_topics.c of " + program)
 
 
-class NodeSettings(harness.JudgedTest):
-    """Names that are no settings of Keyway's are the nodes', replicas included; a name has one owner."""
+class NodeSettings(harness.ReferenceTest):
+    """Settings that Keyway does not define are forwarded to all nodes, including replicas."""
 
     NODE_TIMEOUT = 1000
     PRIMARIES = 2
@@ -263,13 +264,13 @@ class NodeSettings(harness.JudgedTest):
 
     def setUp(self):
         self.c = {2: self.client(), 3: self.client()}
-        self.j = {2: self.judge.client(), 3: self.judge.client()}
+        self.j = {2: self.reference.client(), 3: self.reference.client()}
         for side in (self.c, self.j):
             side[3].ok("HELLO", 3)
         for client in self.j.values():
             self.addCleanup(client.close)
 
-    def same(self, *commands):
+    def assert_same_replies(self, *commands):
         for command in commands:
             for resp in (2, 3):
                 with self.subTest(command=command, resp=resp):
@@ -279,15 +280,15 @@ class NodeSettings(harness.JudgedTest):
     def get(self, resp, *patterns):
         reply = self.c[resp].ok("CONFIG", "GET", *patterns)
         names = [pair[0] for pair in reply] if resp == 3 else reply[::2]
-        self.assertEqual(len(names), len(set(names)), "a name twice")
+        self.assertEqual(len(names), len(set(names)), "duplicate name")
         return dict(reply if resp == 3 else zip(reply[::2], reply[1::2]))
 
-    def at_nodes(self, name):
+    def node_values(self, name):
         return {node("CONFIG", "GET", name)[1] for node in self.cluster.nodes}
 
     def test_set_reaches_every_node(self):
-        # One name at a time: a server's order of several is that of its hash table.
-        self.same(
+        # Get one setting at a time, because Redis returns several in hash table order.
+        self.assert_same_replies(
             ["CONFIG", "SET", "maxmemory", "100mb"],
             ["CONFIG", "GET", "maxmemory"],
             ["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"],
@@ -301,14 +302,14 @@ class NodeSettings(harness.JudgedTest):
             ["CONFIG", "SET", "save", ""],
             ["CONFIG", "GET", "appendonly"],
         )
-        self.assertEqual(self.at_nodes("maxmemory"), {b"104857600"})
-        self.assertEqual(self.at_nodes("notify-keyspace-events"), {b"AKE"})
-        self.assertEqual(self.at_nodes("list-compress-depth"), {b"2"})
-        self.same(["CONFIG", "SET", "maxmemory", "0"], ["CONFIG", "SET", "notify-keyspace-events", ""])
-        self.same(["CONFIG", "SET", "maxmemory-policy", "noeviction"])
+        self.assertEqual(self.node_values("maxmemory"), {b"104857600"})
+        self.assertEqual(self.node_values("notify-keyspace-events"), {b"AKE"})
+        self.assertEqual(self.node_values("list-compress-depth"), {b"2"})
+        self.assert_same_replies(["CONFIG", "SET", "maxmemory", "0"], ["CONFIG", "SET", "notify-keyspace-events", ""])
+        self.assert_same_replies(["CONFIG", "SET", "maxmemory-policy", "noeviction"])
 
-    def test_errors_are_the_nodes_own(self):
-        self.same(
+    def test_errors_match_redis(self):
+        self.assert_same_replies(
             ["CONFIG", "SET", "maxmemory", "x"],
             ["CONFIG", "SET", "maxmemory-policy", "nosuch"],
             ["CONFIG", "SET", "cluster-enabled", "yes"],
@@ -324,9 +325,9 @@ class NodeSettings(harness.JudgedTest):
             ["CONFIG", "SET"],
             ["CONFIG", "NOSUCH"],
         )
-        self.assertEqual(self.at_nodes("maxmemory"), {b"0"})
+        self.assertEqual(self.node_values("maxmemory"), {b"0"})
 
-    def test_get_is_a_union(self):
+    def test_get_merges_proxy_and_node_settings(self):
         for resp in (2, 3):
             some = self.get(resp, "slowlog-*", "maxmemory", "databases", "cluster-*", "maxmemory")
             self.assertEqual(some[b"databases"], b"16")
@@ -339,16 +340,16 @@ class NodeSettings(harness.JudgedTest):
             self.assertEqual(everything[b"port"], b"%d" % self.proxy.port)
             self.assertEqual(everything[b"cluster-enabled"], b"no")
             ours = {b"workers", b"request-timeout", b"cluster-nodes"}
-            judged = self.j[2].ok("CONFIG", "GET", "*")[::2]
-            self.assertEqual((set(judged) | ours) - set(everything), set())
+            reference_names = self.j[2].ok("CONFIG", "GET", "*")[::2]
+            self.assertEqual((set(reference_names) | ours) - set(everything), set())
             self.assertEqual(self.get(resp, "maxclient?"), {b"maxclients": b"10000"})
             self.assertEqual(self.get(resp, "maxclients", "DATABASES"), {b"maxclients": b"10000", b"databases": b"16"})
 
-    def test_of_both_kinds(self):
+    def test_set_mixes_proxy_and_node_settings(self):
         c = self.c[2]
         c.ok("CONFIG", "SET", "slowlog-max-len", "77", "maxmemory-samples", "9", "timeout", "600")
         self.assertEqual(self.get(3, "slowlog-max-len", "timeout"), {b"slowlog-max-len": b"77", b"timeout": b"600"})
-        self.assertEqual(self.at_nodes("maxmemory-samples"), {b"9"})
+        self.assertEqual(self.node_values("maxmemory-samples"), {b"9"})
         for args in (
             ["slowlog-max-len", "78", "maxmemory-samples", "x"],
             ["slowlog-max-len", "78", "nosuch", "1"],
@@ -360,36 +361,36 @@ class NodeSettings(harness.JudgedTest):
             with self.subTest(args=args):
                 self.assertError(c("CONFIG", "SET", *args), "ERR")
                 self.assertEqual(self.get(2, "slowlog-max-len"), {b"slowlog-max-len": b"77"})
-                self.assertEqual(self.at_nodes("maxmemory-samples"), {b"9"})
+                self.assertEqual(self.node_values("maxmemory-samples"), {b"9"})
         c.ok("CONFIG", "SET", "slowlog-max-len", "128", "maxmemory-samples", "5", "timeout", "0")
 
-    def test_a_node_that_is_down(self):
+    def test_set_fails_while_node_is_down(self):
         down = self.cluster.nodes[3]
         down.kill()
         watch = self.cluster.nodes[0]
-        harness.wait_until(lambda: any(i == down.id and "fail" in f for i, f, _, _ in self.cluster.node_table(watch)), 20, "it to be given up")
+        harness.wait_until(lambda: any(i == down.id and "fail" in f for i, f, _, _ in self.cluster.node_table(watch)), 20, "the node to be marked as failed")
 
         def refused():
             reply = self.c[2]("CONFIG", "SET", "list-compress-depth", "4")
             return isinstance(reply, harness.ReplyError) and "made no changes because node %s is down" % down.addr in reply.text
 
-        harness.wait_until(refused, 20, "the proxy to know")
+        harness.wait_until(refused, 20, "the proxy to see the node's new state")
         self.c[2]("CONFIG", "SET", "list-compress-depth", "5")
         self.assertNotIn(b"5", {n("CONFIG", "GET", "list-compress-depth")[1] for n in self.cluster.live_nodes()})
         self.assertEqual(self.c[2]("CONFIG", "RESETSTAT"), b"OK")
         down.spawn()
         self.cluster.heal()
-        harness.wait_until(lambda: self.c[2]("CONFIG", "SET", "list-compress-depth", "0") == b"OK", 20, "the proxy to know")
-        self.assertEqual(self.at_nodes("list-compress-depth"), {b"0"})
+        harness.wait_until(lambda: self.c[2]("CONFIG", "SET", "list-compress-depth", "0") == b"OK", 20, "the proxy to see the node's new state")
+        self.assertEqual(self.node_values("list-compress-depth"), {b"0"})
 
-    def test_resetstat_of_everything(self):
+    def test_resetstat_resets_proxy_and_nodes(self):
         self.c[2].ok("SET", "k", "v")
         self.assertGreater(sum(n.calls("set") for n in self.cluster.nodes), 0)
-        self.same(["CONFIG", "RESETSTAT"], ["CONFIG", "RESETSTAT", "x"])
+        self.assert_same_replies(["CONFIG", "RESETSTAT"], ["CONFIG", "RESETSTAT", "x"])
         self.assertEqual(sum(n.calls("set") for n in self.cluster.nodes), 0)
         self.assertNotIn("cmdstat_set", harness.parse_info(self.c[2].ok("INFO", "commandstats")))
 
-    def test_survives_a_failover(self):
+    def test_setting_survives_failover(self):
         self.c[2].ok("CONFIG", "SET", "maxmemory-samples", "8")
         self.cluster.failover(0)
         self.assertEqual({self.cluster.primary_of(i)("CONFIG", "GET", "maxmemory-samples")[1] for i in range(2)}, {b"8"})
@@ -397,7 +398,7 @@ class NodeSettings(harness.JudgedTest):
 
 
 class SettingsWithoutNodes(harness.unittest.TestCase):
-    def test_ours_are_there(self):
+    def test_proxy_settings_are_available(self):
         proxy = harness.Proxy(["127.0.0.1:%d" % harness.free_port()], {"request-timeout": 300})
         try:
             with proxy.client() as c:

@@ -1,7 +1,6 @@
-"""
-KEYWAY HELP, of the proxy and of the metadata service: every form that a line promises is accepted. A line is taken apart
-as people read it: [may be left out], (this|or that), <a value>.
+"""Checks that the proxy and the metadata service accept every syntax that KEYWAY HELP lists.
 
+Usage lines are expanded with the usual notation: [optional], (this|that), <value>.
 Also checks the --help pages of keyway-cli and the reference page that is generated from them.
 """
 
@@ -17,18 +16,18 @@ import harness
 import meta_harness
 from harness import ReplyError
 
-# What stands for a value, by its name and, where that matters, the words before it.
+# Sample values for placeholders. A key includes the preceding words where they matter.
 VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<number>": "1", "<ranges>": "0-1", "<version>": "1", "<cursor>": "0", "<n>": "5", "<name> <pattern>": "f f:{*}:*", "<option> <value>": "tag warn", "<table>": "config", "<32 hex digits>": "ab" * 16,
           "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
           "<id>": "1", "<token>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
           "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
-# Answers that say that the form is wrong. Others are about the state of things: no such record, no quorum.
-REFUSALS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not|invalid|expected|usage", re.I)
+# Matches syntax errors. Errors that depend on state (no such record, no quorum) are acceptable.
+SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not|invalid|expected|usage", re.I)
 
 
-def forms(line):
-    """Every call that the line stands for, as lists of words."""
+def expand_usage(line):
+    """Returns every argument list that a usage line allows."""
     for name, value in VALUES.items():
         line = line.replace(name, value)
     line = re.sub(r"<text of CLUSTER NODES>", "TOPOLOGY", line)
@@ -64,25 +63,25 @@ class Help(harness.unittest.TestCase):
         cls.proxy = harness.Proxy(None, settings)
         cls.addClassCleanup(cls.proxy.stop)
 
-    def try_help(self, connect, careful=()):
+    def check_help(self, connect, run_last=()):
         with connect() as c:
             lines = [line.decode() for line in c.ok("KEYWAY", "HELP")]
         usages = [line for line in lines[1:] if not line.startswith(" ")]
         self.assertGreater(len(usages), 5)
-        self.assertEqual(len(usages) * 2, len(lines) - 1, "a usage and what it does, each")
-        for usage in sorted(usages, key=lambda u: u.split()[0] in careful):
-            for words in forms(usage):
-                with self.subTest(usage=usage, words=words), connect() as c:
-                    reply = c("KEYWAY", *(self.topology if w == "TOPOLOGY" else w for w in words))
+        self.assertEqual(len(usages) * 2, len(lines) - 1, "each usage line needs a description")
+        for usage in sorted(usages, key=lambda u: u.split()[0] in run_last):
+            for args in expand_usage(usage):
+                with self.subTest(usage=usage, args=args), connect() as c:
+                    reply = c("KEYWAY", *(self.topology if w == "TOPOLOGY" else w for w in args))
                     if isinstance(reply, ReplyError):
-                        self.assertNotRegex(reply.text, REFUSALS)
+                        self.assertNotRegex(reply.text, SYNTAX_ERRORS)
 
-    def test_of_the_proxy(self):
-        self.try_help(self.proxy.client)
+    def test_proxy_help(self):
+        self.check_help(self.proxy.client)
 
-    def test_of_the_metadata_service(self):
-        """Last what takes the cluster away."""
-        self.try_help(self.meta.leader().raw, careful=("DETACH", "RESTORE", "META"))
+    def test_metadata_service_help(self):
+        """Runs the destructive subcommands last."""
+        self.check_help(self.meta.leader().raw, run_last=("DETACH", "RESTORE", "META"))
 
 
 class CliHelp(harness.unittest.TestCase):
@@ -116,7 +115,7 @@ class CliHelp(harness.unittest.TestCase):
                     done = subprocess.run([self.program, *shlex.split(example), "--help"], capture_output=True, text=True, cwd=directory)
                     self.assertEqual((done.returncode, done.stderr), (0, ""), example)
 
-    def test_usage_of_an_action_shows_the_options_that_only_it_has(self):
+    def test_usage_shows_action_specific_options(self):
         """The page of a command describes only the shared options, so its usage lines must show the others."""
         for name, text in self.pages.items():
             if " " in name and name != "families check":  # has its own option table
@@ -127,7 +126,7 @@ class CliHelp(harness.unittest.TestCase):
         page = docs.read("reference/cli.md")
         self.assertEqual(page, cli_reference.render(self.program, page), "Run `./dev docs`.")
 
-    def test_reference_lists_the_variables_of_the_cli(self):
+    def test_reference_lists_environment_variables(self):
         head = docs.read("reference/cli.md").split(cli_reference.MARKER)[0]
         for variable in set(re.findall(r"KEYWAY_[A-Z_]+", "".join(self.pages.values()))):
             self.assertIn(f"| `{variable}` |", head)

@@ -1,4 +1,4 @@
-"""metrics-port of a proxy without the metadata service: HTTP, access, health, figures; hot keys; the forms of the log."""
+"""The metrics port of a standalone proxy (HTTP, access control, health checks, metrics), hot keys and log formats."""
 
 import contextlib
 import json
@@ -27,7 +27,7 @@ class Base(harness.ProxyTest):
 
     tearDownClass = setUpClass
 
-    def own_proxy(self, directives=None, **kw):
+    def start_metrics_proxy(self, directives=None, **kw):
         port = free_port()
         return self.start_proxy({"metrics-port": port, **(directives or {})}, **kw), port
 
@@ -56,7 +56,7 @@ class Http(Base):
             return c.read_until_close()
 
     @pytest.mark.core
-    def test_requests_that_are_refused(self):
+    def test_rejects_invalid_requests(self):
         for status, request in (
             (b"400", harness.encode("PING")),
             (b"400", b"\x16\x03\x01"),
@@ -68,25 +68,25 @@ class Http(Base):
             self.assertEqual(self.raw(request).split()[1], status, request[:40])
 
     @pytest.mark.core
-    def test_head_and_a_request_in_pieces(self):
-        answer = self.raw(*(bytes([b]) for b in b"HEAD /metrics?x=1 HTTP/1.0\n\n"))
-        self.assertRegex(answer, rb"(?s)^HTTP/1.1 200 .*Content-Length: \d{4}.*\r\n\r\n$")
+    def test_head_request_sent_byte_by_byte(self):
+        response = self.raw(*(bytes([b]) for b in b"HEAD /metrics?x=1 HTTP/1.0\n\n"))
+        self.assertRegex(response, rb"(?s)^HTTP/1.1 200 .*Content-Length: \d{4}.*\r\n\r\n$")
 
-    def test_silent_connections_lock_nobody_out_and_are_closed(self):
-        silent = [self.enterContext(harness.Client(self.port)) for _ in range(100)]
+    def test_idle_connections_are_closed_and_do_not_block_others(self):
+        idle = [self.enterContext(harness.Client(self.port)) for _ in range(100)]
         self.assertEqual(get(self.port, "/healthz").text, "ok\n")
-        self.assertEqual([c.read_until_close(30) for c in silent], [b""] * 100)
+        self.assertEqual([c.read_until_close(30) for c in idle], [b""] * 100)
 
-    def test_an_end_amid_visitors_is_orderly(self):
-        _, port = self.own_proxy()  # its end is checked at the end of the test
+    def test_clean_shutdown_with_requests_in_flight(self):
+        _, port = self.start_metrics_proxy()  # the cleanup checks for a clean exit
         for path in (b"/metrics", b"/status.json") * 40:
             with harness.Client(port) as c:
                 c.send(b"GET %s HTTP/1.1\r\n\r\n" % path)
 
 
 class Access(Base):
-    def test_a_password_closes_all_but_health(self):
-        proxy, port = self.own_proxy()
+    def test_password_protects_all_but_health_checks(self):
+        proxy, port = self.start_metrics_proxy()
         with proxy.client() as c:
             c.ok("CONFIG", "SET", "requirepass", "open:sesame", "requirepass-also", "the-next")
         logins = {None: 401, "default:guess": 401, "ann:open:sesame": 401, "default:": 401,
@@ -99,7 +99,7 @@ class Access(Base):
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
 
     def test_guessing_passwords_is_rate_limited(self):
-        proxy, port = self.own_proxy()
+        proxy, port = self.start_metrics_proxy()
         with proxy.client() as c:
             c.ok("CONFIG", "SET", "requirepass", "right")
         self.assertEqual([get(port, "/metrics", "default:wrong").status for _ in range(10)], [401] * 10)
@@ -115,8 +115,8 @@ class Access(Base):
         wait_until(lambda: get(port, "/metrics", "default:right").status == 200, what="the throttle to expire")
 
     @pytest.mark.core
-    def test_users_see_what_their_rights_allow(self):
-        proxy, port = self.own_proxy()
+    def test_endpoints_enforce_acl_permissions(self):
+        proxy, port = self.start_metrics_proxy()
         with proxy.client() as c:
             for rules in ("app on >a +@read ~*", "prometheus on >p +info", "ops on >o +info +slowlog|get", "anyone on nopass +@all", "default off"):
                 c.ok("ACL", "SETUSER", *rules.split())
@@ -126,22 +126,22 @@ class Access(Base):
 
     @pytest.mark.core
     def test_no_secret_is_shown(self):
-        proxy, port = self.own_proxy({"slowlog-log-slower-than": 0})
+        proxy, port = self.start_metrics_proxy({"slowlog-log-slower-than": 0})
         with proxy.client() as c:
             c.ok("EVAL", "return 1", 0, "password", "sesame")
         shown = get(port, "/status.json").text
         self.assertIn("(redacted)", shown)
         self.assertNotIn("sesame", shown)
 
-    def test_another_site_cannot_read_the_page_by_its_own_name(self):
+    def test_host_header_check_prevents_dns_rebinding(self):
         hosts = {"localhost:1": 200, "[::1]:1": 200, "10.0.0.1": 200, "evil.example": 403, "127.0.0.1.evil.example": 403}
         self.assertEqual({host: get(self.port, "/status.json", Host=host).status for host in hosts}, hosts)
 
-    def test_the_default_port_serves_only_this_machine_without_a_password(self):
-        """The visitor comes from another address of the machine; port 9379 is free at a loopback address of our own."""
+    def test_default_port_is_local_only_without_password(self):
+        """Connects from a non-loopback address. The proxy binds a unique loopback address, where port 9379 is free."""
         outer = [a for a in subprocess.check_output(["hostname", "-I"], text=True).split() if "." in a]
         if not outer:
-            self.skipTest("this machine has loopback addresses only")
+            self.skipTest("this host has only loopback addresses")
         host = "127.1.%d.%d" % divmod(free_port(), 256)
         proxy = self.start_proxy({"metrics-bind": host})
         if proxy.info()["metrics_port"] == "0":
@@ -149,18 +149,18 @@ class Access(Base):
         self.assertEqual(get(9379, "/metrics", host=host).status, 200)
         self.assertEqual([get(9379, p, host=host, source=outer[0]).status for p in ("/", "/metrics", "/healthz")], [403, 403, 200])
         self.assertEqual(get(self.port, "/metrics", source=outer[0]).status, 200)
-        _, port = self.own_proxy({"port": 0, "tls-port": free_port(), **Authority().issue("proxy").directives()}, wait=False)
-        self.assertEqual(wait_until(lambda: get(port, "/", source=outer[0])).status, 403, "no way round the certificates")
+        _, port = self.start_metrics_proxy({"port": 0, "tls-port": free_port(), **Authority().issue("proxy").directives()}, wait=False)
+        self.assertEqual(wait_until(lambda: get(port, "/", source=outer[0])).status, 403, "client certificates must not be bypassed")
 
-    def test_https_wants_a_certificate_as_the_tls_port_does(self):
+    def test_https_requires_client_certificate(self):
         ca = Authority()
-        _, port = self.own_proxy({"metrics-tls": "yes", **ca.issue("proxy").directives()})
-        self.assertRaises(OSError, get, port, "/metrics", tls=ca.trusting())
-        text = get(port, "/metrics", tls=ca.trusting(ca.issue("prometheus"))).text
+        _, port = self.start_metrics_proxy({"metrics-tls": "yes", **ca.issue("proxy").directives()})
+        self.assertRaises(OSError, get, port, "/metrics", tls=ca.client_context())
+        text = get(port, "/metrics", tls=ca.client_context(ca.issue("prometheus"))).text
         self.assertIn('keyway_tls_handshakes_total{role="server",outcome="failed"} 1\n', text)
         self.assertRegex(text, r'expiry_timestamp_seconds{role="server"} \d{10}')
 
-    def test_a_taken_port_is_an_error_only_if_it_was_given(self):
+    def test_port_in_use_is_fatal_only_if_configured(self):
         with contextlib.suppress(OSError):
             self.enterContext(socket.create_server(("127.0.9.3", 9379)))
         proxy = self.start_proxy({"metrics-bind": "127.0.9.3"})
@@ -172,7 +172,7 @@ class Access(Base):
 
 
 class Health(Base):
-    def test_ready_follows_the_nodes_and_ends_with_sigterm(self):
+    def test_readiness_tracks_nodes_and_sigterm(self):
         with harness.Server() as node:
             node.kill()
             port = free_port()
@@ -195,7 +195,7 @@ class Health(Base):
 
 
 @pytest.mark.tsan
-class Figures(Base):
+class Metrics(Base):
     def test_commands_are_counted_by_family_node_shard_and_worker(self):
         c, other = self.fresh_client(), self.client()
         before = Scrape(self.port)
@@ -210,20 +210,20 @@ class Figures(Base):
             self.assertEqual(now(name, **labels) - before(name, **labels), count)
 
     def test_durations_are_in_seconds(self):
-        c, began = self.fresh_client(), time.monotonic()
+        c, start = self.fresh_client(), time.monotonic()
         c.ok("EVAL", "for i = 1, 1e7 do end", 0)
-        took, now = time.monotonic() - began, Scrape(self.port)
+        took, now = time.monotonic() - start, Scrape(self.port)
         self.assertTrue(0.004096 < now(DURATION + "_sum", family="scripting") <= took)
         self.assertEqual(now(DURATION + "_bucket", family="scripting", le="0.004096"), 0)
 
-    def test_made_up_errors_neither_break_nor_flood_it(self):
+    def test_custom_error_codes_are_escaped_and_capped(self):
         codes = [b'A"\\', b"B\xff", b"B\xfe", b"B%FF"] + [b"E%d" % i for i in range(500)]
         self.fresh_client().pipeline([("EVAL", "return {err = ARGV[1] .. ' x'}", 0, code) for code in codes])
         shown = [s.labels["code"] for s in Scrape(self.port).samples if s.name == "keyway_errors_total"]
         self.assertLessEqual({'A"\\', "B%FF", "B%FE", "B%25FF"}, set(shown))
         self.assertLess(len(shown), 140)
 
-    def test_a_replica_that_is_behind_and_one_that_is_frozen(self):
+    def test_lagging_and_frozen_replica(self):
         replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
         replica("CLIENT", "PAUSE", 60000, "WRITE")
         self.client().ok("SET", self.cluster.key(0, "large"), "x" * 10000)
@@ -236,11 +236,11 @@ class Figures(Base):
             replica.thaw()
         wait_until(lambda: Scrape(self.port)("keyway_node_up") == 4)
 
-    def test_redis_exporter_reads_the_proxy(self):
+    def test_redis_exporter_scrapes_proxy(self):
         self.fresh_client().ok("SET", "exported", 1)
         port = free_port()
         argv = ["prometheus-redis-exporter", "-redis.addr", "127.0.0.1:%d" % self.proxy.port, "-web.listen-address", "127.0.0.1:%d" % port]
-        self.addCleanup(harness.end_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL))
+        self.addCleanup(harness.stop_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL))
         text = wait_until(lambda: get(port, "/metrics").text, 60)
         for line in ("redis_up 1", 'redis_exporter_last_scrape_error{err=""} 0', 'redis_commands_total{cmd="set"} 1',
                      "redis_memory_used_bytes ", "redis_config_maxclients ", "redis_slowlog_length "):
@@ -252,10 +252,10 @@ class HotKeys(Base):
     def hot(self, what):
         return [pairs(row) for row in self.client().ok("KEYWAY", what)]
 
-    def test_a_key_and_a_slot_stand_out_of_many(self):
+    def test_finds_hot_key_and_hot_slot(self):
         clients = [self.fresh_client(), self.client()]
-        for turn in range(20):
-            clients[turn % 2].pipeline([("EXISTS", key) for i in range(turn * 500, turn * 500 + 500)
+        for iteration in range(20):
+            clients[iteration % 2].pipeline([("EXISTS", key) for i in range(iteration * 500, iteration * 500 + 500)
                                         for key in ("star", "{tag}%d" % i, "{tag}:%d" % i, "cold:%d" % i)])
         (key,) = self.hot("HOTKEYS")
         self.assertEqual((key["key"], key["slot"]), ("star", harness.slot_of("star")))
@@ -263,7 +263,7 @@ class HotKeys(Base):
         self.assertEqual([row["slot"] for row in self.hot("HOTSLOTS")[:2]], [harness.slot_of("tag"), key["slot"]])
 
     @pytest.mark.core
-    def test_every_way_to_use_a_key_counts(self):
+    def test_counts_all_kinds_of_key_access(self):
         c = self.fresh_client()
         c.pipeline([("MGET", "first", "second"), ("EVAL", "return 1", 1, "scripted"), ("ECHO", "no key")] * 1500)
         c.pipeline([("MULTI",)] + [("GET", "queued")] * 400 + [("EXEC",)] + [("GET", "x" * 300)] * 400)
@@ -282,9 +282,9 @@ class Log(Base):
         self.assertEqual({(line["program"], line["pid"]) for line in lines}, {("keyway-proxy", proxy.pid)})
         self.assertEqual([line["level"] for line in lines if '"such"?folder/\ufffd' in line["message"]], ["warning"])
 
-    def test_the_journal_gets_fields_and_text_is_written_without_it(self):
-        folder = harness.temp_dir("journal")
-        path, stream = os.path.join(folder, "socket"), self.enterContext(open(os.path.join(folder, "stream"), "w+"))
+    def test_structured_journal_logging_with_text_fallback(self):
+        directory = harness.temp_dir("journal")
+        path, stream = os.path.join(directory, "socket"), self.enterContext(open(os.path.join(directory, "stream"), "w+"))
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
             journal.bind(path)
             journal.settimeout(30)
@@ -296,7 +296,7 @@ class Log(Base):
         proxy.stop()
         self.assertIn(" * Shutdown complete.\n", stream.read())
 
-    def test_lines_over_the_rate_are_counted(self):
-        proxy, port = self.own_proxy({"log-rate-limit": 1})
+    def test_counts_rate_limited_lines(self):
+        proxy, port = self.start_metrics_proxy({"log-rate-limit": 1})
         wait_until(lambda: "because of 'log-rate-limit'" in proxy.log())
         self.assertGreater(Scrape(port)("keyway_log_dropped_lines_total"), 0)

@@ -1,4 +1,4 @@
-"""MONITOR: the lines, their order and quoting as a plain redis-server writes them; over all workers, at no one's cost."""
+"""MONITOR matches redis-server in content, order and quoting, covers all workers, and never slows other clients."""
 
 import re
 import time
@@ -11,28 +11,28 @@ from harness import ConnectionClosed, encode, wait_until
 LINE = re.compile(rb"(\d+)\.(\d{6}) \[0 ([0-9.]+:\d+|lua)\] (.*)", re.S)
 
 
-class MonitorTest(harness.JudgedTest):
+class MonitorTest(harness.ReferenceTest):
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
         self.cluster.flush()
-        self.judge.client().ok("FLUSHALL")
+        self.reference.client().ok("FLUSHALL")
         self.marks = 0
 
-    def open(self, where, resp=2):
-        c = where.client(timeout=15)
+    def open(self, server, resp=2):
+        c = server.client(timeout=15)
         self.addCleanup(c.close)
         if resp == 3:
             c.ok("HELLO", 3)
         return c
 
-    def monitor(self, where, resp=2):
-        m = self.open(where, resp)
+    def monitor(self, server, resp=2):
+        m = self.open(server, resp)
         self.assertEqual(m("MONITOR"), b"OK")
         return m
 
     def lines_until(self, m, mark):
-        """(address, rest) of every line before the mark's."""
+        """Returns (address, command) for every line before the one that contains the marker."""
         out = []
         while True:
             line = m.read()
@@ -44,9 +44,9 @@ class MonitorTest(harness.JudgedTest):
                 return out
             out.append((found[3], found[4]))
 
-    def shown(self, where, m, commands, resp=2):
-        """What the monitor is shown of these commands of one client, and what that client was answered."""
-        c = self.open(where, resp)
+    def monitored(self, server, m, commands, resp=2):
+        """Sends the commands from one client and returns the resulting MONITOR lines."""
+        c = self.open(server, resp)
         self.marks += 1
         mark = b"mark-%d" % self.marks
         c.send(b"".join(x if isinstance(x, bytes) else encode(*x) for x in commands) + encode("ECHO", mark))
@@ -57,12 +57,12 @@ class MonitorTest(harness.JudgedTest):
         self.assertEqual({addr for addr, _ in lines} - {me, b"lua"}, set())
         return [rest for _, rest in lines]
 
-    def same(self, *commands):
+    def assert_same_lines(self, *commands):
         for resp in (2, 3):
-            jm, pm = self.monitor(self.judge, resp), self.monitor(self.proxy, resp)
+            jm, pm = self.monitor(self.reference, resp), self.monitor(self.proxy, resp)
             with self.subTest(commands=commands, resp=resp):
-                want = self.shown(self.judge, jm, commands, resp)
-                self.assertEqual(self.shown(self.proxy, pm, commands, resp), want)
+                want = self.monitored(self.reference, jm, commands, resp)
+                self.assertEqual(self.monitored(self.proxy, pm, commands, resp), want)
             jm.close()
             pm.close()
 
@@ -70,10 +70,10 @@ class MonitorTest(harness.JudgedTest):
 @pytest.mark.core
 class Lines(MonitorTest):
     def test_quoting(self):
-        self.same(["SET", "a", bytes(range(256))], ["set", "", 'x"y\\'], [b"eChO", b"\xc3\xa9 \r\n\t\a\b\0"], b'set  "q w" 1\r\n')
+        self.assert_same_lines(["SET", "a", bytes(range(256))], ["set", "", 'x"y\\'], [b"eChO", b"\xc3\xa9 \r\n\t\a\b\0"], b'set  "q w" 1\r\n')
 
-    def test_what_is_shown(self):
-        self.same(
+    def test_reports_same_commands_as_redis(self):
+        self.assert_same_lines(
             ["SET", "a", "1"], ["GET", "a"], ["PING"], ["CLIENT", "ID"], ["CLIENT", "SETNAME", "x"], ["SELECT", "0"],
             ["CONFIG", "GET", "save"], ["CLIENT", "LIST"], ["CLIENT", "NO-EVICT", "on"], ["SLOWLOG", "LEN"],
             ["NOSUCH"], ["GET"], ["CLIENT", "NOSUCH"], ["MGET", "a", "b", "c"], ["DEL", "a", "b"], ["DBSIZE"], ["KEYS", "*"],
@@ -82,30 +82,30 @@ class Lines(MonitorTest):
         )  # fmt: skip
 
     def test_secrets(self):
-        self.same(["AUTH", "hush"], ["AUTH", "user", "hush"], ["HELLO", "3", "AUTH", "default", "hush", "SETNAME", "q"], ["HELLO", "2"])
+        self.assert_same_lines(["AUTH", "hush"], ["AUTH", "user", "hush"], ["HELLO", "3", "AUTH", "default", "hush", "SETNAME", "q"], ["HELLO", "2"])
         m = self.monitor(self.proxy)
-        lines = self.shown(self.proxy, m, [["AUTH", "a", "hush", "hush"], ["HELLO", "9", "AUTH", "default", "hush"], ["HELLO", "x", "auth", "u", "hush"]])
+        lines = self.monitored(self.proxy, m, [["AUTH", "a", "hush", "hush"], ["HELLO", "9", "AUTH", "default", "hush"], ["HELLO", "x", "auth", "u", "hush"]])
         self.assertEqual([x for x in lines if b"hush" in x], [])
         self.assertEqual(len(lines), 3)
 
     def test_scripts(self):
-        self.same(
+        self.assert_same_lines(
             ["EVAL", "return redis.call('set', KEYS[1], 1)", "1", "k"], ["EVAL_RO", "return 1", "1", "k"],
             ["EVALSHA", "f" * 40, "1", "k"], ["FCALL", "nosuch", "1", "k"],
         )  # fmt: skip
 
-    def test_calls_of_scripts(self):
+    def test_script_calls(self):
         """Each script is followed by its calls, in the client's database and with the client's key names."""
         computed = "redis.call('set', KEYS[1] .. ':x', ARGV[1], 'ex', 100) return redis.call('get', KEYS[1] .. ':x')"
         library = "#!lua name=shown\nredis.register_function('shown', function(keys) return redis.call('incr', keys[1]) end)"
         script = [("EVAL", computed, 1, "{k}", bytes(range(256)))] * 5 + [("DBSIZE",), ("FCALL", "shown", 1, "n")]
         commands = [*script, ("SELECT", 3), *script, ("EVAL", "return redis.call('ping')", 0), ("ECHO", "the end")]
         seen = []
-        for where in (self.judge, self.proxy):
-            c = self.open(where)
+        for server in (self.reference, self.proxy):
+            c = self.open(server)
             c.ok("FUNCTION", "LOAD", "REPLACE", library)
-            self.addCleanup(self.open(where).ok, "FUNCTION", "FLUSH")
-            m, lines = self.monitor(where), [b""]
+            self.addCleanup(self.open(server).ok, "FUNCTION", "FLUSH")
+            m, lines = self.monitor(server), [b""]
             c.pipeline(commands)
             while b"the end" not in lines[-1]:
                 lines.append(re.sub(rb"^[\d.]+ \[(\d+) [\d.:]+\]|^[\d.]+ ", rb"\1", m.read()))
@@ -115,36 +115,36 @@ class Lines(MonitorTest):
             self.assertEqual(shown, wanted)
         wait_until(lambda: not any(b"flags=O" in node("CLIENT", "LIST") for node in self.cluster.nodes), 10, "the feeds to close")
 
-    def test_calls_of_a_cross_slot_script(self):
+    def test_cross_slot_script_calls(self):
         call = ["EVAL", "redis.call('get', KEYS[1]) redis.call('get', KEYS[2]) return redis.call('strlen', KEYS[1])", "2", "a", "b"]
-        lines = self.shown(self.proxy, self.monitor(self.proxy), [call])
+        lines = self.monitored(self.proxy, self.monitor(self.proxy), [call])
         self.assertEqual(sorted(lines[1:]), [b'"get" "a"', b'"get" "b"', b'"strlen" "a"'])
 
-    def test_calls_of_a_script_in_a_transaction(self):
+    def test_script_calls_in_transaction(self):
         call = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]
-        lines = self.shown(self.proxy, self.monitor(self.proxy), [["MULTI"], call, call, ["EXEC"], ["GET", "k"]])
+        lines = self.monitored(self.proxy, self.monitor(self.proxy), [["MULTI"], call, call, ["EXEC"], ["GET", "k"]])
         self.assertEqual(lines[3:], [b'"EXEC"', b'"incr" "k"', b'"incr" "k"', b'"GET" "k"'])
 
-    def test_a_transaction_with_a_script_and_a_command_for_the_proxy_finishes(self):
+    def test_transaction_with_script_and_local_command_completes(self):
         self.monitor(self.proxy)
         c, call = self.open(self.proxy), ("EVAL", "return redis.call('incr', KEYS[1])", 1, "k")
         self.assertEqual(c.pipeline([("MULTI",), call, ("CLIENT", "GETNAME"), ("EXEC",)])[-1], [1, None])
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 3), call, ("EXEC",)])[-1], [b"OK", 1])
 
     def test_nested_multi(self):
-        self.same(["MULTI"], ["MULTI"], ["EXEC"])
+        self.assert_same_lines(["MULTI"], ["MULTI"], ["EXEC"])
 
     def test_transactions(self):
-        self.same(["MULTI"], ["SET", "a", "1"], ["INCR", "a"], ["LPUSH", "a", "x y"], ["PING"], ["EXEC"], ["GET", "a"])
-        self.same(["MULTI"], ["SET", "a", "1"], ["NOSUCH"], ["EXEC"], ["MULTI"], ["GET", "a"], ["DISCARD"], ["EXEC"], ["DISCARD"])
-        self.same(["MULTI"], ["SET", "a", "2"], ["RESET"])
-        self.same(["MULTI"], b"set a 2\r\n", ["SET", "a", "v" * 30000], ["EXEC"])
+        self.assert_same_lines(["MULTI"], ["SET", "a", "1"], ["INCR", "a"], ["LPUSH", "a", "x y"], ["PING"], ["EXEC"], ["GET", "a"])
+        self.assert_same_lines(["MULTI"], ["SET", "a", "1"], ["NOSUCH"], ["EXEC"], ["MULTI"], ["GET", "a"], ["DISCARD"], ["EXEC"], ["DISCARD"])
+        self.assert_same_lines(["MULTI"], ["SET", "a", "2"], ["RESET"])
+        self.assert_same_lines(["MULTI"], b"set a 2\r\n", ["SET", "a", "v" * 30000], ["EXEC"])
 
     def test_large_values(self):
-        self.same(["SET", "a", "x" * 100000], ["MSET", "{a}1", "y" * 70000, "{a}2", "z" * 80000], ["MSET", "a", "y" * 70000, "b", "z" * 80000])
+        self.assert_same_lines(["SET", "a", "x" * 100000], ["MSET", "{a}1", "y" * 70000, "{a}2", "z" * 80000], ["MSET", "a", "y" * 70000, "b", "z" * 80000])
         m = self.monitor(self.proxy)
         value = b"v" * (3 << 20)
-        lines = self.shown(self.proxy, m, [["SET", "big", value, "KEEPTTL"], ["STRLEN", "big"]])
+        lines = self.monitored(self.proxy, m, [["SET", "big", value, "KEEPTTL"], ["STRLEN", "big"]])
         self.assertEqual(lines[0], b'"SET" "big" "... (3145728 more bytes)" "... (1 more arguments)"')
         self.assertEqual(lines[1], b'"STRLEN" "big"')
 
@@ -158,9 +158,9 @@ class Lines(MonitorTest):
 
 @pytest.mark.tsan
 class Sessions(MonitorTest):
-    def dialogue(self, where, resp, commands, until=b"the end\r\n"):
-        """Everything that comes back for a write of these commands, times and ports taken out."""
-        c = self.open(where, resp)
+    def transcript(self, server, resp, commands, until=b"the end\r\n"):
+        """Sends the commands in one write and returns all output, with timestamps and addresses masked."""
+        c = self.open(server, resp)
         c.send(b"".join(encode(*x) for x in commands) + encode("RESET") + encode("ECHO", "the end"))
         out = b""
         while not out.endswith(until):
@@ -171,42 +171,42 @@ class Sessions(MonitorTest):
             out += data
         return re.sub(rb"\+\d+\.\d{6} \[0 [0-9.:]+\]", b"+T [0 A]", out)
 
-    def same_dialogue(self, *commands):
+    def assert_same_transcript(self, *commands):
         for resp in (2, 3):
             with self.subTest(commands=commands, resp=resp):
-                want = self.dialogue(self.judge, resp, commands)
-                self.assertEqual(self.dialogue(self.proxy, resp, commands), want)
+                want = self.transcript(self.reference, resp, commands)
+                self.assertEqual(self.transcript(self.proxy, resp, commands), want)
 
-    def test_what_a_monitor_may_do(self):
-        self.same_dialogue(["SET", "a", "1"], ["MONITOR"], ["PING"], ["PING", "x"], ["GET", "a"], ["SET", "a", "2"], ["PUBLISH", "a", "b"])
-        self.same_dialogue(["MONITOR"], ["MONITOR"], ["PING"])
-        self.same_dialogue(["MONITOR", "x"], ["PING"])
-        self.same_dialogue(["MONITOR"], ["PING"], ["RESET"], ["PING"], ["SET", "a", "3"], ["GET", "a"])
-        self.same_dialogue(["MONITOR"], ["MULTI"], ["GET", "a"], ["EXEC"], ["RESET"])
-        self.same_dialogue(["MONITOR"], ["CLIENT", "REPLY", "OFF"], ["PING"], ["CLIENT", "REPLY", "ON"])
+    def test_commands_allowed_in_monitor_mode(self):
+        self.assert_same_transcript(["SET", "a", "1"], ["MONITOR"], ["PING"], ["PING", "x"], ["GET", "a"], ["SET", "a", "2"], ["PUBLISH", "a", "b"])
+        self.assert_same_transcript(["MONITOR"], ["MONITOR"], ["PING"])
+        self.assert_same_transcript(["MONITOR", "x"], ["PING"])
+        self.assert_same_transcript(["MONITOR"], ["PING"], ["RESET"], ["PING"], ["SET", "a", "3"], ["GET", "a"])
+        self.assert_same_transcript(["MONITOR"], ["MULTI"], ["GET", "a"], ["EXEC"], ["RESET"])
+        self.assert_same_transcript(["MONITOR"], ["CLIENT", "REPLY", "OFF"], ["PING"], ["CLIENT", "REPLY", "ON"])
 
     def test_quit(self):
-        for where in (self.judge, self.proxy):
-            c = self.open(where)
+        for server in (self.reference, self.proxy):
+            c = self.open(server)
             c.send(encode("MONITOR") + encode("QUIT") + encode("PING"))
             self.assertEqual(c.read_until_close(), b"+OK\r\n+OK\r\n")
 
-    def test_reset_ends_it(self):
+    def test_reset_exits_monitor_mode(self):
         m = self.monitor(self.proxy)
         self.assertEqual(m("RESET"), b"RESET")
         c = self.open(self.proxy)
         c.ok("SET", "a", "1")
         self.assertEqual(m("GET", "a"), b"1")
 
-    def test_all_workers_see_all_workers(self):
-        def one_each():
+    def test_monitors_see_all_workers(self):
+        def client_per_worker():
             found = {}
             while len(found) < 2:
                 c = self.open(self.proxy)
                 found.setdefault(harness.worker_of(c), c)
             return [found[w] for w in sorted(found)]
 
-        monitors, clients = one_each(), one_each()
+        monitors, clients = client_per_worker(), client_per_worker()
         for m in monitors:
             self.assertEqual(m("MONITOR"), b"OK")
         for i in range(300):
@@ -215,11 +215,11 @@ class Sessions(MonitorTest):
         want = [b'"SET" "k%d" "%d"' % (i, i) for i in range(300)]
         for m in monitors:
             lines = [rest for _, rest in self.lines_until(m, b"mark")]
-            # Of one worker's clients the order is exact; between workers it is that of their loop turns.
+            # Order is exact within a worker. Across workers, it depends on event loop scheduling.
             self.assertEqual([x for x in lines if int(x.split(b'"')[5]) % 2 == 0], want[::2])
             self.assertEqual([x for x in lines if int(x.split(b'"')[5]) % 2], want[1::2])
 
-    def test_ends_with_its_connection(self):
+    def test_disconnect_does_not_affect_other_monitors(self):
         before = [self.monitor(self.proxy) for _ in range(20)]
         for m in before[::2]:
             m.close()
@@ -232,7 +232,7 @@ class Sessions(MonitorTest):
 class SlowMonitor(MonitorTest):
     DIRECTIVES = {"workers": 2, "client-output-buffer-limit": ["normal", "4mb", "0", "0"]}
 
-    def test_a_slow_monitor_is_closed_and_slows_nobody(self):
+    def test_slow_monitor_is_closed_without_delaying_clients(self):
         slow = self.proxy.client(rcvbuf=4096)
         self.addCleanup(slow.close)
         slow.ok("MONITOR")

@@ -1,4 +1,4 @@
-"""CLIENT PAUSE and UNPAUSE: who waits, until when, in which order, and that waiting costs nothing."""
+"""CLIENT PAUSE and UNPAUSE: which commands wait, for how long, in what order, and at what CPU cost."""
 
 import select
 import time
@@ -11,39 +11,39 @@ from harness import encode, wait_until
 LONG = "600000"
 
 
-class PauseTest(harness.JudgedTest):
+class PauseTest(harness.ReferenceTest):
     DIRECTIVES = {"workers": 2}
 
     def setUp(self):
         self.cluster.flush()
-        self.judge.client().ok("FLUSHALL")
+        self.reference.client().ok("FLUSHALL")
 
     def tearDown(self):
-        for where in (self.judge, self.proxy):
-            with where.client() as c:
+        for server in (self.reference, self.proxy):
+            with server.client() as c:
                 c.ok("CLIENT", "UNPAUSE")
 
-    def open(self, where, resp=2):
-        c = where.client(timeout=15)
+    def open(self, server, resp=2):
+        c = server.client(timeout=15)
         self.addCleanup(c.close)
         if resp == 3:
             c.ok("HELLO", 3)
         return c
 
-    def blocked(self, where):
-        """Clients that wait, as CLIENT LIST tells."""
-        with where.client() as c:
+    def blocked(self, server):
+        """Returns the CLIENT LIST lines of blocked clients."""
+        with server.client() as c:
             return [x for x in c.ok("CLIENT", "LIST").split(b"\n") if b" flags=" in x and b"b" in x.split(b" flags=")[1].split(b" ")[0]]
 
-    def silent(self, c):
-        """Nothing has come, and the server has had the chance."""
-        self.assertFalse(select.select([c.sock], [], [], 0)[0], "an answer during the pause")
+    def assert_no_reply(self, c):
+        """Asserts that no reply has arrived. The caller must first give the server a chance to send one."""
+        self.assertFalse(select.select([c.sock], [], [], 0)[0], "got a reply during the pause")
 
 
 class Errors(PauseTest):
     def test_errors(self):
         for resp in (2, 3):
-            j, p = self.open(self.judge, resp), self.open(self.proxy, resp)
+            j, p = self.open(self.reference, resp), self.open(self.proxy, resp)
             for command in (
                 ["PAUSE"], ["PAUSE", "x"], ["PAUSE", "-1"], ["PAUSE", "10", "FOO"], ["PAUSE", "x", "FOO"], ["PAUSE", "10", "all", "x"],
                 ["pause", "10", "all", "x"], ["PAUSE", "0"], ["PAUSE", "99999999999999999999"], ["PAUSE", "9223372036854775807"],
@@ -56,7 +56,7 @@ class Errors(PauseTest):
 
 
 @pytest.mark.core
-class Write(PauseTest):
+class PauseWrite(PauseTest):
     READS = [
         ["GET", "a"], ["PING"], ["MGET", "a", "b"], ["EXISTS", "a"], ["EVAL_RO", "return 1", "0"], ["TIME"],
         ["EVAL", "#!lua flags=no-writes\nreturn 1", "0"], ["EVAL", "#!lua flags=allow-oom,no-writes\nreturn 1", "0"],
@@ -71,18 +71,18 @@ class Write(PauseTest):
         ["SORT", "a"], ["FUNCTION", "FLUSH"], ["SET", "big", "v" * 3000000],
     ]  # fmt: skip
 
-    def answer(self, where, command, waits):
-        """The bytes of the answer, which comes during the pause or waits for its end."""
-        boss, c = self.open(where), self.open(where)
-        boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+    def run_paused(self, server, command, waits):
+        """Runs a command during a write pause, checks whether it waits, and returns the raw reply."""
+        admin, c = self.open(server), self.open(server)
+        admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
         c.cmd(*command)
         if waits:
-            wait_until(lambda: self.blocked(where), what="%r to wait" % command[0])
-            boss.ok("GET", "a")
-            self.silent(c)
+            wait_until(lambda: self.blocked(server), what="%r to wait" % command[0])
+            admin.ok("GET", "a")
+            self.assert_no_reply(c)
         else:
             c.read()
-        boss.ok("CLIENT", "UNPAUSE")
+        admin.ok("CLIENT", "UNPAUSE")
         if waits:
             c.read()
         return c.raw if command[0] not in ("CLIENT", "TIME") else b""
@@ -91,67 +91,67 @@ class Write(PauseTest):
         for command in self.READS + self.WRITES:
             with self.subTest(command=[x[:40] for x in command]):
                 waits = command in self.WRITES
-                want = self.answer(self.judge, command, waits)
-                self.assertEqual(self.answer(self.proxy, command, waits), want)
+                want = self.run_paused(self.reference, command, waits)
+                self.assertEqual(self.run_paused(self.proxy, command, waits), want)
 
     def test_blocking_command_times_out_after_the_pause(self):
-        self.assertEqual(self.answer(self.proxy, ["BLPOP", "empty", "0.01"], True), b"*-1\r\n")
+        self.assertEqual(self.run_paused(self.proxy, ["BLPOP", "empty", "0.01"], True), b"*-1\r\n")
 
-    def test_script_by_name(self):
+    def test_evalsha_honors_script_flags(self):
         c = self.open(self.proxy)
         sha = c.ok("SCRIPT", "LOAD", "#!lua flags=no-writes\nreturn 7")
-        self.assertEqual(self.answer(self.proxy, ["EVALSHA", sha, "0"], False), b":7\r\n")
+        self.assertEqual(self.run_paused(self.proxy, ["EVALSHA", sha, "0"], False), b":7\r\n")
         sha = c.ok("SCRIPT", "LOAD", "return 8")
-        self.assertEqual(self.answer(self.proxy, ["EVALSHA", sha, "0"], True), b":8\r\n")
+        self.assertEqual(self.run_paused(self.proxy, ["EVALSHA", sha, "0"], True), b":8\r\n")
 
-    def test_order_of_a_pipeline(self):
-        for where in (self.judge, self.proxy):
-            boss, c = self.open(where), self.open(where)
+    def test_preserves_pipeline_order(self):
+        for server in (self.reference, self.proxy):
+            admin, c = self.open(server), self.open(server)
             c.ok("SET", "a", "0")
-            boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+            admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
             c.send(b"".join(encode(*x) for x in (["GET", "a"], ["SET", "a", "1"], ["GET", "a"], ["INCR", "a"], ["NOSUCH", "x"], ["GET", "a"])))
             self.assertEqual(c.read(), b"0")
-            wait_until(lambda: self.blocked(where))
-            self.silent(c)
-            self.assertEqual(self.open(where)("GET", "a"), b"0")
-            boss.ok("CLIENT", "UNPAUSE")
+            wait_until(lambda: self.blocked(server))
+            self.assert_no_reply(c)
+            self.assertEqual(self.open(server)("GET", "a"), b"0")
+            admin.ok("CLIENT", "UNPAUSE")
             got = c.read_n(5)
             self.assertEqual(got[:3] + got[4:], [b"OK", b"1", 2, b"2"])
             self.assertError(got[3], "ERR unknown command")
 
     def test_transactions(self):
-        for where in (self.judge, self.proxy):
-            boss, before, during, reads = (self.open(where) for _ in range(4))
+        for server in (self.reference, self.proxy):
+            admin, before, during, reads = (self.open(server) for _ in range(4))
             before.pipeline([["MULTI"], ["SET", "a", "1"], ["GET", "a"]])
             reads.pipeline([["MULTI"], ["SET", "a", "1"], ["DISCARD"], ["MULTI"], ["GET", "a"]])
-            boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+            admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
             self.assertEqual(reads("EXEC"), [None])
             before.cmd("EXEC")
             during.send(encode("MULTI") + encode("SET", "b", "1") + encode("EXEC"))
             self.assertEqual(during.read(), b"OK")
-            wait_until(lambda: len(self.blocked(where)) == 2)
-            self.silent(before)
-            self.silent(during)
-            boss.ok("CLIENT", "UNPAUSE")
+            wait_until(lambda: len(self.blocked(server)) == 2)
+            self.assert_no_reply(before)
+            self.assert_no_reply(during)
+            admin.ok("CLIENT", "UNPAUSE")
             self.assertEqual(before.read(), [b"OK", b"1"])
             self.assertEqual(during.read_n(2), [b"QUEUED", [b"OK"]])
 
-    def test_replies_skipped_stay_skipped(self):
-        for where in (self.judge, self.proxy):
-            boss, c = self.open(where), self.open(where)
-            boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+    def test_reply_skip_survives_pause(self):
+        for server in (self.reference, self.proxy):
+            admin, c = self.open(server), self.open(server)
+            admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
             c.send(encode("CLIENT", "REPLY", "SKIP") + encode("SET", "a", "1") + encode("GET", "a"))
-            wait_until(lambda: self.blocked(where))
-            boss.ok("CLIENT", "UNPAUSE")
+            wait_until(lambda: self.blocked(server))
+            admin.ok("CLIENT", "UNPAUSE")
             self.assertEqual(c.read(), b"1")
 
-    def test_counted_once(self):
-        boss, c = self.open(self.proxy), self.open(self.proxy)
-        boss.ok("CONFIG", "RESETSTAT")
-        boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+    def test_paused_command_is_counted_once(self):
+        admin, c = self.open(self.proxy), self.open(self.proxy)
+        admin.ok("CONFIG", "RESETSTAT")
+        admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
         c.send(encode("SET", "a", "1") + encode("SET", "b"))
         wait_until(lambda: self.blocked(self.proxy))
-        boss.ok("CLIENT", "UNPAUSE")
+        admin.ok("CLIENT", "UNPAUSE")
         self.assertEqual(c.read(), b"OK")
         self.assertError(c.read(), "ERR wrong number")
         info = self.proxy.info("commandstats")
@@ -159,9 +159,9 @@ class Write(PauseTest):
         self.assertIn("rejected_calls=1", info["cmdstat_set"])
 
 
-class All(PauseTest):
-    def ends_on_time(self, pause_s, wait):
-        """wait() waits for the end of a pause: never too early, and of several times mostly not late either."""
+class PauseAll(PauseTest):
+    def assert_expires_on_time(self, pause_s, wait):
+        """Checks over several runs that wait() never returns early and that its median delay is small."""
         late = []
         for _ in range(5):
             start = time.monotonic()
@@ -172,77 +172,77 @@ class All(PauseTest):
         self.assertLess(harness.percentile(late, 0.5), 0.1 * harness.TIME_SCALE)
 
     @pytest.mark.timing
-    def test_everything_waits_until_the_end(self):
+    def test_all_commands_wait_until_expiry(self):
         clients = [self.open(self.proxy) for _ in range(6)]
-        boss = self.open(self.proxy)
+        admin = self.open(self.proxy)
 
         def wait():
-            boss.send(encode("CLIENT", "PAUSE", "200") + encode("PING"))
-            self.assertEqual(boss.read(), b"OK")
+            admin.send(encode("CLIENT", "PAUSE", "200") + encode("PING"))
+            self.assertEqual(admin.read(), b"OK")
             for c in clients:
                 c.cmd("PING")
-            for c in clients + [boss]:
+            for c in clients + [admin]:
                 self.assertEqual(c.read(), b"PONG")
 
-        self.ends_on_time(0.2, wait)
+        self.assert_expires_on_time(0.2, wait)
 
     def test_unpause_waits_too(self):
-        for where in (self.judge, self.proxy):
-            boss, c = self.open(where), self.open(where)
+        for server in (self.reference, self.proxy):
+            admin, c = self.open(server), self.open(server)
             start = time.monotonic()
-            boss.ok("CLIENT", "PAUSE", "300", "ALL")
+            admin.ok("CLIENT", "PAUSE", "300", "ALL")
             self.assertEqual(c("CLIENT", "UNPAUSE"), b"OK")
             self.assertGreaterEqual(time.monotonic() - start, 0.3)
 
     @pytest.mark.timing
-    def test_the_stricter_and_longer_holds(self):
-        boss, c = self.open(self.proxy), self.open(self.proxy)
+    def test_stricter_mode_and_longer_timeout_win(self):
+        admin, c = self.open(self.proxy), self.open(self.proxy)
 
         def wait():
-            boss.ok("CLIENT", "PAUSE", "200", "WRITE")
-            boss.ok("CLIENT", "PAUSE", "10", "ALL")
+            admin.ok("CLIENT", "PAUSE", "200", "WRITE")
+            admin.ok("CLIENT", "PAUSE", "10", "ALL")
             self.assertEqual(c("PING"), b"PONG")
 
-        self.ends_on_time(0.2, wait)
+        self.assert_expires_on_time(0.2, wait)
 
-    def test_prolonged_while_somebody_waits(self):
-        """The first pause is long enough for the second to come while it holds, and would end before that one."""
-        boss, c = self.open(self.proxy), self.open(self.proxy)
+    def test_extending_pause_delays_waiting_client(self):
+        """The second pause starts during the first one and outlasts it."""
+        admin, c = self.open(self.proxy), self.open(self.proxy)
         first_ms = int(1000 * max(3, harness.TIME_SCALE))
-        boss.ok("CLIENT", "PAUSE", first_ms, "WRITE")
+        admin.ok("CLIENT", "PAUSE", first_ms, "WRITE")
         c.cmd("SET", "a", "1")
         wait_until(lambda: self.blocked(self.proxy))
         again = time.monotonic()
-        boss.ok("CLIENT", "PAUSE", first_ms + 500, "WRITE")
+        admin.ok("CLIENT", "PAUSE", first_ms + 500, "WRITE")
         self.assertEqual(c.read(), b"OK")
         self.assertGreaterEqual(time.monotonic() - again, first_ms / 1000 + 0.5)
 
-    def monitor(self, where):
+    def monitor(self, server):
         """A client in MONITOR mode. Pauses do not apply to it, so it is the only one that can end CLIENT PAUSE ALL early."""
-        m = self.open(where)
+        m = self.open(server)
         m.ok("MONITOR")
         return m
 
-    def test_monitors_go_on(self):
-        for where in (self.judge, self.proxy):
-            m, boss = self.monitor(where), self.open(where)
-            boss.ok("CLIENT", "PAUSE", LONG, "ALL")
-            boss.cmd("PING")
+    def test_monitors_are_not_paused(self):
+        for server in (self.reference, self.proxy):
+            m, admin = self.monitor(server), self.open(server)
+            admin.ok("CLIENT", "PAUSE", LONG, "ALL")
+            admin.cmd("PING")
             self.assertEqual(m("PING"), b"PONG")
-            self.silent(boss)
+            self.assert_no_reply(admin)
             m.cmd("CLIENT", "UNPAUSE")
-            self.assertEqual(boss.read(), b"PONG")
+            self.assertEqual(admin.read(), b"PONG")
 
-    def test_in_flight_goes_on(self):
+    def test_in_flight_commands_complete(self):
         """Commands that blocked before the pause complete during it, with an element or with a timeout."""
-        popping, expiring, boss = (self.open(self.proxy) for _ in range(3))
+        popping, expiring, admin = (self.open(self.proxy) for _ in range(3))
         key, node = self.cluster.key(0, "list"), self.cluster.primary_of(0)
         popping.cmd("BLPOP", key, 0)
         wait_until(lambda: node.info("clients")["blocked_clients"] == "1", what="BLPOP to block on the node")
         expiring.cmd("BLPOP", "nolist", 1)
         wait_until(lambda: len(self.blocked(self.proxy)) == 2 or select.select([expiring.sock], [], [], 0)[0], what="BLPOP to start")
         m = self.monitor(self.proxy)
-        boss.ok("CLIENT", "PAUSE", LONG, "ALL")
+        admin.ok("CLIENT", "PAUSE", LONG, "ALL")
         try:
             node("RPUSH", key, "element")
             self.assertEqual(popping.read(), [key.encode(), b"element"])
@@ -251,12 +251,12 @@ class All(PauseTest):
             m.cmd("CLIENT", "UNPAUSE")
 
 
-class Many(PauseTest):
+class ManyPausedClients(PauseTest):
     COUNT = 1000
 
-    def test_waiting_costs_nothing(self):
+    def test_paused_clients_use_no_cpu(self):
         clients = [self.open(self.proxy) for _ in range(self.COUNT)]
-        boss, other = self.open(self.proxy), self.open(self.proxy)
+        admin, other = self.open(self.proxy), self.open(self.proxy)
 
         def cost():
             before = self.proxy.cpu_seconds()
@@ -265,7 +265,7 @@ class Many(PauseTest):
             return self.proxy.cpu_seconds() - before
 
         plain = cost()
-        boss.ok("CLIENT", "PAUSE", LONG, "WRITE")
+        admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
         for i, c in enumerate(clients):
             c.send(encode("SET", "k%d" % i, i) + encode("GET", "k%d" % i))
         wait_until(lambda: len(self.blocked(self.proxy)) == self.COUNT)
@@ -273,8 +273,8 @@ class Many(PauseTest):
         self.assertLess(paused, plain * 2 + 0.1)
         for c in clients[::2]:
             c.close()
-        wait_until(lambda: int(self.proxy.info("clients")["connected_clients"]) <= self.COUNT // 2 + 3, what="those who left to be seen")
-        boss.ok("CLIENT", "UNPAUSE")
+        wait_until(lambda: int(self.proxy.info("clients")["connected_clients"]) <= self.COUNT // 2 + 3, what="the disconnects to be detected")
+        admin.ok("CLIENT", "UNPAUSE")
         for i, c in enumerate(clients):
             if i % 2:
                 self.assertEqual(c.read_n(2), [b"OK", b"%d" % i])

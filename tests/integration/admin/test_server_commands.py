@@ -13,7 +13,7 @@ UNSUPPORTED = {
     "client|import-source", "debug", "failover", "module|load", "module|loadex", "module|unload", "pfselftest", "psync",
     "replconf", "replicaof", "shutdown", "slaveof", "swapdb", "sync", "trimslots",
 }  # fmt: skip
-# Served, but they would disturb the connection or the test.
+# Supported, but they would disrupt the connection or the test.
 DISRUPTIVE = {"monitor", "quit", "bgsave", "bgrewriteaof", "save"}
 
 
@@ -22,7 +22,7 @@ def pairs(reply):
 
 
 @pytest.mark.core
-class ServerCommands(harness.JudgedTest):
+class ServerCommands(harness.ReferenceTest):
     PRIMARIES = 2
     REPLICAS = 1
     DIRECTIVES = {"workers": 1}  # clients share their backend connections
@@ -33,18 +33,19 @@ class ServerCommands(harness.JudgedTest):
         self.primaries = [self.cluster.primary_of(shard) for shard in range(self.PRIMARIES)]
         self.keys = [self.cluster.key(shard) for shard in range(self.PRIMARIES)]
 
-    def same(self, *commands, resp=2):
-        with self.judge.client() as j, self.proxy.client() as c:
+    def assert_same_replies(self, *commands, resp=2):
+        with self.reference.client() as j, self.proxy.client() as c:
             for client in (j, c):
                 client.ok("HELLO", resp)
             for command in commands:
                 j(*command), c(*command)
                 self.assertEqual(c.raw, j.raw, command)
 
-    def has(self, name):
-        """Whether the servers have the command. If they do not, checks that Keyway rejects it in their words."""
-        if self.judge("COMMAND", "INFO", name) == [None]:
-            self.same(name.split("|"), name.split("|") + ["0", "0", "0"])
+    def server_supports(self, name):
+        """Returns whether the servers have the command. If not, checks that Keyway returns the same error as they do.
+        """
+        if self.reference("COMMAND", "INFO", name) == [None]:
+            self.assert_same_replies(name.split("|"), name.split("|") + ["0", "0", "0"])
             return False
         wait_until(lambda: "unknown" not in str(self.c(*name.split("|"))), 20, "the proxy to learn " + name)
         return True
@@ -58,16 +59,16 @@ class ServerCommands(harness.JudgedTest):
         wait_until(lambda: all(self.proxy.info("persistence")[field] == "0" for field in busy), 30, "the children to exit")
 
     def test_every_keyless_command_is_served_or_listed(self):
-        self.has("hotkeys|help"), self.has("commandlog|help")
-        for entry in self.judge("COMMAND"):
+        self.server_supports("hotkeys|help"), self.server_supports("commandlog|help")
+        for entry in self.reference("COMMAND"):
             for name, arity, _, _, _, _, _, _, key_specs, _ in entry[9] or [entry]:
                 name = name.decode()
                 if key_specs or name in DISRUPTIVE or name.startswith("cluster|"):
                     continue
-                words = name.split("|")
-                words += ["x"] * (abs(arity) - len(words))
+                args = name.split("|")
+                args += ["x"] * (abs(arity) - len(args))
                 with self.subTest(command=name), self.proxy.client() as c:
-                    reply = c(*words)
+                    reply = c(*args)
                     text = reply.text if isinstance(reply, ReplyError) else ""
                     self.assertNotRegex(text, "^ERR unknown (sub)?command")
                     self.assertEqual("not supported through Keyway" in text, name in UNSUPPORTED, text)
@@ -93,10 +94,10 @@ class ServerCommands(harness.JudgedTest):
         self.assertEqual(self.c("WAIT", 1, 0), 1)
 
     def test_waitaof(self):
-        if not self.has("waitaof"):
+        if not self.server_supports("waitaof"):
             return
         for resp in (2, 3):
-            self.same(["WAITAOF", 0, 0, 0], ["WAITAOF", 1, 0, 0], ["WAITAOF", 0, "x", 0], ["WAITAOF", 0, 0, -1], resp=resp)
+            self.assert_same_replies(["WAITAOF", 0, 0, 0], ["WAITAOF", 1, 0, 0], ["WAITAOF", 0, "x", 0], ["WAITAOF", 0, 0, -1], resp=resp)
         self.configure("appendfsync", "always")
         self.configure("appendonly", "yes")
         self.c.ok("MSET", self.keys[0], 1, self.keys[1], 1)
@@ -125,7 +126,7 @@ class ServerCommands(harness.JudgedTest):
         self.assertEqual([node.calls("save") for node in self.primaries], [0, 0])
         self.assertEqual(self.c("BGREWRITEAOF"), b"Background append only file rewriting started")
         self.wait_for_children()
-        self.same(["BGSAVE", "x"], ["BGSAVE", "CANCEL"], ["SAVE", "x"], ["MULTI"], ["SAVE"], ["EXEC"])
+        self.assert_same_replies(["BGSAVE", "x"], ["BGSAVE", "CANCEL"], ["SAVE", "x"], ["MULTI"], ["SAVE"], ["EXEC"])
 
     def test_saving_requires_permission(self):
         self.c.ok("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin")
@@ -137,9 +138,9 @@ class ServerCommands(harness.JudgedTest):
             self.assertIsInstance(self.c("EVAL", "return redis.call(ARGV[1])", 0, command), ReplyError)
 
     def test_no_touch(self):
-        if not self.has("client|no-touch"):
+        if not self.server_supports("client|no-touch"):
             return
-        self.same(["CLIENT", "NO-TOUCH", "x"], ["CLIENT", "NO-TOUCH", "on"])
+        self.assert_same_replies(["CLIENT", "NO-TOUCH", "x"], ["CLIENT", "NO-TOUCH", "on"])
         quiet = self.client()
         quiet.ok("CLIENT", "NO-TOUCH", "ON")
         self.assertIn(b" flags=T ", quiet("CLIENT", "INFO"))
@@ -162,27 +163,27 @@ class ServerCommands(harness.JudgedTest):
         self.assertIn(b" flags=N ", quiet("CLIENT", "INFO"))
 
     def test_client_capa_and_filters(self):
-        if not self.has("client|capa"):
+        if not self.server_supports("client|capa"):
             return
-        self.same(["CLIENT", "CAPA", "unknown", "REDIRECT"])
+        self.assert_same_replies(["CLIENT", "CAPA", "unknown", "REDIRECT"])
         self.c.ok("CLIENT", "CAPA", "redirect")
         self.c.ok("SELECT", 3)
         self.assertRegex(self.c("CLIENT", "LIST", "CAPA", "r", "DB", 3), rb"^id=%d .* capa=r db=3 .*\n$" % self.c("CLIENT", "ID"))
 
     def test_script_show(self):
-        if not self.has("script|show"):
+        if not self.server_supports("script|show"):
             return
         self.assertEqual(self.c("SCRIPT", "SHOW", self.c("SCRIPT", "LOAD", "return 1")), b"return 1")
         self.assertEqual(self.c("SCRIPT", "SHOW", self.primaries[1]("SCRIPT", "LOAD", "return 2")), b"return 2")
-        self.same(["SCRIPT", "SHOW", "f" * 40], ["SCRIPT", "SHOW", "x"])
+        self.assert_same_replies(["SCRIPT", "SHOW", "f" * 40], ["SCRIPT", "SHOW", "x"])
 
     def test_hotkeys(self):
-        if not self.has("hotkeys|help"):
+        if not self.server_supports("hotkeys|help"):
             return
         start = ["HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "COUNT", 3]
         get, stop, reset = ["HOTKEYS", "GET"], ["HOTKEYS", "STOP"], ["HOTKEYS", "RESET"]
         for resp in (2, 3):
-            self.same(get, stop, start + ["SLOTS", 1, 1], start[:3], start, start, reset, stop, stop, reset, get, resp=resp)
+            self.assert_same_replies(get, stop, start + ["SLOTS", 1, 1], start[:3], start, start, reset, stop, stop, reset, get, resp=resp)
         numbered = self.client()
         numbered.ok("SELECT", 3)
         self.c.ok(*start)

@@ -1,4 +1,5 @@
-"""A whole installation as operators see it: in Chromium, in Prometheus with the packaged dashboard and alerts, in keyway-cli."""
+"""Monitoring of a full deployment: the status page in Chromium, the Prometheus dashboard and alerts, and keyway-cli.
+"""
 
 import json
 import os
@@ -28,7 +29,7 @@ def port_of(node):
     return node.directives["metrics-port"]
 
 
-class Installation(harness.ProxyTest):
+class Deployment(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
@@ -52,7 +53,7 @@ class Installation(harness.ProxyTest):
         self.assertEqual(result.returncode, 0, result.stdout)
         return result.stdout
 
-    # ---- the page
+    # ---- status page
 
     def test_page_is_live_and_shows_hostile_names_as_text(self):
         c, waiter = self.client(), self.client()
@@ -74,9 +75,9 @@ class Installation(harness.ProxyTest):
             page.wait_text("#service", "leader", *self.meta.addresses())
             wait_until(lambda: page.run("document.querySelectorAll('#traffic .line').length") >= 3, 60)
             self.assertEqual(page.run("document.querySelectorAll('main img, main script').length"), 0)
-            self.assertEqual(page.complaints(), [])
-            asked = {urllib.parse.urlsplit(p["request"]["url"]).port for p in page.told("Network.requestWillBeSent")}
-            self.assertEqual(asked, {port})
+            self.assertEqual(page.page_errors(), [])
+            requested_ports = {urllib.parse.urlsplit(p["request"]["url"]).port for p in page.events_of("Network.requestWillBeSent")}
+            self.assertEqual(requested_ports, {port})
         self.assertEqual(page.run("try { document.body.innerHTML = '<b>' } catch (e) { e.name }"), "TypeError")
 
     def test_page_fits_a_phone_in_light_and_dark(self):
@@ -89,7 +90,7 @@ class Installation(harness.ProxyTest):
             backgrounds.add(page.run("getComputedStyle(document.body).backgroundColor"))
         self.assertEqual(len(backgrounds), 2)
 
-    def test_page_shows_the_progress_of_a_move(self):
+    def test_page_shows_migration_progress(self):
         source, target = (self.cluster.primary_of(shard) for shard in range(2))
         record = "move ready total=400 moved=100 left=0 keys=7 paused=yes %s>%s:100-399" % (source.id, target.id)
         leader = self.meta.wait_leader()
@@ -111,18 +112,18 @@ class Installation(harness.ProxyTest):
         page.wait_text("#verdict", "Down")
         page.wait_text("body", "No working primary for 16,384 slots")
 
-    def test_page_of_a_proxy_without_anything_says_so_and_notices_its_end(self):
+    def test_page_reports_unreachable_shards_and_stopped_proxy(self):
         port = free_port()
         proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
         page = self.open(port)
         page.wait_text("body", "Degraded", "no shard is reachable", "does not use the metadata service")
         proxy.stop()
         page.wait_text("#verdict", " since ")
-        self.assertEqual(page.complaints(), [])
+        self.assertEqual(page.page_errors(), [])
 
-    # ---- the metadata service
+    # ---- metadata service
 
-    def test_meta_is_behind_its_secret_and_not_ready_without_a_leader(self):
+    def test_meta_requires_secret_and_is_not_ready_without_leader(self):
         port = port_of(self.meta.wait_leader())
         self.assertEqual([get(port, path, "default:wrong").status for path in ("/", "/status.json", "/metrics")], [401] * 3)
         wait_until(lambda: get(port, "/readyz").status == 200 and Scrape(port, LOGIN)("keyway_meta_members_connected") == 3)
@@ -130,12 +131,12 @@ class Installation(harness.ProxyTest):
         self.assertEqual([get(port_of(self.meta.nodes[0]), path, "any:scrape").status for path in ("/metrics", "/status.json")], [200, 403])
         lone = meta_harness.MetaCluster(3, {"metrics-port": port}, start=False).nodes[0]
         lone.start(wait=False)
-        self.assertNotEqual(lone.wait_end(), 0)
+        self.assertNotEqual(lone.wait_exit(), 0)
         self.assertIn("metrics-port: cannot listen", lone.log())
         lone.directives |= {"metrics-port": free_port()}
         lone.start()
         self.assertEqual([get(port_of(lone), path, LOGIN).status for path in ("/healthz", "/readyz", "/status.json")], [200, 503, 200])
-        self.assertEqual(lone.end(), 0)
+        self.assertEqual(lone.terminate(), 0)
 
     def test_packaged_settings_listen_on_loopback_only(self):
         port = free_port()
@@ -143,15 +144,15 @@ class Installation(harness.ProxyTest):
         for name, args, count in (("proxy", ["--port", free_port()], 2), ("meta", ["--port", port] + meta, 3)):
             web_port = free_port()
             argv = [harness.bin_path("keyway-" + name), "%s/cmake/package/%s.conf" % (REPO, name), "--metrics-port", web_port] + args
-            proc = harness.spawn([str(word) for word in argv], subprocess.DEVNULL, None)
-            self.addCleanup(harness.end_process, proc)
+            proc = harness.spawn([str(arg) for arg in argv], subprocess.DEVNULL, None)
+            self.addCleanup(harness.stop_process, proc)
             wait_until(lambda: get(web_port, "/healthz"))
             sockets = [line.split()[4] for line in self.run_tool("ss", "-Hlntup").splitlines() if "pid=%d," % proc.pid in line]
             self.assertEqual([address.rpartition(":")[0] for address in sockets], ["127.0.0.1"] * count)
 
     # ---- keyway-cli
 
-    def test_cli_has_the_samples_of_all_proxies(self):
+    def test_cli_merges_samples_from_all_proxies(self):
         def cli(*args):
             env = dict(os.environ, KEYWAY_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
             return self.run_tool(harness.bin_path("keyway-cli"), *args, "--meta", self.meta.wait_leader().addr, env=env)
@@ -168,7 +169,7 @@ class Installation(harness.ProxyTest):
 
     # ---- Prometheus
 
-    def test_names_follow_the_conventions_and_are_those_of_alerts_and_docs(self):
+    def test_metric_names_match_conventions_alerts_and_docs(self):
         families, described = set(), set()
         for port in (self.port, port_of(self.meta.nodes[0])):
             text = get(port, "/metrics", LOGIN).text
@@ -184,18 +185,18 @@ class Installation(harness.ProxyTest):
         rows = re.findall(r"^\| `(\w+)` \| (\w+) \|.*\| (.*) \|$", docs.read("reference/metrics.md"), re.M)
         self.assertEqual({(name, text, kind) for name, kind, text in rows}, described)
 
-    def test_alerts_fire_when_they_should(self):
+    def test_alert_rules(self):
         self.run_tool("promtool", "check", "rules", ALERTS)
         self.run_tool("promtool", "test", "rules", os.path.join(os.path.dirname(__file__), "alert_cases.yml"))
 
-    def test_prometheus_scrapes_all_and_has_data_for_every_panel(self):
-        folder, port = harness.temp_dir("prometheus"), free_port()
+    def test_prometheus_has_data_for_every_panel(self):
+        directory, port = harness.temp_dir("prometheus"), free_port()
         targets = ["127.0.0.1:%d" % p for p in [self.port] + [port_of(node) for node in self.meta.nodes]]
         job = {"job_name": "keyway", "basic_auth": {"username": "default", "password": SECRET}, "static_configs": [{"targets": targets}]}
-        with open(os.path.join(folder, "config"), "w") as f:
+        with open(os.path.join(directory, "config"), "w") as f:
             json.dump({"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": [ALERTS], "scrape_configs": [job]}, f)
         argv = ["prometheus", "--config.file=config", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:%d" % port]
-        self.addCleanup(harness.end_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL, cwd=folder))
+        self.addCleanup(harness.stop_process, harness.spawn(argv, subprocess.DEVNULL, subprocess.DEVNULL, cwd=directory))
         self.client().ok("GET", "k")
 
         def api(path, **query):

@@ -24,8 +24,8 @@ def credentials(text, mode=0o600):
     return path
 
 
-def run(*words):
-    argv = [bin_path("keyway-cli"), *map(str, words)]
+def run(*args):
+    argv = [bin_path("keyway-cli"), *map(str, args)]
     return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=90 * harness.TIME_SCALE)
 
 
@@ -58,9 +58,9 @@ def test_tls_key_passphrase(tmp_path):
     certificate = tls_harness.Authority().issue("ann")
     key = tmp_path / "encrypted.pem"
     tls_harness.openssl("pkey", "-in", certificate.key, "-out", key, "-aes128", "-passout", "pass:" + SECRET)
-    words = ["databases", "--port", harness.free_port(), *certificate.flags(), "--key", key, "--credentials"]
-    assert "Cannot set up TLS" in run(*words, credentials("tls-key-file-pass wrong")).stdout
-    assert "Connection refused" in run(*words, credentials("tls-key-file-pass " + SECRET)).stdout
+    args = ["databases", "--port", harness.free_port(), *certificate.flags(), "--key", key, "--credentials"]
+    assert "Cannot set up TLS" in run(*args, credentials("tls-key-file-pass wrong")).stdout
+    assert "Connection refused" in run(*args, credentials("tls-key-file-pass " + SECRET)).stdout
 
 
 class Logins(CliTest):
@@ -76,40 +76,40 @@ class Logins(CliTest):
 
     def test_sources_and_their_precedence(self):
         right, wrong = credentials(self.META, 0o640), credentials("meta-secret incorrect")
-        self.good(self.cli("--credentials", right, "meta", "list", secret=None))
-        self.good(self.cli("meta", "list", secret="incorrect", env={"KEYWAY_CREDENTIALS": right}))
-        self.good(self.cli("meta", "list", "--credentials=" + right, secret=None, env={"KEYWAY_CREDENTIALS": wrong}))
-        self.good(self.cli("meta", "list", "--credentials", "/dev/stdin", secret=None, stdin=self.META))
-        self.good(self.cli("meta", "list", "--credentials", credentials('meta-secret ""')))
-        self.good(self.cli("meta", "list", "--credentials", wrong, "--secret-file", credentials(meta_harness.SECRET)))
-        self.gives(self.cli("meta", "list", "--credentials", wrong), FAILED, "rejected the secret", "credentials file")
+        self.assertSuccess(self.cli("--credentials", right, "meta", "list", secret=None))
+        self.assertSuccess(self.cli("meta", "list", secret="incorrect", env={"KEYWAY_CREDENTIALS": right}))
+        self.assertSuccess(self.cli("meta", "list", "--credentials=" + right, secret=None, env={"KEYWAY_CREDENTIALS": wrong}))
+        self.assertSuccess(self.cli("meta", "list", "--credentials", "/dev/stdin", secret=None, stdin=self.META))
+        self.assertSuccess(self.cli("meta", "list", "--credentials", credentials('meta-secret ""')))
+        self.assertSuccess(self.cli("meta", "list", "--credentials", wrong, "--secret-file", credentials(meta_harness.SECRET)))
+        self.assertExit(self.cli("meta", "list", "--credentials", wrong), FAILED, "rejected the secret", "credentials file")
 
     def test_redis_login(self):
         self.cluster.nodes[0]("ACL", "SETUSER", "ann", "on", ">hers", "~*", "+@all")
-        words = ["bigkeys", self.cluster.nodes[0].addr, "--credentials"]
-        self.good(run(*words, credentials(self.NODES)))
-        self.good(run(*words, credentials("cluster-username ann\ncluster-password hers")))
-        self.good(run(*words, credentials("cluster-username bob\ncluster-password hers"), "--username", "ann"))
-        self.gives(run(*words, credentials("cluster-password hers")), FAILED, "WRONGPASS", "credentials file")
+        args = ["bigkeys", self.cluster.nodes[0].addr, "--credentials"]
+        self.assertSuccess(run(*args, credentials(self.NODES)))
+        self.assertSuccess(run(*args, credentials("cluster-username ann\ncluster-password hers")))
+        self.assertSuccess(run(*args, credentials("cluster-username bob\ncluster-password hers"), "--username", "ann"))
+        self.assertExit(run(*args, credentials("cluster-password hers")), FAILED, "WRONGPASS", "credentials file")
 
     def test_proxy_login(self):
-        words = ["families", "list", "--port", self.start_proxy().port, "--credentials"]
+        args = ["families", "list", "--port", self.start_proxy().port, "--credentials"]
         other_user = {"KEYWAY_PROXY_USER": "bob", "KEYWAY_PROXY_PASSWORD": "his"}
-        self.good(self.cli(*words, credentials("proxy-password clients"), meta=False, env=other_user))
-        self.good(run(*words, credentials("proxy-username default\nproxy-password clients")))
-        self.gives(run(*words, credentials("proxy-username bob\nproxy-password clients")), FAILED, "WRONGPASS")
+        self.assertSuccess(self.cli(*args, credentials("proxy-password clients"), meta=False, env=other_user))
+        self.assertSuccess(run(*args, credentials("proxy-username default\nproxy-password clients")))
+        self.assertExit(run(*args, credentials("proxy-username bob\nproxy-password clients")), FAILED, "WRONGPASS")
 
     def test_import_uses_only_the_source_login(self):
         with harness.Server() as source:
             source("SET", "imported", "1")
             source("ACL", "SETUSER", "reader", "on", ">reads", "~*", "&*", "+@all")
-            words = ["import", source.addr, "--proxy", "127.0.0.1:%d" % self.start_proxy().port, "--no-follow"]
+            args = ["import", source.addr, "--proxy", "127.0.0.1:%d" % self.start_proxy().port, "--no-follow"]
             shared = self.NODES + "proxy-password clients\n"
 
             def attempt(text, *more):
-                return self.cli(*words, *more, "--credentials", credentials(text), meta=False, cwd=harness.temp_dir("import"))
+                return self.cli(*args, *more, "--credentials", credentials(text), meta=False, cwd=harness.temp_dir("import"))
 
-            self.gives(attempt(shared, "--username", "reader"), USAGE, "'source-password'")
-            self.gives(attempt(shared + "source-username reader\nsource-password wrong"), FAILED, "WRONGPASS")
-            self.good(attempt(shared + "source-username reader\nsource-password reads"))
+            self.assertExit(attempt(shared, "--username", "reader"), USAGE, "'source-password'")
+            self.assertExit(attempt(shared + "source-username reader\nsource-password wrong"), FAILED, "WRONGPASS")
+            self.assertSuccess(attempt(shared + "source-username reader\nsource-password reads"))
         self.assertEqual(self.cluster.nodes[0]("GET", "imported"), b"1")

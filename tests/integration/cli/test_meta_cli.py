@@ -1,8 +1,7 @@
-"""
-keyway-cli status, meta, attach and detach: what people look at the metadata service and change it with.
+"""keyway-cli commands that inspect and manage a cluster through the metadata service.
 
-Real keyway-meta processes, real shards. Each command runs as people run it: addresses on the command line, the secret
-in a file or in the environment, never among the arguments.
+The tests use real keyway-meta processes and real shards. As in production, addresses are passed on the command line and
+the secret in a file or the environment.
 """
 
 import fcntl
@@ -34,14 +33,14 @@ class Status(CliTest):
         super().setUpClass()
 
     def setUp(self):
-        self.good(self.attach())
+        self.assertSuccess(self.attach())
         self.healthy()
 
     @pytest.mark.core
     def test_tables(self):
         result = self.healthy()
         leader = self.meta.leader()
-        self.gives(result, HEALTHY, "Cluster keyway: healthy", "leader %d (%s)" % (leader.id, leader.addr), "16384 of 16384 slots")
+        self.assertExit(result, HEALTHY, "Cluster keyway: healthy", "leader %d (%s)" % (leader.id, leader.addr), "16384 of 16384 slots")
         for node in self.cluster.nodes:
             self.assertEqual(len(re.findall(r"^\d +(?:primary|replica) +%s " % re.escape(node.addr), result.stdout, re.M)), 1)
         for member in self.meta.nodes:
@@ -63,7 +62,7 @@ class Status(CliTest):
         self.assertEqual([len(s["replicas"]) for s in status["shards"]], [1, 1])
         self.assertEqual((status["proxies"], status["operations"]), ([], []))
 
-    def test_any_node_leads_to_the_leader(self):
+    def test_any_node_redirects_to_leader(self):
         for node in self.meta.nodes:
             self.assertEqual(self.status(meta=[node.addr])["metadata"]["consistency"], "linearizable")
 
@@ -72,7 +71,7 @@ class Status(CliTest):
             c.ok("KEYWAY", "PROXY", "REGISTER", "proxy-1", "10.0.0.9:7379", "0.1.0", 4, 1)
             c.ok("KEYWAY", "PUT", "operations", "op-7", "move copying slot 5 of 9")
         try:
-            self.gives(self.healthy(), HEALTHY, "10.0.0.9:7379", "proxy-1", "op-7", "copying", "slot 5 of 9")
+            self.assertExit(self.healthy(), HEALTHY, "10.0.0.9:7379", "proxy-1", "op-7", "copying", "slot 5 of 9")
             status = json.loads(self.healthy("--json").stdout)
             self.assertEqual(status["proxies"][0]["workers"], 4)
             self.assertEqual(status["operations"][0]["step"], "copying")
@@ -81,7 +80,7 @@ class Status(CliTest):
                 c.ok("KEYWAY", "PROXY", "REMOVE", "proxy-1")
                 c.ok("KEYWAY", "DELETE", "operations", "op-7")
 
-    def test_json_of_bytes_that_are_no_text(self):
+    def test_json_escapes_binary_data(self):
         op = b'op "\xff\x00'
         with self.meta.raw() as c:
             c.ok("KEYWAY", "PUT", "operations", op, b'move "a\xff\x00 \xc3\xa9 \xc0\x80 \xed\xa0\x80 \xf4\x90 \xe2\x82 \\ "end"\x01\r\n\xc3')
@@ -99,7 +98,7 @@ class Status(CliTest):
             self.assertEqual(json.loads(shown.decode("utf-8"))["operations"], [row])
             shown = wait_until(lambda: run(argv[:2] + argv[3:]), what="a healthy status")
             self.assertIn(b'op "?', shown)
-            self.assertEqual([c for c in shown if c != 10 and not 32 <= c <= 126], [], "bytes that steer a terminal")
+            self.assertEqual([c for c in shown if c != 10 and not 32 <= c <= 126], [], "terminal control characters in the output")
         finally:
             with self.meta.raw() as c:
                 c.ok("KEYWAY", "DELETE", "operations", op)
@@ -111,19 +110,19 @@ class Status(CliTest):
             node.freeze()
         try:
             wait_until(lambda: self.cli("status").returncode == DOWN, what="the dead shard to be seen")
-            self.gives(self.cli("status"), DOWN, "Shard 1 is DOWN", victim.addr)
+            self.assertExit(self.cli("status"), DOWN, "Shard 1 is DOWN", victim.addr)
         finally:
             for node in shard:
                 node.thaw()
             self.cluster.heal()
         self.healthy()
 
-    def test_attach_goes_on_from_a_node_that_hangs(self):
-        """It takes the connection, and no password is asked for by which it would show earlier."""
+    def test_attach_skips_hung_node(self):
+        """The hung node accepts the connection, and there is no AUTH step that would expose it earlier."""
         hung = harness.Server().start()
         hung.freeze()
         try:
-            self.good(self.cli("attach", hung.addr, self.cluster.nodes[0].addr), "Attached", hung.addr)
+            self.assertSuccess(self.cli("attach", hung.addr, self.cluster.nodes[0].addr), "Attached", hung.addr)
         finally:
             hung.thaw()
             hung.kill()
@@ -132,12 +131,12 @@ class Status(CliTest):
         first, second = self.meta.leader(), self.meta.followers()[0]
         second.kill()
         try:
-            self.gives(self.cli("status"), DEGRADED, "Metadata node %d (%s) is unreachable" % (second.id, second.addr))
+            self.assertExit(self.cli("status"), DEGRADED, "Metadata node %d (%s) is unreachable" % (second.id, second.addr))
             first.kill()
             result = self.cli("status")
-            self.gives(result, DEGRADED, "no leader" if "no leader" in result.stdout else "leader")
+            self.assertExit(result, DEGRADED, "no leader" if "no leader" in result.stdout else "leader")
             self.assertEqual(self.status()["metadata"]["consistency"], "local")
-            self.assertEqual(len(self.status()["nodes"]), 4, "what is known is still shown")
+            self.assertEqual(len(self.status()["nodes"]), 4, "the last known nodes should still be listed")
         finally:
             self.meta.heal()
         self.healthy()
@@ -148,12 +147,12 @@ class Status(CliTest):
         try:
             self.meta.wait_leader(other_than=leader)
 
-            def led_by_another():
-                # The frozen one costs a second of the two that there are; what is left may be too short for the others once.
+            def new_leader_status():
+                # The frozen node uses up 1 s of the 2 s timeout, so the others may occasionally run out of time.
                 status = self.status(meta=[leader.addr] + [n.addr for n in self.meta.running()])
                 return status if status["metadata"]["consistency"] == "linearizable" else None
 
-            status = wait_until(led_by_another, what="an answer of the new leader")
+            status = wait_until(new_leader_status, what="a reply from the new leader")
             self.assertIn("Metadata node %d" % leader.id, " ".join(status["reasons"]))
         finally:
             self.meta.heal()
@@ -168,37 +167,37 @@ class Status(CliTest):
             states = []
             while states.count("healthy") < 3:
                 states.append(json.loads(out.readline())["state"])
-                self.assertIn(states[-1], ("healthy", "degraded"))  # an answer may be late once
+                self.assertIn(states[-1], ("healthy", "degraded"))  # a reply may occasionally be late
                 self.assertLess(len(states), 20, states)
             proc.send_signal(signal.SIGINT)
             self.assertEqual(proc.wait(20 * harness.TIME_SCALE), 0)
 
     def test_watch_on_a_terminal(self):
-        ours, theirs = pty.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 12, 80, 0, 0))
+        master_fd, slave_fd = pty.openpty()
+        fcntl.ioctl(slave_fd, termios.TIOCSWINSZ, struct.pack("HHHH", 12, 80, 0, 0))
         argv = [bin_path("keyway-cli"), "status", "--watch", "--meta", ",".join(self.meta.addresses())]
-        proc = harness.spawn(argv, theirs, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET))
-        os.close(theirs)
-        os.set_blocking(ours, False)
+        proc = harness.spawn(argv, slave_fd, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET))
+        os.close(slave_fd)
+        os.set_blocking(master_fd, False)
         screen = bytearray()
 
         def drawn():
             try:
-                screen.extend(os.read(ours, 65536))
+                screen.extend(os.read(master_fd, 65536))
             except BlockingIOError:
                 pass
-            return sum(b"healthy" in look for look in looks()) >= 2
+            return sum(b"healthy" in frame for frame in frames()) >= 2
 
-        def looks():
+        def frames():
             return screen.split(b"\x1b[H")[1:-1]
 
-        wait_until(drawn, what="two whole screens of a healthy cluster")  # an answer may be late once
-        for look in looks():
-            self.assertIn(b"more lines", look)
-            self.assertLess(look.count(b"\n"), 12)
+        wait_until(drawn, what="two complete frames of a healthy cluster")  # a reply may occasionally be late
+        for frame in frames():
+            self.assertIn(b"more lines", frame)
+            self.assertLess(frame.count(b"\n"), 12)
         proc.send_signal(signal.SIGINT)
         self.assertEqual(proc.wait(20 * harness.TIME_SCALE), 0)
-        os.close(ours)
+        os.close(master_fd)
 
     def test_local_cluster_is_found(self):
         home = temp_dir("home")
@@ -210,17 +209,17 @@ class Status(CliTest):
             return subprocess.run(argv, cwd=home, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
         self.addCleanup(run, down)
-        self.good(run(up))
+        self.assertSuccess(run(up))
         status = json.loads(self.healthy("--json", meta=False, secret=None, cwd=home).stdout)
         self.assertEqual([p["address"].rsplit(":", 1)[1] for p in status["proxies"]], [str(port)])
         where = os.path.join(home, ".keyway", "local")
         self.healthy("--dir", where, meta=False, secret="something else")
-        self.gives(self.cli("status", "--dir", home, meta=False), FAILED, "no local cluster")
-        self.gives(self.cli("status", "--dir", where), FAILED, "either --meta or --dir")
+        self.assertExit(self.cli("status", "--dir", home, meta=False), FAILED, "no local cluster")
+        self.assertExit(self.cli("status", "--dir", where), FAILED, "either --meta or --dir")
 
 
 class Create(CliTest):
-    """A cluster of new nodes."""
+    """Creating a cluster from empty nodes."""
 
     def test_create(self):
         nodes = [harness.Server(cluster=True) for _ in range(3)]
@@ -228,20 +227,20 @@ class Create(CliTest):
             self.addCleanup(node.kill)
             node.start()
         addresses = [node.addr for node in nodes]
-        self.good(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")
+        self.assertSuccess(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")
         shards = self.status()["shards"]
         self.assertEqual(sorted(s["address"] for s in shards), sorted(addresses))
         self.assertEqual(sorted(s["slots"] for s in shards), [[[0, 5460]], [[5461, 10921]], [[10922, 16383]]])
         for node in nodes:
             self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
-        self.good(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # again: nothing to do
-        self.gives(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
+        self.assertSuccess(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # idempotent
+        self.assertExit(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
         with harness.Server() as single:
-            self.gives(self.cli("create", single.addr), FAILED, single.addr)
+            self.assertExit(self.cli("create", single.addr), FAILED, single.addr)
 
 
 class Tools(AttachedTest):
-    """What people look into a cluster with at night: doctor, slots, bigkeys, hotkeys, top."""
+    """Diagnostic and data tools: doctor, slots, bigkeys, hotkeys, top and import."""
 
     shards = {**AttachedTest.shards, "node_timeout": 15000}
 
@@ -252,13 +251,13 @@ class Tools(AttachedTest):
         cls.first, cls.second = (cls.cluster.primary_of(shard) for shard in range(2))
 
     def doctor(self, *args, **kw):
-        """{code: finding} and the exit code."""
+        """Returns the findings by code, and the exit status."""
         result = self.cli("doctor", "--json", *args, **kw)
         return {f["code"]: f for f in json.loads(result.stdout)["findings"]}, result.returncode
 
-    def is_well(self):
+    def is_healthy(self):
         found, code = self.doctor()
-        return set(found) <= {"slow-fork"} and code == HEALTHY  # a busy machine forks slowly
+        return set(found) <= {"slow-fork"} and code == HEALTHY  # a busy host forks slowly
 
     def configure(self, **settings):
         for node in self.cluster.nodes:
@@ -266,16 +265,16 @@ class Tools(AttachedTest):
                 node.client().ok("CONFIG", "SET", name.replace("_", "-"), value)
 
     @pytest.mark.core
-    def test_doctor_of_a_healthy_cluster(self):
+    def test_doctor_on_healthy_cluster(self):
         self.configure(appendonly="yes", maxmemory="1gb")
         try:
-            wait_until(self.is_well, what="nothing to be wrong")
-            self.good(self.cli("doctor"), "No problems found", "Checked 2 shards, 4 nodes, 0 proxies and ")
-            self.good(self.cli("doctor", self.second.addr, meta=False), "Not checked", "pass --meta instead")
+            wait_until(self.is_healthy, what="doctor to report no problems")
+            self.assertSuccess(self.cli("doctor"), "No problems found", "Checked 2 shards, 4 nodes, 0 proxies and ")
+            self.assertSuccess(self.cli("doctor", self.second.addr, meta=False), "Not checked", "pass --meta instead")
         finally:
             self.configure(appendonly="no", maxmemory="0")
 
-    def test_doctor_finds_what_is_wrong(self):
+    def test_doctor_reports_problems_and_fixes(self):
         first, second = self.first, self.second
         keys = {name: self.cluster.key(0, name) for name in ("queue", "lock", "limiter", "large")}
         with first.client() as c:
@@ -296,9 +295,9 @@ class Tools(AttachedTest):
             self.assertIn(keys["limiter"], found["limiter-without-ttl"]["text"])
             self.assertEqual(found["no-maxmemory"]["level"], "advice")
             self.assertEqual(len(found["no-maxmemory"]["where"]), 3)
-            self.gives(self.cli("doctor"), DEGRADED, "  ! %s has persistence disabled" % first.addr, "CONFIG SET appendonly yes")
+            self.assertExit(self.cli("doctor"), DEGRADED, "  ! %s has persistence disabled" % first.addr, "CONFIG SET appendonly yes")
 
-            # What it says to type helps.
+            # The suggested commands fix the problems.
             for code in ("not-saved", "lock-without-ttl", "limiter-without-ttl", "evicts-work"):
                 subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL)
             after, _ = self.doctor()
@@ -307,7 +306,7 @@ class Tools(AttachedTest):
             self.configure(appendonly="no", maxmemory="0", maxmemory_policy="noeviction")
             self.cluster.flush()
 
-    def test_doctor_of_slots_and_nodes(self):
+    def test_doctor_reports_open_slots_and_unreachable_nodes(self):
         slot = self.cluster.shard_slot(0)
         with self.first.client() as c:
             c.ok("CLUSTER", "SETSLOT", slot, "MIGRATING", self.second.id)
@@ -325,7 +324,7 @@ class Tools(AttachedTest):
 
 
     def fill(self):
-        """A hundred keys in one slot of the first shard, a few in others, one of them large."""
+        """Writes 100 keys to one slot of the first shard, and a large and a small key to the second."""
         with self.first.client() as c:
             for i in range(100):
                 c.ok("RPUSH", self.cluster.key(0, "job:%d" % i), *range(3))
@@ -349,19 +348,19 @@ class Tools(AttachedTest):
             self.assertEqual((big["keys"], big["seen"], len(big["first"])), (102, 102, 1))
             first = big["first"][0]
             self.assertEqual((first["key"], first["type"], first["length"], first["shard"]), (self.cluster.key(1, "large"), "string", 5000001, 2))
-            self.good(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Scanned 12 of 102 keys")
-            self.gives(self.cli("slots", "--top", 0), USAGE, "--top takes a number")
+            self.assertSuccess(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Scanned 12 of 102 keys")
+            self.assertExit(self.cli("slots", "--top", 0), USAGE, "--top takes a number")
         finally:
             self.cluster.flush()
 
-    def test_names_are_those_of_clients(self):
+    def test_shows_client_key_names(self):
         with self.meta.raw() as c:
             c.ok("KEYWAY", "PUT", "families", "of-all-proxies", "cart cart:{*}:*")
         stored = "cart:{%s}:lines" % self.cluster.tag(0)
         self.first.client().ok("SET", stored, 1)
         try:
             shown = self.cli("slots")
-            self.good(shown, "cart:%s:lines" % self.cluster.tag(0))
+            self.assertSuccess(shown, "cart:%s:lines" % self.cluster.tag(0))
             self.assertNotIn(stored, shown.stdout)
         finally:
             with self.meta.raw() as c:
@@ -371,7 +370,7 @@ class Tools(AttachedTest):
     def test_hotkeys(self):
         self.fill()
         try:
-            self.gives(self.cli("hotkeys"), FAILED, "CONFIG SET maxmemory-policy volatile-lfu")
+            self.assertExit(self.cli("hotkeys"), FAILED, "CONFIG SET maxmemory-policy volatile-lfu")
             self.configure(maxmemory_policy="volatile-lfu")
             used = self.cluster.key(1, "used")
             with self.second.client() as c:
@@ -387,33 +386,33 @@ class Tools(AttachedTest):
     def test_top(self):
         proxy = harness.Proxy(self.cluster.addresses())
         self.addCleanup(proxy.stop)
-        work = harness.Worker(self.ask_all_the_time, proxy)
+        work = harness.Worker(self.generate_traffic, proxy)
         try:
-            look = json.loads(self.cli("top", "--once", "--json", "--proxy", "127.0.0.1:%d" % proxy.port).stdout)
+            sample = json.loads(self.cli("top", "--once", "--json", "--proxy", "127.0.0.1:%d" % proxy.port).stdout)
         finally:
-            self.asks = False
+            self.keep_sending = False
             work.finish()
-        get = next(c for c in look["commands"] if c["command"] == "get")
+        get = next(c for c in sample["commands"] if c["command"] == "get")
         self.assertGreater(get["ops"], 10)
         self.assertGreater(get["average_us"], 0)
         self.assertGreater(get["p99_us"], 0)
-        self.assertEqual([p["address"] for p in look["proxies"]], ["127.0.0.1:%d" % proxy.port])
-        self.assertGreater(look["proxies"][0]["p50_us"], 0)
-        self.assertEqual([n["address"] for n in look["nodes"] if n["primary"]], [self.first.addr, self.second.addr])
+        self.assertEqual([p["address"] for p in sample["proxies"]], ["127.0.0.1:%d" % proxy.port])
+        self.assertGreater(sample["proxies"][0]["p50_us"], 0)
+        self.assertEqual([n["address"] for n in sample["nodes"] if n["primary"]], [self.first.addr, self.second.addr])
         shown = self.cli("top", "--once", self.first.addr, meta=False)
-        self.good(shown, "commands per second", "SHARD", self.first.addr)
+        self.assertSuccess(shown, "commands per second", "SHARD", self.first.addr)
 
-    def ask_all_the_time(self, proxy):
-        self.asks = True
+    def generate_traffic(self, proxy):
+        self.keep_sending = True
         with proxy.client() as c:
-            while self.asks:
+            while self.keep_sending:
                 c.ok("MGET", "a")
                 c("GET", "some key")
 
 
     @pytest.mark.core
-    def test_import_of_a_live_redis(self):
-        """Killed on the way, flushed in between, written to all the time: in the end both sides are the same."""
+    def test_import_from_live_server(self):
+        """Source and destination end up identical despite a flush, repeated kills and continuous writes."""
         source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
         for process in (source.kill, proxy.stop, self.cluster.flush):
             self.addCleanup(process)
@@ -421,7 +420,7 @@ class Tools(AttachedTest):
         args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
         with source.client() as c:
             c.ok("SET", "flushed away", 1)
-            self.good(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
+            self.assertSuccess(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
             self.assertEqual(proxy.client()("GET", "flushed away"), b"1")
             c.ok("FLUSHALL")
             for i in range(3000):
@@ -432,16 +431,16 @@ class Tools(AttachedTest):
             c.ok("XGROUP", "CREATE", "stream", "group", 0)
             c.ok("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
 
-        writer = harness.Worker(self.write_until_refused, source)
+        writer = harness.Worker(self.write_until_read_only, source)
         argv = [bin_path("keyway-cli"), *args]
         for _ in range(3):
             before = os.stat(state).st_mtime_ns
             killed = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
-            wait_until(lambda before=before: os.stat(state).st_mtime_ns != before, what="the import to be on its way")
+            wait_until(lambda before=before: os.stat(state).st_mtime_ns != before, what="the import to make progress")
             killed.kill()
             killed.wait()
         done = self.cli(*args, "--switch", meta=False)
-        self.good(done, "is now read-only", "To undo this, run: redis-cli")
+        self.assertSuccess(done, "is now read-only", "To undo this, run: redis-cli")
         self.assertGreater(writer.finish(), 0)
         self.assertFalse(os.path.exists(state))
 
@@ -450,43 +449,43 @@ class Tools(AttachedTest):
             self.assertEqual(names, sorted(new("KEYS", "*")))
             self.assertGreater(len(names), 3000)
             for name in names:
-                there = self.cluster.owner(harness.slot_of(name))
+                owner = self.cluster.owner(harness.slot_of(name))
                 self.assertEqual(old("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
-                self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), there("DEBUG", "DIGEST-VALUE", name), name)
+                self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), owner("DEBUG", "DIGEST-VALUE", name), name)
             self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
-        self.gives(self.cli(*args, meta=False), FAILED, "because it is not empty")
-        self.gives(self.cli("import", self.first.addr, meta=False), FAILED, "keyway-cli attach")
+        self.assertExit(self.cli(*args, meta=False), FAILED, "because it is not empty")
+        self.assertExit(self.cli("import", self.first.addr, meta=False), FAILED, "keyway-cli attach")
 
-    def test_import_of_a_redis_cluster(self):
-        """Clients write to it, and one of its slots moves meanwhile."""
+    def test_import_from_redis_cluster(self):
+        """The source receives writes and migrates a slot during the import."""
         source, proxy = harness.Cluster(2, node_timeout=5000), harness.Proxy(self.cluster.addresses())
-        before = harness.Proxy(source)
-        for end in (source.stop, before.stop, proxy.stop, self.cluster.flush):
-            self.addCleanup(end)
+        source_proxy = harness.Proxy(source)
+        for cleanup in (source.stop, source_proxy.stop, proxy.stop, self.cluster.flush):
+            self.addCleanup(cleanup)
         state = os.path.join(temp_dir("import"), "state")
         args = ("import", source.nodes[1].addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
-        with before.client() as c:
+        with source_proxy.client() as c:
             c.pipeline([("SET", "key:%d" % i, i, "PXAT", 4000000000000 + i) for i in range(2000)])
             c.ok("XADD", "stream", "1-1", "a", 1)
             c.ok("XGROUP", "CREATE", "stream", "group", 0)
-        writer = harness.Worker(self.write_until_refused, before)
-        self.good(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
+        writer = harness.Worker(self.write_until_read_only, source_proxy)
+        self.assertSuccess(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
         slot = harness.slot_of("key:77")
         source.migrate_slot(slot, next(node for node in source.nodes if node is not source.owner(slot)))
         done = self.cli(*args, "--switch", meta=False)
-        self.good(done, "Point your clients at a proxy", *["%s is now read-only" % node.addr for node in source.nodes])
+        self.assertSuccess(done, "Point your clients at a proxy", *["%s is now read-only" % node.addr for node in source.nodes])
         self.assertGreater(writer.finish(), 0)
         old = {name: node for node in source.nodes for name in node("KEYS", "*")}
         with proxy.client() as new:
             self.assertEqual(sorted(old), sorted(new("KEYS", "*")))
             for name, node in old.items():
-                there = self.cluster.owner(harness.slot_of(name))
+                owner = self.cluster.owner(harness.slot_of(name))
                 self.assertEqual(node("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
-                self.assertEqual(node("DEBUG", "DIGEST-VALUE", name), there("DEBUG", "DIGEST-VALUE", name), name)
+                self.assertEqual(node("DEBUG", "DIGEST-VALUE", name), owner("DEBUG", "DIGEST-VALUE", name), name)
             self.assertEqual(old[b"stream"]("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
 
-    def write_until_refused(self, source):
-        """Returns how many commands ran."""
+    def write_until_read_only(self, source):
+        """Writes until the source becomes read-only. Returns the number of completed rounds."""
         with source.client() as c:
             for i in range(10**9):
                 n = i % 700
@@ -497,41 +496,41 @@ class Tools(AttachedTest):
                         return i
 
 
-class Door(CliTest):
-    """What stands between the tool and the service."""
+class Invocation(CliTest):
+    """Authentication, addresses, argument parsing and help."""
 
     meta_nodes = 1
 
     def test_secret(self):
-        self.gives(self.cli("status", secret=None), FAILED, "requires a secret", "--secret-file")
-        self.gives(self.cli("status", secret="wrong secret"), FAILED, "rejected the secret")
+        self.assertExit(self.cli("status", secret=None), FAILED, "requires a secret", "--secret-file")
+        self.assertExit(self.cli("status", secret="wrong secret"), FAILED, "rejected the secret")
         path = os.path.join(temp_dir("secret"), "secret")
         with open(path, "w") as f:
             f.write(meta_harness.SECRET + "\n")
-        self.gives(self.cli("status", "--secret-file", path, secret="wrong secret"), DEGRADED, "No cluster is attached")
-        self.gives(self.cli("status", "--secret-file", path + "x"), FAILED, path + "x", "No such file")
+        self.assertExit(self.cli("status", "--secret-file", path, secret="wrong secret"), DEGRADED, "No cluster is attached")
+        self.assertExit(self.cli("status", "--secret-file", path + "x"), FAILED, path + "x", "No such file")
         with open(path, "w"):
             pass
-        self.gives(self.cli("status", "--secret-file", path), FAILED, "has no secret")
+        self.assertExit(self.cli("status", "--secret-file", path), FAILED, "has no secret")
 
-    def test_nobody_there(self):
+    def test_service_unreachable(self):
         port = free_port()
-        self.gives(self.cli("status", meta=["127.0.0.1:%d" % port]), FAILED, "127.0.0.1:%d" % port, "refused")
+        self.assertExit(self.cli("status", meta=["127.0.0.1:%d" % port]), FAILED, "127.0.0.1:%d" % port, "refused")
         status = self.status(meta=["127.0.0.1:%d" % port])
         self.assertEqual(status["state"], "unreachable")
-        for words in (["list"], ["add", 9, "127.0.0.1:1"], ["remove", 9], ["transfer"], ["backup", "/tmp/never"]):
-            self.gives(self.cli("meta", *words, "--timeout", 1, meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
+        for args in (["list"], ["add", 9, "127.0.0.1:1"], ["remove", 9], ["transfer"], ["backup", "/tmp/never"]):
+            self.assertExit(self.cli("meta", *args, "--timeout", 1, meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
         self.assertFalse(os.path.exists("/tmp/never"))
-        self.gives(self.cli("detach", meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
+        self.assertExit(self.cli("detach", meta=["127.0.0.1:%d" % port]), FAILED, "cannot reach any metadata node")
 
     def test_addresses(self):
-        self.gives(self.cli("status", meta=[""]), USAGE, "--meta requires a non-empty value")
+        self.assertExit(self.cli("status", meta=[""]), USAGE, "--meta requires a non-empty value")
         for address in ("127.0.0.1", "127.0.0.1:x", "127.0.0.1:99999", ":7380"):
-            self.gives(self.cli("status", meta=[address]), FAILED, "--meta value '%s': " % address)
-        # A dead one first: the next is tried.
-        self.gives(self.cli("status", meta=["127.0.0.1:%d" % free_port()] + self.meta.addresses()), DEGRADED, "leader 1")
+            self.assertExit(self.cli("status", meta=[address]), FAILED, "--meta value '%s': " % address)
+        # An unreachable address is skipped.
+        self.assertExit(self.cli("status", meta=["127.0.0.1:%d" % free_port()] + self.meta.addresses()), DEGRADED, "leader 1")
 
-    def test_words(self):
+    def test_usage_errors(self):
         for args, text in (
             (["status", "word"], "Unexpected argument 'word'"),
             (["status", "--wacth"], "Did you mean '--watch'?"),
@@ -558,28 +557,28 @@ class Door(CliTest):
             (["statsu"], "Did you mean 'status'?"),
             (["help", "nothing"], "Unknown command 'nothing'"),
         ):
-            self.gives(self.cli(*args, meta=False), USAGE, text)
+            self.assertExit(self.cli(*args, meta=False), USAGE, text)
 
     def test_help(self):
         top = self.cli("help", meta=False)
-        self.good(top)
+        self.assertSuccess(top)
         commands = re.findall(r"^  ([a-z]+) ", top.stdout, re.M)
         self.assertEqual((commands[0], commands[-1]), ("status", "help"))
         self.assertLessEqual({"status", "attach", "detach", "failover", "node", "lock", "meta"}, set(commands))
         for command in commands[:-1]:
             one = self.cli(command, "--help", meta=False)
-            self.good(one, "Usage:\n  keyway-cli %s" % command, "--help")
+            self.assertSuccess(one, "Usage:\n  keyway-cli %s" % command, "--help")
             self.assertEqual(one.stdout, self.cli("help", command, meta=False).stdout)
             self.assertNotIn("\\n", one.stdout)
             self.assertEqual([line for line in one.stdout.split("\n") if len(line) > 110], [])
-        self.good(self.cli("--version", meta=False), "keyway-cli ")
+        self.assertSuccess(self.cli("--version", meta=False), "keyway-cli ")
 
 
     def test_completion(self):
-        def complete(*words):
-            """What TAB offers behind these words."""
+        def complete(*args):
+            """Returns the tab completions for these arguments."""
             script = 'source <("$0" completion bash); COMP_WORDS=("$0" "$@"); COMP_CWORD=$#; _keyway_cli "$0"; echo "${COMPREPLY[@]}"'
-            return subprocess.run(["bash", "-c", script, bin_path("keyway-cli"), *words], stdout=subprocess.PIPE, text=True, check=True).stdout.split()
+            return subprocess.run(["bash", "-c", script, bin_path("keyway-cli"), *args], stdout=subprocess.PIPE, text=True, check=True).stdout.split()
 
         self.assertEqual(complete("st"), ["status"])
         self.assertEqual(complete("status", "--w"), ["--watch"])
@@ -587,9 +586,9 @@ class Door(CliTest):
         commands = complete("")
         self.assertEqual(commands, re.findall(r"^  ([a-z]+) ", self.cli("help", meta=False).stdout, re.M))
         for command in commands:
-            for word in complete(command, "") if command != "help" else []:
-                self.good(self.cli(command, word, "--help", meta=False), "Usage:\n  keyway-cli %s %s" % (command, word))
-        self.gives(self.cli("completion", "fish", meta=False), USAGE, "completion bash")
+            for arg in complete(command, "") if command != "help" else []:
+                self.assertSuccess(self.cli(command, arg, "--help", meta=False), "Usage:\n  keyway-cli %s %s" % (command, arg))
+        self.assertExit(self.cli("completion", "fish", meta=False), USAGE, "completion bash")
 
 
 class Members(CliTest):
@@ -597,27 +596,27 @@ class Members(CliTest):
 
         def all_ok():
             result = self.cli("meta", "list")
-            self.good(result)
+            self.assertSuccess(result)
             return len(re.findall(r"\bok$", result.stdout, re.M)) == 3
 
-        wait_until(all_ok, what="all three to answer in time")
+        wait_until(all_ok, what="all three nodes to respond")
         node = self.meta.add_node()
-        self.good(self.cli("meta", "add", node.id, node.full_addr), "is now a voting member", node.addr)
+        self.assertSuccess(self.cli("meta", "add", node.id, node.full_addr), "is now a voting member", node.addr)
         members = json.loads(self.cli("meta", "list", "--json").stdout)
         self.assertEqual([(m["id"], m["voter"]) for m in members], [(1, True), (2, True), (3, True), (4, True)])
-        self.gives(self.cli("meta", "add", node.id, node.full_addr), FAILED, "already")
+        self.assertExit(self.cli("meta", "add", node.id, node.full_addr), FAILED, "already")
 
         leader = self.meta.leader()
-        heir = next(n for n in self.meta.nodes if n is not leader)
-        self.good(self.cli("meta", "transfer", heir.id, meta=[leader.addr]), "Metadata node %d is now the leader" % heir.id)
-        self.assertIs(self.meta.leader(), heir)
-        self.good(self.cli("meta", "transfer"), "Transferred leadership")
-        self.gives(self.cli("meta", "transfer", 99), FAILED, "99")
+        successor = next(n for n in self.meta.nodes if n is not leader)
+        self.assertSuccess(self.cli("meta", "transfer", successor.id, meta=[leader.addr]), "Metadata node %d is now the leader" % successor.id)
+        self.assertIs(self.meta.leader(), successor)
+        self.assertSuccess(self.cli("meta", "transfer"), "Transferred leadership")
+        self.assertExit(self.cli("meta", "transfer", 99), FAILED, "99")
 
         node.proc.expect_exit()  # a removed node exits
-        self.good(self.cli("meta", "remove", node.id), "Removed metadata node %d" % node.id)
+        self.assertSuccess(self.cli("meta", "remove", node.id), "Removed metadata node %d" % node.id)
         self.assertEqual([m["id"] for m in json.loads(self.cli("meta", "list", "--json").stdout)], [1, 2, 3])
-        self.gives(self.cli("meta", "remove", node.id), FAILED, "no metadata node has ID 4")
+        self.assertExit(self.cli("meta", "remove", node.id), FAILED, "no metadata node has ID 4")
         if node.alive():
             node.kill()
         self.meta.nodes.remove(node)
@@ -627,9 +626,9 @@ class Members(CliTest):
         for node in victims:
             node.kill()
         try:
-            self.good(self.cli("meta", "list"), "Connection refused")
-            self.gives(self.cli("meta", "remove", 1, "--timeout", 2), FAILED)
-            self.gives(self.cli("detach", "--yes"), FAILED)
+            self.assertSuccess(self.cli("meta", "list"), "Connection refused")
+            self.assertExit(self.cli("meta", "remove", 1, "--timeout", 2), FAILED)
+            self.assertExit(self.cli("detach", "--yes"), FAILED)
         finally:
             self.meta.heal()
 
@@ -648,7 +647,7 @@ class Backup(CliTest):
         self.fill()
         path = os.path.join(temp_dir("backup"), "meta.backup")
         result = self.cli("meta", "backup", path)
-        self.good(result, path)
+        self.assertSuccess(result, path)
         size, index = map(int, re.search(r": (\d+) bytes, up to Raft log index (\d+)", result.stdout).groups())
         self.assertEqual(os.path.getsize(path), size)
         self.assertGreater(size, 30000)
@@ -656,43 +655,43 @@ class Backup(CliTest):
         self.assertEqual(os.stat(path).st_mode & 0o777, 0o600)
         self.assertEqual(os.listdir(os.path.dirname(path)), ["meta.backup"])
 
-        # A file that is there stays, unless it is said.
-        self.gives(self.cli("meta", "backup", path), FAILED, "--force")
+        # An existing file is overwritten only with --force.
+        self.assertExit(self.cli("meta", "backup", path), FAILED, "--force")
         self.assertEqual(os.path.getsize(path), size)
-        self.good(self.cli("meta", "backup", path, "--force"))
+        self.assertSuccess(self.cli("meta", "backup", path, "--force"))
 
-        # Not into a service that holds something.
-        self.gives(self.cli("meta", "restore", path), FAILED, "empty")
+        # Restore requires an empty service.
+        self.assertExit(self.cli("meta", "restore", path), FAILED, "empty")
         with MetaCluster(1) as other:
-            self.good(
+            self.assertSuccess(
                 self.cli("meta", "restore", path, meta=other.addresses()), "Restored %d bytes" % os.path.getsize(path), "50 config, 1 families", "recovery epoch 1"
             )
             with other.raw() as c:
                 self.assertEqual(c("KEYWAY", "GET", "config", "key-49"), b"value " * 100)
 
-    def test_damaged(self):
+    def test_rejects_corrupt_backup(self):
         self.fill()
         path = os.path.join(temp_dir("backup"), "meta.backup")
-        self.good(self.cli("meta", "backup", path))
+        self.assertSuccess(self.cli("meta", "backup", path))
         with open(path, "rb") as f:
             image = f.read()
         with MetaCluster(1) as other:
             for bad in (image[:-1], image[: len(image) // 2], image[:100] + b"X" + image[101:], b"no backup at all"):
                 with open(path, "wb") as f:
                     f.write(bad)
-                self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "the backup is invalid")
+                self.assertExit(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "the backup is invalid")
             with open(path, "wb"):
                 pass
-            self.gives(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "it is empty")
-            self.gives(self.cli("meta", "restore", os.path.dirname(path), meta=other.addresses()), FAILED, "not a regular file")
-            self.gives(self.cli("meta", "restore", path + "x", meta=other.addresses()), FAILED, "No such file")
+            self.assertExit(self.cli("meta", "restore", path, meta=other.addresses()), FAILED, "it is empty")
+            self.assertExit(self.cli("meta", "restore", os.path.dirname(path), meta=other.addresses()), FAILED, "not a regular file")
+            self.assertExit(self.cli("meta", "restore", path + "x", meta=other.addresses()), FAILED, "No such file")
             with other.raw() as c:
                 self.assertEqual(c("KEYWAY", "COUNT", "config"), 0)
 
-    def test_disk_that_takes_nothing(self):
+    def test_failed_write_keeps_previous_backup(self):
         self.fill()
-        folder = temp_dir("backup")
-        path = os.path.join(folder, "meta.backup")
+        directory = temp_dir("backup")
+        path = os.path.join(directory, "meta.backup")
         with open(path, "w") as f:
             f.write("the old one")
 
@@ -700,7 +699,7 @@ class Backup(CliTest):
             signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
             resource.setrlimit(resource.RLIMIT_FSIZE, (1000, 1000))
 
-        read, write = os.pipe()  # what it prints must not be a file
+        read, write = os.pipe()  # the file size limit must not apply to the output
         argv = [bin_path("keyway-cli"), "meta", "backup", path, "--force", "--meta", self.meta.addresses()[0]]
         env = dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET)
         proc = subprocess.Popen(argv, stdout=write, stderr=write, env=env, preexec_fn=no_space)
@@ -708,19 +707,19 @@ class Backup(CliTest):
         with os.fdopen(read) as out:
             self.assertIn("Cannot write '%s'" % path, out.read())
         self.assertEqual(proc.wait(20), FAILED)
-        self.assertEqual(os.listdir(folder), ["meta.backup"], "something stayed behind")
+        self.assertEqual(os.listdir(directory), ["meta.backup"], "a temporary file was left behind")
         with open(path) as f:
             self.assertEqual(f.read(), "the old one")
-        self.gives(self.cli("meta", "backup", os.path.join(folder, "no", "where")), FAILED, "Cannot write")
+        self.assertExit(self.cli("meta", "backup", os.path.join(directory, "no", "where")), FAILED, "Cannot write")
 
 
 @pytest.mark.core
 class Snapshot(CliTest):
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 
-    def test_one_moment(self):
-        """A writer sets one number at all shards in turn. In the files it may be ahead of another by one at most."""
-        self.good(self.attach())
+    def test_snapshot_is_consistent_across_shards(self):
+        """A writer sets a counter on each shard in order, so the saved values may differ by at most one."""
+        self.assertSuccess(self.attach())
         keys, stop = [self.cluster.key(shard, "turn") for shard in range(3)], threading.Event()
         proxy = harness.Proxy([self.cluster.nodes[0].addr])
         self.addCleanup(proxy.stop)
@@ -745,7 +744,7 @@ class Snapshot(CliTest):
                     self.assertEqual(sum(last - first + 1 for s in saved["shards"] for first, last in s["slots"]), 16384)
                     self.assertGreaterEqual(saved["held_ms"], 0)
                     self.assertEqual([node.calls("client|unpause") for node in self.cluster.nodes], [1] * 3)
-                    found = dict(self.pair_in(shard["file"], keys) for shard in saved["shards"])
+                    found = dict(self.read_saved_key(shard["file"], keys) for shard in saved["shards"])
                     values = [found[key] for key in keys]
                     self.assertEqual(values, sorted(values, reverse=True))
                     self.assertLessEqual(values[0] - values[-1], 1)
@@ -753,8 +752,8 @@ class Snapshot(CliTest):
                 stop.set()
                 writer.finish()
 
-    def pair_in(self, file, keys):
-        """The one of the keys that is in a shard's file, and its value."""
+    def read_saved_key(self, file, keys):
+        """Returns the key that a shard's RDB file contains, and its value."""
         with harness.Server(directory=os.path.dirname(file), config={"dbfilename": os.path.basename(file)}) as server:
             return next((key, int(value)) for key, value in ((key, server("GET", key)) for key in keys) if value is not None)
 
@@ -781,79 +780,79 @@ class Attach(CliTest):
             node("CONFIG", "SET", "cluster-password", "open sesame")  # detach must be able to restore the nodes
         addresses = {n.addr for n in self.cluster.nodes}
         result = self.attach(env=self.password)
-        self.good(result, "Attached the cluster: 3 shards, 3 nodes", *addresses)
+        self.assertSuccess(result, "Attached the cluster: 3 shards, 3 nodes", *addresses)
         self.assertNotIn("Warning", result.stdout)
         self.assertEqual(self.shown(), addresses)
-        self.good(self.attach(env=self.password), "Attached")
+        self.assertSuccess(self.attach(env=self.password), "Attached")
 
-        self.gives(self.cli("detach", stdin="no\n"), FAILED, "No changes were made")
-        self.gives(self.cli("detach", stdin=""), FAILED, "--yes")
+        self.assertExit(self.cli("detach", stdin="no\n"), FAILED, "No changes were made")
+        self.assertExit(self.cli("detach", stdin=""), FAILED, "--yes")
         self.assertEqual(self.shown(), addresses)
-        self.good(self.cli("detach", stdin="yes\n"), "Detach cluster keyway (3 shards", "Detached")
+        self.assertSuccess(self.cli("detach", stdin="yes\n"), "Detach cluster keyway (3 shards", "Detached")
         self.assertEqual(self.shown(), set())
-        self.gives(self.cli("detach", "--yes"), FAILED, "no cluster is attached")
-        self.gives(self.cli("status"), DEGRADED, "No cluster is attached")
+        self.assertExit(self.cli("detach", "--yes"), FAILED, "no cluster is attached")
+        self.assertExit(self.cli("status"), DEGRADED, "No cluster is attached")
 
     def test_password(self):
-        self.gives(self.attach(), FAILED, "KEYWAY_CLUSTER_PASSWORD")
-        self.gives(self.attach(env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS", "--username")
-        self.good(self.attach("--username", "default", env=self.password))
+        self.assertExit(self.attach(), FAILED, "KEYWAY_CLUSTER_PASSWORD")
+        self.assertExit(self.attach(env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS", "--username")
+        self.assertSuccess(self.attach("--username", "default", env=self.password))
 
-    def test_first_that_answers(self):
+    def test_uses_first_reachable_address(self):
         dead = "127.0.0.1:%d" % free_port()
-        self.good(self.cli("attach", dead, self.cluster.nodes[1].addr, env=self.password), "Attached", dead)
-        self.gives(self.cli("attach", dead), FAILED, "refused")
-        self.gives(self.cli("attach", "nonsense"), FAILED, "nonsense")
+        self.assertSuccess(self.cli("attach", dead, self.cluster.nodes[1].addr, env=self.password), "Attached", dead)
+        self.assertExit(self.cli("attach", dead), FAILED, "refused")
+        self.assertExit(self.cli("attach", "nonsense"), FAILED, "nonsense")
 
-    def test_a_node_that_cannot_be_reached(self):
+    def test_warns_about_unreachable_node(self):
         victim = self.cluster.nodes[2]
         victim.freeze()
         try:
             result = self.attach(env=self.password)
-            self.good(result, "Warning: Redis node %s" % victim.addr)
+            self.assertSuccess(result, "Warning: Redis node %s" % victim.addr)
         finally:
             victim.thaw()
             self.cluster.heal()
 
     def test_another_cluster(self):
-        self.good(self.attach(env=self.password))
-        with_one = Cluster(primaries=1)
-        self.addCleanup(with_one.stop)
-        other = with_one.nodes[0].addr
-        self.gives(self.cli("attach", other), FAILED, "another cluster is attached")
-        self.good(self.cli("attach", other, "--replace"), "Attached the cluster: 1 shard, 1 node,")
+        self.assertSuccess(self.attach(env=self.password))
+        other_cluster = Cluster(primaries=1)
+        self.addCleanup(other_cluster.stop)
+        other = other_cluster.nodes[0].addr
+        self.assertExit(self.cli("attach", other), FAILED, "another cluster is attached")
+        self.assertSuccess(self.cli("attach", other, "--replace"), "Attached the cluster: 1 shard, 1 node,")
         self.assertEqual(self.shown(), {other})
 
-    def test_what_is_no_whole_cluster(self):
+    def test_rejects_targets_that_are_not_complete_clusters(self):
         port = free_port()
-        folder = temp_dir("plain")
+        directory = temp_dir("plain")
         proc = harness.spawn(
-            [harness.redis_server(), "--port", str(port), "--dir", folder, "--save", ""], subprocess.DEVNULL, subprocess.DEVNULL
+            [harness.redis_server(), "--port", str(port), "--dir", directory, "--save", ""], subprocess.DEVNULL, subprocess.DEVNULL
         )
-        self.addCleanup(harness.end_process, proc)
+        self.addCleanup(harness.stop_process, proc)
         wait_until(lambda: Client(port)("PING") == b"PONG", what="a plain server")
-        self.gives(self.cli("attach", "127.0.0.1:%d" % port), FAILED, "not in cluster mode")
+        self.assertExit(self.cli("attach", "127.0.0.1:%d" % port), FAILED, "not in cluster mode")
 
-        # At its cluster port a proxy looks like a whole cluster.
+        # On its cluster port, a proxy looks like a complete cluster.
         proxy = harness.Proxy(["127.0.0.1:%d" % port], {"cluster-port": free_port()})
         self.addCleanup(proxy.stop)
-        for door in (proxy.port, proxy.cluster_port):
-            self.gives(self.cli("attach", "127.0.0.1:%d" % door), FAILED, "is a Keyway process, not a Redis node")
+        for proxy_port in (proxy.port, proxy.cluster_port):
+            self.assertExit(self.cli("attach", "127.0.0.1:%d" % proxy_port), FAILED, "is a Keyway process, not a Redis node")
 
-        lacking = Cluster(primaries=1)
-        self.addCleanup(lacking.stop)
-        with Client(lacking.nodes[0].port) as c:
+        incomplete = Cluster(primaries=1)
+        self.addCleanup(incomplete.stop)
+        with Client(incomplete.nodes[0].port) as c:
             c.ok("CLUSTER", "DELSLOTS", 5)
-        self.gives(self.cli("attach", lacking.nodes[0].addr), FAILED, "16383 of 16384")
+        self.assertExit(self.cli("attach", incomplete.nodes[0].addr), FAILED, "16383 of 16384")
         self.assertEqual(self.shown(), set())
 
     def test_own_address_is_filled_in(self):
-        """A node alone that was never met does not know its own address: ':port@bus' in its own line."""
+        """A node that has never met another does not know its own IP address and lists itself as ':port@bus'."""
         lone = Cluster(primaries=1, config={"bind": "127.0.0.1 127.0.0.2"})
         self.addCleanup(lone.stop)
         node = lone.nodes[0]
         with Client(node.port) as c:
             self.assertIn(b" :%d@" % node.port, c.ok("CLUSTER", "NODES"))
-        address = "127.0.0.2:%d" % node.port  # not what a metadata node would guess by itself
-        self.good(self.cli("attach", address), address)
+        address = "127.0.0.2:%d" % node.port  # differs from the address that a metadata node would guess
+        self.assertSuccess(self.cli("attach", address), address)
         self.assertEqual(self.shown(), {address})

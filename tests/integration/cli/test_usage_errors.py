@@ -10,13 +10,13 @@ from cli_harness import USAGE
 from harness import bin_path
 
 
-def run(*words, cwd=None):
-    return subprocess.run([bin_path("keyway-cli"), *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=cwd, timeout=60)
+def run(*args, cwd=None):
+    return subprocess.run([bin_path("keyway-cli"), *args], stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=cwd, timeout=60)
 
 
 @functools.cache
-def help_text(*words):
-    result = run(*words, "--help")
+def help_text(*args):
+    result = run(*args, "--help")
     assert result.returncode == 0, result.stderr
     return result.stdout
 
@@ -31,7 +31,7 @@ def actions(command):
 
 @functools.cache
 def pages():
-    """Returns each command without actions, and each action, as a tuple of words."""
+    """Returns the argument tuple of each action and of each command that has no actions."""
     commands = [name for name in row_names(help_text().partition("\nExamples:")[0]) if name != "help"]
     found = [page for command in commands for page in [(command, action) for action in actions(command)] or [(command,)]]
     assert {("status",), ("families", "check"), ("local", "up"), ("completion",)} <= set(found)
@@ -56,7 +56,7 @@ def missing_value(page):
 
 
 def empty_value(page):
-    return [(words, f"Option {name} requires a non-empty value") for name in valued_options(*page) for words in ([name, ""], [name + "="])]
+    return [(args, f"Option {name} requires a non-empty value") for name in valued_options(*page) for args in ([name, ""], [name + "="])]
 
 
 def unexpected_value(page):
@@ -71,19 +71,19 @@ def sibling_option(page):
 def assert_rejected(cases, directory):
     assert cases
     failures = []
-    for words, message in cases:
-        result = run(*words, cwd=directory)
+    for args, message in cases:
+        result = run(*args, cwd=directory)
         if result.returncode != USAGE or message not in result.stderr or len(result.stderr.splitlines()) != 1 or result.stdout:
-            failures.append((words, result.returncode, result.stderr))
+            failures.append((args, result.returncode, result.stderr))
     assert failures == []
 
 
 @pytest.mark.parametrize("mistake", [unknown_option, missing_value, empty_value, unexpected_value, sibling_option])
 def test_every_command(mistake, tmp_path):
-    assert_rejected([([*page, *words], message) for page in pages() for words, message in mistake(page)], tmp_path)
+    assert_rejected([([*page, *args], message) for page in pages() for args, message in mistake(page)], tmp_path)
 
 
 def test_global_options(tmp_path):
-    cases = [(["status", *words], message) for words, message in missing_value(()) + empty_value(())]
+    cases = [(["status", *args], message) for args, message in missing_value(()) + empty_value(())]
     # An empty value must not turn TLS off.
     assert_rejected(cases + [(["status", "--tls="], "Option --tls requires a non-empty value")], tmp_path)

@@ -49,7 +49,7 @@ class Migrate(harness.unittest.TestCase):
             self.assertEqual(self.in_database(self.proxy, number, "MGET", "early", "late"), [b"%d" % number] * 2)
             self.assertIn("NOREPLICAS", self.in_database(self.standalone, number, "SET", "rejected", 1).text)
 
-    def test_export_keeps_the_names_that_applications_use(self):
+    def test_export_keeps_application_key_names(self):
         self.in_database(self.proxy, 0, "SET", "user:1", "ann")
         self.in_database(self.proxy, 3, "SET", "jobs", "mail", "EX", 3600)
         (self.directory / "export.py").write_text(docs.blocks(REMOVE, "python")[0].text)
@@ -58,7 +58,7 @@ class Migrate(harness.unittest.TestCase):
         self.assertEqual(self.in_database(self.standalone, 3, "GET", "jobs"), b"mail")
         self.assertGreater(self.in_database(self.standalone, 3, "TTL", "jobs"), 3000)
 
-    def test_reverse_import_copies_the_stored_names(self):
+    def test_reverse_import_copies_stored_names(self):
         self.in_database(self.proxy, 0, "SET", "user:1", "ann")
         self.in_database(self.proxy, 3, "SET", "jobs", "mail")
         self.run_block(docs.blocks(REMOVE, "sh", "Copy to a standalone server while online")[0])

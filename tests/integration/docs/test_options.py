@@ -18,9 +18,9 @@ INVOCATION = re.compile(
 
 
 @functools.cache
-def help_text(program, *words):
+def help_text(program, *args):
     """Returns the help of a program or subcommand, or None if there is no such subcommand."""
-    result = subprocess.run([bin_path(program), *words, "--help"], capture_output=True, text=True, timeout=60)
+    result = subprocess.run([bin_path(program), *args, "--help"], capture_output=True, text=True, timeout=60)
     return result.stdout if result.returncode == 0 else None
 
 

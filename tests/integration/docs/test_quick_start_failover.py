@@ -6,18 +6,18 @@ import subprocess
 
 import docs
 from harness import Client, bin_path, wait_until
-from local_cluster import LocalCluster, run_to_end
+from local_cluster import LocalCluster, run_captured
 
 PAGE = "getting-started/quick-start.md"
 
 
 def test_reads_continue_when_the_primary_is_killed(request):
     cluster = LocalCluster()
-    request.addfinalizer(cluster.end)
+    request.addfinalizer(cluster.close)
 
     def status(*args):
         argv = [bin_path("keyway-cli"), "status", "--dir", cluster.dir, *args]
-        return run_to_end(argv).stdout
+        return run_captured(argv).stdout
 
     def first_shard():
         return next(shard for shard in json.loads(status("--json"))["shards"] if shard["slots"][0][0] == 0)

@@ -17,7 +17,7 @@ class Examples(harness.ProxyTest):
         start = start.replace("keyway-proxy", harness.bin_path("keyway-proxy")).replace("7443", port)
         start = start.replace("127.0.0.1:7000", self.cluster.nodes[0].addr)
         command = "cd %s && exec %s --metrics-port 0" % (directory, start.strip())
-        self.addCleanup(harness.end_process, harness.spawn(["sh", "-c", command], subprocess.DEVNULL, subprocess.DEVNULL))
+        self.addCleanup(harness.stop_process, harness.spawn(["sh", "-c", command], subprocess.DEVNULL, subprocess.DEVNULL))
 
         def reply():
             return subprocess.run(["sh", "-c", ping.replace("7443", port)], cwd=directory, capture_output=True).stdout

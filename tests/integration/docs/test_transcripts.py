@@ -17,7 +17,7 @@ import pytest
 
 import docs
 import harness
-from local_cluster import LocalCluster, run_to_end
+from local_cluster import LocalCluster, run_captured
 
 PROXY, META = "127.0.0.1:7379", "127.0.0.1:7380"
 PROMPT = r"127\.0\.0\.1:\d+(?:\[\d+\])?(?:\(TX\))?> "
@@ -78,10 +78,10 @@ class RedisCli:
 
 def run_keyway_cli(cluster, command):
     meta = ",".join("%(host)s:%(port)d" % node for node in cluster.status()["meta"])
-    words = shlex.split(command.replace(PROXY, f"127.0.0.1:{cluster.port}").replace(META, meta))
-    assert os.path.basename(words[0]) == "keyway-cli", f"a transcript cannot run: {command}"
+    args = shlex.split(command.replace(PROXY, f"127.0.0.1:{cluster.port}").replace(META, meta))
+    assert os.path.basename(args[0]) == "keyway-cli", f"a transcript cannot run: {command}"
     environment = dict(os.environ, KEYWAY_SECRET=cluster.secret())
-    return run_to_end([harness.bin_path("keyway-cli"), *words[1:]], cwd=os.path.dirname(cluster.dir), env=environment).stdout
+    return run_captured([harness.bin_path("keyway-cli"), *args[1:]], cwd=os.path.dirname(cluster.dir), env=environment).stdout
 
 
 def replay(request, port, script, cluster=None):
@@ -102,7 +102,7 @@ def replay(request, port, script, cluster=None):
 @pytest.mark.parametrize("page", [page for page in docs.pages() if steps(page)], ids=lambda page: str(page.relative_to(docs.REPO)))
 def test_transcript(request, page):
     cluster = LocalCluster()
-    request.addfinalizer(cluster.end)
+    request.addfinalizer(cluster.close)
     started = cluster.up()
     assert started.returncode == 0, started.stdout
     replay(request, cluster.port, steps(page), cluster)

@@ -14,8 +14,8 @@ from meta_harness import SECRET, MetaCluster, pairs
 FIX = "loadmodule"
 
 
-def change_lock(node, *words):
-    reply = node("EVAL", "redis.call('KW.ENTER') return redis.call(unpack(ARGV))", 0, *words)
+def change_lock(node, *args):
+    reply = node("EVAL", "redis.call('KW.ENTER') return redis.call(unpack(ARGV))", 0, *args)
     assert reply == 1, reply
 
 
@@ -51,7 +51,7 @@ class LatchTest(CliTest):
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, {"down-after": 10000, "metrics-port": free_port()})
         self.addCleanup(self.meta.close)
-        self.good(self.attach(), "Attached")
+        self.assertSuccess(self.attach(), "Attached")
         return self.cluster.nodes
 
     def start_proxy(self):
@@ -82,7 +82,7 @@ class LatchTest(CliTest):
 
 class Latch(LatchTest):
     @pytest.mark.core
-    def test_it_follows_the_nodes_the_setting_and_the_attachment(self):
+    def test_follows_modules_setting_and_attachment(self):
         first, second = self.start(2, 0, module=False)
         proxy = self.start_proxy()
         self.wait_proxy(proxy, "disabled")
@@ -105,11 +105,11 @@ class Latch(LatchTest):
             client.ok("KEYWAY", "CONFIG", "DEL", "cross-slot")
             self.wait_proxy(proxy, "enabled")
 
-        self.good(self.cli("detach", "--yes"))
+        self.assertSuccess(self.cli("detach", "--yes"))
         self.wait_proxy(proxy, "disabled")
         self.assertIsNone(self.meta.leader().keyway("GET", "families", "cross-slot-writes"))
         self.cluster.wait_ok()
-        self.good(self.attach(), "Attached")
+        self.assertSuccess(self.attach(), "Attached")
         self.wait_proxy(proxy, "enabled")
 
         first.restart(module=False)
@@ -125,25 +125,25 @@ class Latch(LatchTest):
         replica.restart(module=False)
         self.wait_synced(replica)
         self.wait_warning(replica.addr + " has not loaded the Keyway module")
-        self.gives(self.cli("doctor", "--json"), DEGRADED, '"module-missing"', FIX)
+        self.assertExit(self.cli("doctor", "--json"), DEGRADED, '"module-missing"', FIX)
         self.assertEqual(self.metric("keyway_meta_redis_nodes_without_module"), 1)
-        self.gives(self.cli("failover", primary.addr), FAILED, "have not loaded the Keyway module", FIX)
+        self.assertExit(self.cli("failover", primary.addr), FAILED, "have not loaded the Keyway module", FIX)
 
         primary.kill()
         self.wait_warning("Failover is blocked for %s: its replicas have not loaded the Keyway module" % primary.addr)
         self.assertFalse(is_primary(replica))
-        self.good(self.cli("failover", primary.addr, "--force"))
+        self.assertSuccess(self.cli("failover", primary.addr, "--force"))
         self.assertTrue(is_primary(replica))
 
     def test_a_node_without_the_module_gets_no_slots(self):
         source, _ = self.start(2, 0)
         self.wait_enabled()
         with Server(cluster=True, module=False) as fresh:
-            self.gives(self.cli("node", "add", fresh.addr, "--replica-of", source.addr), FAILED, FIX)
-            self.gives(self.cli("shard", "add", fresh.addr), FAILED, FIX)
+            self.assertExit(self.cli("node", "add", fresh.addr, "--replica-of", source.addr), FAILED, FIX)
+            self.assertExit(self.cli("shard", "add", fresh.addr), FAILED, FIX)
             self.assertEqual(len(fresh("CLUSTER", "NODES").splitlines()), 1)
 
-            self.good(self.cli("shard", "add", fresh.restart(module=True).addr, "--empty"))
+            self.assertSuccess(self.cli("shard", "add", fresh.restart(module=True).addr, "--empty"))
             fresh.restart(module=False)
             wait_until(lambda: self.metric("keyway_meta_redis_nodes_without_module") == 1, 30, "the node to be checked")
             self.assertIn(FIX, self.reshard(0, source, fresh).text)
@@ -193,7 +193,7 @@ class Locks(LatchTest):
         return waited
 
     def start_with_window(self):
-        """Returns the primaries of a migration that goes key by key, and a key in each of three slots of the source."""
+        """Sets up a key-by-key migration. Returns the source, the target and a key in each of three source slots."""
         source, target = self.start(2, 1)[:2]
         self.wait_enabled()
         if is_valkey():
@@ -261,16 +261,16 @@ class Locks(LatchTest):
         report = self.cli("doctor", "--json").stdout
         self.assertNotIn("scripts-rejected", report)
         self.assertNotIn("keyway:{", report + self.cli("bigkeys").stdout)
-        self.good(self.cli("snapshot"))
+        self.assertSuccess(self.cli("snapshot"))
 
         destination = Cluster(1)
         self.addCleanup(destination.stop)
         proxy = Proxy(destination.addresses())
         self.addCleanup(proxy.stop)
         state = os.path.join(temp_dir("import"), "state")
-        words = ("import", node.addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
-        importer = harness.Worker(lambda: self.cli(*words, meta=False))
+        args = ("import", node.addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
+        importer = harness.Worker(lambda: self.cli(*args, meta=False))
         wait_until(lambda: destination.nodes[0]("EXISTS", "free"), 30, "the import to copy the unlocked key")
         unlock(node, "held")
-        self.good(importer.finish(), "All keys have been copied")
+        self.assertSuccess(importer.finish(), "All keys have been copied")
         self.assertEqual(sorted(destination.nodes[0]("KEYS", "*")), [b"free", b"held"])

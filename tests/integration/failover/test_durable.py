@@ -1,6 +1,5 @@
-"""
-The setting "durable": the reply to a write comes when so many replicas have it. Without them it is -INDOUBT, or the
-write is refused before it runs. No acknowledged write is lost with its primary.
+"""The `durable` setting: a write is acknowledged only after that many replicas have it. Otherwise it fails with
+-INDOUBT or is rejected before it runs. No acknowledged write is lost when its primary fails.
 """
 
 import contextlib
@@ -18,7 +17,7 @@ NEVER_MS = 600000
 
 class Base(harness.ProxyTest):
     REPLICAS = 1
-    # The cluster does not give up a replica that a test freezes.
+    # Long enough that the cluster does not mark a frozen replica as failed.
     NODE_TIMEOUT = 30000
     TIMEOUT_MS = int(1000 * min(3, harness.TIME_SCALE))
     DIRECTIVES = {"workers": 1, "durable": 1, "request-timeout": NEVER_MS}
@@ -34,16 +33,16 @@ class Base(harness.ProxyTest):
     def key(self, name, shard=0, n=0):
         return self.cluster.key(shard, "%s:%s" % (self._testMethodName, name), n)
 
-    def confirmed(self, shard=0):
-        """Waits until writes of the shard are acknowledged (again)."""
+    def wait_writable(self, shard=0):
+        """Waits until the shard acknowledges writes."""
         c = self.client()
         harness.wait_until(lambda: c("SET", self.key("probe", shard), 1) == b"OK", 10, "an acknowledged write")
 
 
 class Acknowledged(Base):
     @pytest.mark.core
-    def test_the_replica_has_what_was_acknowledged(self):
-        """At once, not soon: the replica is asked behind each reply."""
+    def test_replica_has_every_acknowledged_write(self):
+        """Reads from the replica immediately after each reply, without waiting."""
         key, other = self.key("list"), self.key("hash")
         with self.replica(0).client() as replica, self.proxy.client() as c:
             replica.ok("READONLY")
@@ -60,8 +59,8 @@ class Acknowledged(Base):
             self.assertEqual(c("SET", other, value), b"OK")
             self.assertEqual(replica("STRLEN", other), len(value))
 
-    def test_each_family_waits_for_as_many_as_it_wants(self):
-        """There is one replica: what needs two is refused, and disturbs nobody else."""
+    def test_replica_count_is_per_family(self):
+        """With one replica, writes that require two are rejected without affecting other families."""
         families = "one one:{*}:* durable 1 --family two two:{*}:* durable 2 --family none none:{*}:*".split()
         proxy = self.start_proxy({"workers": 1, "family": families, "request-timeout": NEVER_MS})
         one, two, none = ["%s:%s:a" % (name, self.key("k")) for name in ("one", "two", "none")]
@@ -73,14 +72,14 @@ class Acknowledged(Base):
                 self.assertIn("has 1 of the 2 replicas", replies[1].text)
                 self.assertEqual(replies[:1] + replies[2:], [b"OK", b"OK", b"OK", b"QUEUED", [2]])
 
-    def test_a_pop_that_had_to_wait(self):
+    def test_blocked_pop_is_durable(self):
         key = self.key("queue")
         waiting, pushing = self.client(), self.client()
         with self.replica(0).client() as replica:
             replica.ok("READONLY")
             for i in range(50):
                 waiting.cmd("BLPOP", key, 0)
-                harness.wait_until(lambda: b"blocked_clients:1\r\n" in pushing.ok("INFO", "clients"), 10, "it to block")
+                harness.wait_until(lambda: b"blocked_clients:1\r\n" in pushing.ok("INFO", "clients"), 10, "the client to block")
                 pushing.cmd("RPUSH", key, i)
                 self.assertEqual(waiting.read(), [key.encode(), b"%d" % i])
                 self.assertEqual(replica("EXISTS", key), 0)
@@ -96,16 +95,16 @@ class Acknowledged(Base):
 
     def test_a_rejection_needs_no_replica(self):
         c, key = self.client(), self.key("k")
-        self.confirmed()
+        self.wait_writable()
         self.replica(0).freeze()
         self.assertError(c("EVALSHA", "0" * 40, 1, key), "NOSCRIPT")
 
 
 class Frozen(Base):
-    """A replica that answers nothing."""
+    """The replica is unresponsive."""
 
     def setUp(self):
-        self.confirmed()
+        self.wait_writable()
 
     @contextlib.contextmanager
     def short_timeout(self):
@@ -117,41 +116,41 @@ class Frozen(Base):
             finally:
                 admin.ok("CONFIG", "SET", "request-timeout", NEVER_MS)
 
-    def in_doubt(self, client, *command):
-        """The reply to a write that finds its replica frozen: an error, after request-timeout and not before."""
-        self.confirmed()
+    def assert_in_doubt(self, client, *command):
+        """Checks that a write with a frozen replica fails with INDOUBT, and not before request-timeout."""
+        self.wait_writable()
         replica = self.replica(0)
         replica.freeze()
         with self.short_timeout():
-            began = time.monotonic()
+            start = time.monotonic()
             reply = client(*command)
-            spent = time.monotonic() - began
+            elapsed = time.monotonic() - start
         replica.thaw()
         self.assertError(reply, "INDOUBT")
-        self.assertGreater(spent, self.TIMEOUT_MS / 1000 * 0.8)
+        self.assertGreater(elapsed, self.TIMEOUT_MS / 1000 * 0.8)
         self.assertIn("only 0 of 1 replicas confirmed it", reply.text)
 
     def test_every_kind_of_write(self):
         key, list_key = self.key("k"), self.key("list")
         c = self.client()
         c.ok("RPUSH", list_key, 1, 2, 3)
-        self.in_doubt(c, "SET", key, "ran")
+        self.assert_in_doubt(c, "SET", key, "ran")
         self.assertEqual(c("GET", key), b"ran")
-        self.in_doubt(c, "EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key("n"))
-        self.in_doubt(c, "MSET", key, 1, self.key("elsewhere", 1), 1, self.key("elsewhere", 2), 1)
-        self.in_doubt(c, "SET", key, b"x" * 2000000)
+        self.assert_in_doubt(c, "EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key("n"))
+        self.assert_in_doubt(c, "MSET", key, 1, self.key("elsewhere", 1), 1, self.key("elsewhere", 2), 1)
+        self.assert_in_doubt(c, "SET", key, b"x" * 2000000)
         self.assertEqual(c.pipeline([("MULTI",), ("SET", key, 2)]), [b"OK", b"QUEUED"])
-        self.in_doubt(c, "EXEC")
+        self.assert_in_doubt(c, "EXEC")
         c.ok("WATCH", key)
         self.assertEqual(c.pipeline([("MULTI",), ("SET", key, 3)]), [b"OK", b"QUEUED"])
-        self.in_doubt(c, "EXEC")
+        self.assert_in_doubt(c, "EXEC")
         self.assertEqual(c("GET", key), b"3")
         c.ok("HELLO", 3)
-        self.in_doubt(c, "HSET", self.key("hash"), "a", 1)
-        self.in_doubt(c, "BLPOP", list_key, 0)
+        self.assert_in_doubt(c, "HSET", self.key("hash"), "a", 1)
+        self.assert_in_doubt(c, "BLPOP", list_key, 0)
         harness.wait_until(lambda: c("LRANGE", list_key, 0, -1) == [b"1", b"2", b"3"], 10, "the element to be back")
 
-    def test_others_read_on(self):
+    def test_reads_continue_while_write_waits(self):
         writer, reader = self.client(), self.client()
         key = self.key("k")
         writer.ok("SET", key, "old")
@@ -166,7 +165,7 @@ class Frozen(Base):
         replica.thaw()
         self.assertEqual(writer.read(), b"OK")
 
-    def test_later_writes_are_refused_and_do_not_run(self):
+    def test_later_writes_are_rejected_and_do_not_run(self):
         c = self.client()
         replica = self.replica(0)
         replica.freeze()
@@ -179,7 +178,7 @@ class Frozen(Base):
         replica.thaw()
         self.assertEqual(c.read(), b"OK")
 
-    def test_a_client_that_leaves_swallows_nothing(self):
+    def test_element_is_requeued_when_client_disconnects(self):
         key = self.key("queue")
         c = self.client()
         c.ok("RPUSH", key, "element")
@@ -190,7 +189,7 @@ class Frozen(Base):
         leaving.close()
         harness.wait_until(lambda: c("LRANGE", key, 0, -1) == [b"element"], 15, "the element to be back")
 
-    def test_the_primary_falls_silent_behind_its_reply(self):
+    def test_primary_becomes_unresponsive_after_replying(self):
         c = self.client()
         primary, replica = self.cluster.primary_of(0), self.replica(0)
         replica.freeze()
@@ -201,7 +200,7 @@ class Frozen(Base):
             self.assertError(c.read(), "INDOUBT")
         primary.thaw()
 
-    def test_set_while_it_runs(self):
+    def test_setting_changes_at_runtime(self):
         c = self.client()
         self.replica(0).freeze()
         self.addCleanup(c.ok, "CONFIG", "SET", "durable", 1)
@@ -212,8 +211,8 @@ class Frozen(Base):
             self.assertError(c("SET", self.key("k"), 2), "INDOUBT")
 
 
-class Order(harness.JudgedTest):
-    """Random pipelines, judged by a single Redis: durable writes and reads take different links."""
+class Order(harness.ReferenceTest):
+    """Compares random pipelines with a single Redis, because durable writes and reads use different connections."""
 
     REPLICAS = 1
     NODE_TIMEOUT = 30000
@@ -231,15 +230,15 @@ class Order(harness.JudgedTest):
     def compare(self, rounds, resp, changes=lambda: None):
         r = random.Random(harness.SEED + resp)
         keys = [self.cluster.key(i % 3, "%s%d:%d" % (self._testMethodName, resp, i), i) for i in range(7)]
-        with self.proxy.client() as c, self.judge.client() as judge:
-            for client in (c, judge):
+        with self.proxy.client() as c, self.reference.client() as reference:
+            for client in (c, reference):
                 client.ok("HELLO", resp)
             for i in range(rounds):
-                # What several slots do together is not ordered among them, so one key serves all of some pipelines.
+                # Commands on different slots are not ordered, so some pipelines use a single key.
                 some = keys if i % 3 else [keys[i % len(keys)]] * 3
                 commands = [self.commands(r, some) for _ in range(r.randrange(1, 40))]
                 changes()
-                self.assertEqual(c.pipeline(commands), judge.pipeline(commands), "seed %d, round %d" % (harness.SEED, i))
+                self.assertEqual(c.pipeline(commands), reference.pipeline(commands), "seed %d, round %d" % (harness.SEED, i))
 
     def test_pipelines(self):
         for resp in (2, 3):
@@ -258,17 +257,17 @@ class Order(harness.JudgedTest):
         self.compare(400, 2, change)
 
 
-class Refused(harness.ProxyTest):
-    """Replicas that the topology does not have."""
+class Rejected(harness.ProxyTest):
+    """The shard has fewer replicas than `durable` requires."""
 
     PRIMARIES = 1
     DIRECTIVES = {"workers": 1, "request-timeout": NEVER_MS}
 
-    def test_refused_at_once_and_not_run(self):
+    def test_rejected_immediately_without_running(self):
         c = self.client()
         c.ok("CONFIG", "SET", "durable", 1)
         self.addCleanup(c.ok, "CONFIG", "SET", "durable", 0)
-        harness.wait_until(lambda: c("SET", "k", 1).code == "NOREPLICAS", 10, "a refusal")
+        harness.wait_until(lambda: c("SET", "k", 1).code == "NOREPLICAS", 10, "a rejection")
         replies = c.pipeline([("SET", "k", 1), ("GET", "k"), ("BLPOP", "list", 1), ("MULTI",), ("INCR", "k"), ("EXEC",), ("PING",)])
         for at in (0, 2, 5):
             self.assertError(replies[at], "NOREPLICAS")
@@ -278,7 +277,7 @@ class Refused(harness.ProxyTest):
 
 
 class Killed(harness.ProxyTest):
-    """kill -9 of a primary under pipelined writes; its replica takes over. What was acknowledged is counted there."""
+    """Kills a primary under pipelined writes, then counts the acknowledged writes on the promoted replica."""
 
     REPLICAS = 1
     NODE_TIMEOUT = 30000
@@ -290,7 +289,7 @@ class Killed(harness.ProxyTest):
         self.cluster.heal()
 
     def write(self, name, acknowledged, stop):
-        """Pipelines of new keys until somebody stops it or the first error comes."""
+        """Writes pipelines of new keys until `stop` is set or a write fails."""
         with self.proxy.client() as c:
             count = 0
             while not stop:
@@ -301,8 +300,8 @@ class Killed(harness.ProxyTest):
                 if any(isinstance(reply, harness.ReplyError) for reply in replies):
                     return
 
-    def lost(self, durable, behind):
-        """How many acknowledged writes are gone, and of how many. `behind`: the replica stands still before the end."""
+    def lost(self, durable, lagging):
+        """Returns (lost, total) acknowledged writes. If `lagging` is set, freezes the replica before the kill."""
         with self.proxy.client() as c:
             c.ok("CONFIG", "SET", "durable", 1)
             harness.wait_until(lambda: c("SET", self.cluster.key(0), 1) == b"OK", 10, "the proxy to see the replica")
@@ -312,34 +311,34 @@ class Killed(harness.ProxyTest):
         acknowledged, stop = [], []
         writers = [harness.Worker(self.write, "%s:%d:%d" % (self._testMethodName, durable, i), acknowledged, stop) for i in range(4)]
         harness.wait_until(lambda: len(acknowledged) > 2000, 60, "writes")
-        if behind:
+        if lagging:
             new.freeze()
-            # More than the sockets between the two can hold.
+            # Write more than the socket buffers between the nodes can hold.
             sent = len(acknowledged)
             harness.wait_until(lambda: durable or len(acknowledged) > sent + 3000, 60, "writes that the replica does not have")
         old.kill()
         stop.append(True)
-        if behind:
+        if lagging:
             new.thaw()
         harness.wait_until(lambda: new("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK", 10, "the replica to take over")
         for writer in writers:
             writer.finish()
         with new.client() as c:
-            there = sum(c("EXISTS", *acknowledged[i : i + 1]) for i in range(len(acknowledged)))
+            present = sum(c("EXISTS", *acknowledged[i : i + 1]) for i in range(len(acknowledged)))
         for node in (old, new):
             if node.alive():
                 node("FLUSHALL")
-        return len(acknowledged) - there, len(acknowledged)
+        return len(acknowledged) - present, len(acknowledged)
 
     def test_nothing_acknowledged_is_lost(self):
-        for behind in (False, True):
-            lost, all_of_them = self.lost(1, behind)
-            print("durable 1, replica %s: %d of %d lost" % ("behind" if behind else "up to date", lost, all_of_them))
+        for lagging in (False, True):
+            lost, total = self.lost(1, lagging)
+            print("durable 1, replica %s: %d of %d lost" % ("behind" if lagging else "up to date", lost, total))
             self.assertEqual(lost, 0)
             self.cluster.heal()
 
-    def test_without_it_writes_are_lost(self):
-        """That the other test would see it."""
-        lost, all_of_them = self.lost(0, True)
-        print("durable 0, replica behind: %d of %d lost" % (lost, all_of_them))
+    def test_writes_are_lost_without_durable(self):
+        """Control case: shows that the previous test can detect lost writes."""
+        lost, total = self.lost(0, True)
+        print("durable 0, replica behind: %d of %d lost" % (lost, total))
         self.assertGreater(lost, 0)

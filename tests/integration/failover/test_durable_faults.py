@@ -44,10 +44,10 @@ class Retries(harness.ProxyTest):
         before_retry()
         c.cmd(*retry)
 
-        def answered():
+        def has_reply():
             return bool(select.select([c.sock], [], [], 0)[0])
 
-        wait_until(lambda: answered() or primary.info("clients")["blocked_clients"] == "1", 15, "the retry to run")
+        wait_until(lambda: has_reply() or primary.info("clients")["blocked_clients"] == "1", 15, "the retry to run")
         self.assertFalse(select.select([c.sock], [], [], 0.3)[0], "the reply should wait for the replica")
         replica.thaw()
         return c.read()
@@ -119,8 +119,8 @@ class Base(harness.ProxyTest):
         with self.proxy.client() as c:
             return c("GET", self.cluster.key(shard, "w"))
 
-    def cli(self, *words):
-        argv = [harness.bin_path("keyway-cli"), *words, "--meta", self.meta.leader().addr]
+    def cli(self, *args):
+        argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.meta.leader().addr]
         return subprocess.run(argv, env={"KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
 
     def blocked(self):
@@ -135,13 +135,13 @@ class Quorum(Base):
     def diverge(self):
         """Acknowledges a write that only one replica has. Returns the primary, that replica and the frozen other one."""
         primary = self.primary(0)
-        behind, ahead = [node for node in self.cluster.nodes if node is not primary]
+        lagging, ahead = [node for node in self.cluster.nodes if node is not primary]
         self.write(0, "old")
-        wait_until(lambda: all(node("DBSIZE") for node in (behind, ahead)), 20, "both replicas to have the key")
-        behind.freeze()
+        wait_until(lambda: all(node("DBSIZE") for node in (lagging, ahead)), 20, "both replicas to have the key")
+        lagging.freeze()
         primary("CLIENT", "KILL", "TYPE", "replica")
         self.write(0, "new")
-        return primary, ahead, behind
+        return primary, ahead, lagging
 
     def expect_blocked(self, primary):
         wait_until(lambda: self.blocked() or self.primary(0) is not primary, 30, "the leader to decide")
@@ -149,29 +149,29 @@ class Quorum(Base):
 
     @pytest.mark.core
     def test_waits_for_the_replica_that_has_the_write(self):
-        """The promise outlives both the setting and the proxy that made it."""
-        primary, ahead, behind = self.diverge()
+        """The guarantee still holds after the setting is disabled and the proxy has stopped."""
+        primary, ahead, lagging = self.diverge()
         with self.proxy.client() as c:
             c.ok("CONFIG", "SET", "durable", 0)
         self.proxy.stop()
         ahead.freeze()
         primary.kill()
-        behind.thaw()
+        lagging.thaw()
         self.expect_blocked(primary)
         ahead.thaw()
         wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
         self.proxy.start()
         self.assertEqual(self.read(0), b"new")
 
-    def test_a_restarted_replica_is_no_witness_and_force_overrides(self):
-        primary, ahead, behind = self.diverge()
+    def test_restarted_replica_does_not_count_toward_quorum_unless_forced(self):
+        primary, ahead, lagging = self.diverge()
         ahead.kill()
         primary.kill()
         ahead.start()
-        behind.thaw()
+        lagging.thaw()
         self.expect_blocked(primary)
         self.assertEqual(self.meta.leader().keyway("FAILOVER", primary.addr, "FORCE"), b"OK")
-        self.assertIs(self.primary(0), behind)
+        self.assertIs(self.primary(0), lagging)
 
     def restart_empty(self, primary):
         primary.kill()
@@ -181,24 +181,24 @@ class Quorum(Base):
         wait_until(lambda: self.meta.leader().keyway("OPS"), 30, "the restarted primary to be fenced")
 
     def test_a_restarted_primary_is_replaced_once_its_replicas_respond(self):
-        primary, ahead, behind = self.diverge()
+        primary, ahead, lagging = self.diverge()
         ahead.freeze()
         self.restart_empty(primary)
         with self.proxy.client() as c:
             c.cmd("GET", self.cluster.key(0, "w"))
-            behind.thaw()
+            lagging.thaw()
             ahead.thaw()
             self.assertEqual(c.read(60), b"new")
         wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
 
     @pytest.mark.core
     def test_replicas_do_not_copy_a_restarted_primary(self):
-        """The primary's configuration starts a copy at once. The hold also outlives the leader that applied it."""
-        primary, ahead, behind = self.diverge()
+        """The primary is configured to start a full sync immediately. The hold also survives a leader change."""
+        primary, ahead, lagging = self.diverge()
         ahead.freeze()
         primary.kill()
-        behind.thaw()
-        wait_until(lambda: is_held(behind), 30, "the reachable replica to be held")
+        lagging.thaw()
+        wait_until(lambda: is_held(lagging), 30, "the reachable replica to be held")
         primary.start()
         wait_until(lambda: primary.error_count("WRONGPASS"), 30, "the held replica to be turned away")
         wait_until(lambda: is_held(primary), 30, "the restarted primary to be held")
@@ -263,7 +263,7 @@ class MetadataRestart(Base):
     PRIMARIES = 1
     META_DIRECTIVES = {"down-after": 60000}
 
-    def test_a_restart_is_detected_after_the_whole_service_restarts(self):
+    def test_primary_restart_is_detected_after_service_restart(self):
         primary = self.primary(0)
         self.write(0, "kept")
         wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id), 30, "the run ID to be stored")
@@ -274,14 +274,14 @@ class MetadataRestart(Base):
         self.meta.heal()
         wait_until(lambda: self.primary(0) is not primary, 30, "the replica to be promoted")
         self.assertEqual(self.read(0), b"kept")
-        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id) is None, 30, "the record to go")
+        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id) is None, 30, "the record to be deleted")
 
 
 class Registration(Base):
     PRIMARIES = 1
     DURABLE = 0
 
-    def test_no_durable_write_before_the_service_knows(self):
+    def test_durable_writes_require_registration(self):
         self.write(0, "plain")
         for node in self.meta.nodes:
             node.kill()

@@ -1,8 +1,8 @@
-"""
-Failover by gossip, seen through the proxy: clients keep their connections, reads are retried in silence, a write
-that was on a link that died is -INDOUBT and is never repeated, what was not yet sent waits for the new primary.
+"""Redis Cluster's own failover, seen through the proxy. Clients keep their connections and reads are retried
+transparently. A write in flight on a failed connection returns -INDOUBT and is never repeated. Unsent requests wait for
+the new primary.
 
-The node is frozen before it is killed where a test must know that requests were written to it and not executed.
+Tests that need requests to be delivered but not executed freeze the node before killing it.
 """
 
 import pytest
@@ -11,7 +11,7 @@ import harness
 
 
 class Base(harness.ProxyTest):
-    """Requests may wait for a second vote: a replica asks again after four node timeouts at the soonest."""
+    """The timeout allows for a second election, which starts after at least four node timeouts."""
 
     NODE_TIMEOUT = 1000
     REPLICAS = 1
@@ -20,8 +20,8 @@ class Base(harness.ProxyTest):
     def setUp(self):
         self.cluster.heal()
 
-    def replicated(self, primary):
-        """Waits until the replicas have all that the primary has."""
+    def wait_replicated(self, primary):
+        """Waits until the replicas have caught up with the primary."""
 
         def same():
             offset = primary.info("replication")["master_repl_offset"]
@@ -32,14 +32,14 @@ class Base(harness.ProxyTest):
 
 
 class InFlight(Base):
-    """What was written to a node that reads no more. The cluster must not give the node up before all is written."""
+    """Requests sent to a frozen node. The node timeout must outlast sending them."""
 
     NODE_TIMEOUT = int(2500 * min(2, harness.TIME_SCALE))
 
     def freeze_with(self, shard, client, data):
-        """Freezes the shard's primary, sends data through the client and waits until it lies at the node unread."""
+        """Freezes the shard's primary, sends `data` and waits until it is in the node's receive buffer."""
         primary = self.cluster.primary_of(shard)
-        self.replicated(primary)
+        self.wait_replicated(primary)
         primary.freeze()
         with primary.receiving(len(data)):
             client.send(data)
@@ -83,14 +83,14 @@ class InFlight(Base):
 class Failover(Base):
     NODE_TIMEOUT = 1000
 
-    def test_what_was_not_sent_waits_for_the_new_primary(self):
+    def test_unsent_requests_wait_for_new_primary(self):
         c = self.client()
         key = self.cluster.key(0, "waiting")
         c.ok("SET", key, 1)
         primary = self.cluster.primary_of(0)
-        self.replicated(primary)
+        self.wait_replicated(primary)
         primary.kill()
-        # Two turns, so that the proxy knows of the broken link when the second is sent.
+        # Use two round trips, so that the proxy has seen the broken connection before the second.
         first = c("INCR", key)
         if isinstance(first, harness.ReplyError):
             self.assertError(first, "INDOUBT")
@@ -99,8 +99,8 @@ class Failover(Base):
         self.assertEqual(replies[-1], b"%d" % replies[-2])
         self.assertEqual(replies[:20], list(range(replies[0], replies[0] + 20)))
 
-    def test_traffic_through_a_kill(self):
-        """Sequential traffic to all shards on connections made before the kill; only the dead shard pauses."""
+    def test_traffic_continues_during_failover(self):
+        """Existing connections send to all shards. Only traffic to the failed shard pauses."""
         self.client().pipeline([("SET", self.cluster.key(i, "t"), "v") for i in range(3)])
         stop = []
 
@@ -148,12 +148,12 @@ class Failover(Base):
         self.assertIn(in_doubt, ([0, 0, 0], [0, 1, 0]))
 
     def test_a_fresh_client_finds_the_new_primary(self):
-        """No traffic while it happens: the proxy notices by itself, and the first request is served at once."""
+        """The proxy detects the failover without traffic and serves the first request immediately."""
         key = self.cluster.key(2, "fresh")
         with self.proxy.client() as c:
             c.ok("SET", key, "kept")
         primary = self.cluster.primary_of(2)
-        self.replicated(primary)
+        self.wait_replicated(primary)
         primary.kill()
         new = self.cluster.wait_promoted(2, primary)
         with self.proxy.client() as c:

@@ -9,7 +9,7 @@ import tls_harness
 import web
 from cli_harness import DEGRADED, DOWN, FAILED, HEALTHY, CliTest
 from harness import Cluster, Server, free_port, wait_until
-from meta_harness import CALM, SECRET, MetaCluster
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 PASSWORD = "the right password"
 LOGIN = {"KEYWAY_CLUSTER_PASSWORD": PASSWORD}
@@ -36,7 +36,7 @@ class HealthTest(CliTest):
         pass
 
     def start_meta(self, count=1, directives=None):
-        settings = {**(CALM if count > 1 else {}), "cluster-password": PASSWORD, "down-after": 10000, **(directives or {})}
+        settings = {**(LONG_TIMEOUTS if count > 1 else {}), "cluster-password": PASSWORD, "down-after": 10000, **(directives or {})}
         self.meta = MetaCluster(count, settings, start=False)
         self.addCleanup(self.meta.close)
         for node in self.meta.nodes:
@@ -50,7 +50,7 @@ class HealthTest(CliTest):
         return self.cluster.nodes
 
     def attach_and_wait(self):
-        self.good(self.attach(env=LOGIN), "Attached")
+        self.assertSuccess(self.attach(env=LOGIN), "Attached")
         for node in self.cluster.nodes:
             self.wait_setting(node, "yes")
 
@@ -84,7 +84,7 @@ class Credentials(HealthTest):
 
         status = self.wait_status(DEGRADED, "Metadata node 1 cannot log in", "and 1 more (WRONGPASS")
         self.assertEqual([(node["reachable"], node["offset"]) for node in status["nodes"]], [(1, -1)] * 2)
-        self.gives(self.cli("doctor", env=LOGIN), DEGRADED, "cannot log in")
+        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, "cannot log in")
         self.assertEqual(metric(meta, "keyway_meta_failover_problems"), 1)
         self.assertEqual(metric(meta, "keyway_meta_redis_nodes_down"), 0)
         page = json.loads(web.get(meta.directives["metrics-port"], "/status.json", "default:" + SECRET).text)
@@ -104,7 +104,7 @@ class Credentials(HealthTest):
         nodes = self.start_cluster()
         follower = self.meta.followers()[0]
         follower("CONFIG", "SET", "cluster-password", "stale")
-        self.gives(self.attach(env=LOGIN), FAILED, "metadata node %d cannot log in" % follower.id, "WRONGPASS")
+        self.assertExit(self.attach(env=LOGIN), FAILED, "metadata node %d cannot log in" % follower.id, "WRONGPASS")
         self.assertEqual(self.meta.leader().status()["attached"], 0)
         self.assertEqual(setting(nodes[1], "cluster-replica-no-failover"), "no")
 
@@ -125,9 +125,9 @@ class Credentials(HealthTest):
         self.start_meta(directives={"cluster-username": "meta"})
         node = Server(password=PASSWORD, cluster=True).start()
         self.addCleanup(node.kill)
-        self.gives(self.cli("create", node.addr, env=LOGIN), FAILED, "WRONGPASS", "no changes were made")
+        self.assertExit(self.cli("create", node.addr, env=LOGIN), FAILED, "WRONGPASS", "no changes were made")
         node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "-@all")
-        self.gives(self.cli("create", node.addr, env=LOGIN), FAILED, "denies INFO, CLUSTER NODES")
+        self.assertExit(self.cli("create", node.addr, env=LOGIN), FAILED, "denies INFO, CLUSTER NODES")
         self.assertIn(b"cluster_slots_assigned:0", node("CLUSTER", "INFO"))
 
     def test_node_add_requires_access(self):
@@ -137,7 +137,7 @@ class Credentials(HealthTest):
         self.attach_and_wait()
         node = Server(password=PASSWORD, cluster=True).start()
         self.addCleanup(node.kill)
-        self.gives(self.cli("node", "add", node.addr, "--replica-of", primary.addr, env=LOGIN), FAILED, "cannot log in")
+        self.assertExit(self.cli("node", "add", node.addr, "--replica-of", primary.addr, env=LOGIN), FAILED, "cannot log in")
         self.assertIn(b"cluster_known_nodes:1", node("CLUSTER", "INFO"))
 
     def test_a_primary_that_rejects_connections_is_not_replaced(self):
@@ -161,13 +161,13 @@ class Credentials(HealthTest):
 
     def test_tls_problems_are_not_an_outage(self):
         certificate = tls_harness.Authority().issue("node")
-        stranger = tls_harness.Authority("other").issue("meta")
+        untrusted = tls_harness.Authority("other").issue("meta")
         self.start_meta(directives={"down-after": 1000})
         (node,) = self.start_cluster(replicas=0, machines=[tls_harness.TlsOnly(certificate)])
         (meta,) = self.meta.nodes
         meta.keyway("ATTACH", node("CLUSTER", "NODES"))
         self.wait_status(DEGRADED, "'tls-cluster' setting")
-        meta.directives.update({"tls-cluster": "yes", **stranger.directives()})
+        meta.directives.update({"tls-cluster": "yes", **untrusted.directives()})
         meta.restart()
         self.wait_status(DEGRADED, "cannot log in", "TLS: ")
 
@@ -178,7 +178,7 @@ class DeniedCommands(HealthTest):
         primary, replica = nodes = self.start_cluster()
         for node in nodes:
             node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all", "-config")
-        self.good(self.attach(env=LOGIN), "denies CONFIG SET", "own failover stays on")
+        self.assertSuccess(self.attach(env=LOGIN), "denies CONFIG SET", "own failover stays on")
         self.wait_status(DEGRADED, "lacks permissions on 2 Redis nodes", "denies CONFIG SET")
         primary.freeze()  # looks the same as a script that runs for less than the default busy-reply-threshold
         self.addCleanup(primary.thaw)
@@ -218,7 +218,7 @@ class DeniedCommands(HealthTest):
         primary.kill()
         wait_until(lambda: is_primary(replica), what="the promotion")
 
-    def test_renamed_commands_disable_only_what_needs_them(self):
+    def test_renamed_commands_disable_only_dependent_features(self):
         self.start_meta()
         primary, replica = self.start_cluster(config={"include": self.write_config('rename-command MIGRATE ""')})
         primary("ACL", "SETUSER", "default", "-client|pause")
@@ -266,9 +266,9 @@ class Down(HealthTest):
         second.kill()
         status = self.wait_status(DOWN, "Shard 2 is DOWN: 8192 of 16384 slots (50%) are unavailable")
         self.assertEqual((status["state"], status["unavailable_slots"]), ("down", 8192))
-        self.gives(self.cli("status"), DOWN, "Cluster keyway: down", "8192 of 16384 slots unavailable")
-        self.gives(self.cli("doctor", env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
-        self.gives(self.cli("doctor", first.addr, meta=False, env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
+        self.assertExit(self.cli("status"), DOWN, "Cluster keyway: down", "8192 of 16384 slots unavailable")
+        self.assertExit(self.cli("doctor", env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
+        self.assertExit(self.cli("doctor", first.addr, meta=False, env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
         self.assertEqual(metric(self.meta.nodes[0], "keyway_meta_unavailable_slots"), 8192)
         second.start()
         self.wait_status(HEALTHY)

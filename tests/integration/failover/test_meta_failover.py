@@ -1,6 +1,5 @@
-"""
-Failover by the metadata service: real Redis nodes, three keyway-meta, a proxy that follows them. The nodes' own node
-timeout is so long that gossip cannot be what replaces a primary here.
+"""Failover by the metadata service, with real Redis nodes, three metadata nodes and a proxy. The Redis node timeout is
+long enough to rule out Redis Cluster's own failover.
 """
 
 import glob
@@ -18,15 +17,15 @@ from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 GOSSIP_MS = 60000
-MOVED_S = 2.0  # many times what it takes: a busy machine must not fail these tests; the benchmark has the figures
+FAILOVER_LIMIT_S = 2.0  # generous, to tolerate a busy host; see the benchmark for actual times
 
 
 class Writer:
-    """INCRs of one key on a connection of its own, until it is asked to stop. `gap` is the longest time without one."""
+    """Increments one key on its own connection until stopped. `gap` is the longest time between successes."""
 
     def __init__(self, proxy, key):
         self.key = key
-        self.good = []  # (moment, value)
+        self.good = []  # (timestamp, value)
         self.errors = []
         self._stop = False
         self._client = proxy.client()
@@ -48,7 +47,7 @@ class Writer:
 
     def wait_more(self, count=50):
         goal = len(self.good) + count
-        wait_until(lambda: len(self.good) >= goal, 20, "writes to go on")
+        wait_until(lambda: len(self.good) >= goal, 20, "more writes")
 
     @property
     def gap(self):
@@ -81,7 +80,7 @@ class Base(harness.ProxyTest):
         cls.proxy.stop()
 
     def setUp(self):
-        """Everybody runs, each shard has a replica in sync, and the nodes have Keyway's settings."""
+        """Waits until all nodes are running, in sync and configured by the metadata service."""
         self.meta.heal()
         for node in self.cluster.nodes:
             if not node.alive():
@@ -111,18 +110,18 @@ class Base(harness.ProxyTest):
         return writer
 
     def primary(self, shard):
-        """As the service has recorded it."""
+        """Returns the shard's primary according to the metadata service."""
         slot = harness.slot_of(self.cluster.key(shard, "w"))
         for entry in self.meta.leader().keyway("SLOTS"):
             if entry[0] <= slot <= entry[1]:
                 return next(node for node in self.cluster.nodes if node.port == entry[2][1])
         raise AssertionError("slot %d has no owner" % slot)
 
-    def no_operation(self):
-        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 10, "the operation to end")
+    def wait_idle(self):
+        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 10, "the operation to finish")
 
 
-class Death(Base):
+class PrimaryFailure(Base):
     META_DIRECTIVES = {"keep-lost": "yes"}
 
     @pytest.mark.tsan
@@ -140,15 +139,15 @@ class Death(Base):
         self.assertLessEqual(len(writer.errors), 1)
         for error in writer.errors:
             self.assertError(error, "INDOUBT")
-        self.no_operation()
+        self.wait_idle()
 
     @pytest.mark.timing
     def test_writes_resume_quickly_after_a_crash(self):
         writer = self.writer(0)
         self.primary(0).kill()
         writer.wait_more()
-        self.assertLess(writer.gap, MOVED_S)
-        self.no_operation()
+        self.assertLess(writer.gap, FAILOVER_LIMIT_S)
+        self.wait_idle()
 
     @pytest.mark.core
     def test_the_old_primary_comes_back_as_a_replica(self):
@@ -161,30 +160,30 @@ class Death(Base):
         writer.wait_more()
         self.assertNotEqual(self.primary(1).port, old.port)
         values = [value for _, value in writer.good]
-        self.assertEqual(values, sorted(set(values)), "a write was undone while nobody was looking")
+        self.assertEqual(values, sorted(set(values)), "an acknowledged write was rolled back")
 
     @pytest.mark.timing
     def test_a_frozen_primary_is_fenced_before_it_is_replaced(self):
-        """What it acknowledges when it wakes up must not reach a client: the writes are gone."""
+        """Acknowledgments from the resumed primary must not reach a client, because those writes are discarded."""
         writer = self.writer(2)
         old = self.primary(2)
         old.freeze()
         writer.wait_more()
         old.thaw()
-        wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the thawed one to follow")
+        wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the old primary to become a replica")
         writer.wait_more()
         writer.stop()
-        self.assertLess(writer.gap, 1 + MOVED_S, "the leader had to wait for a proxy that did not confirm the fence")
+        self.assertLess(writer.gap, 1 + FAILOVER_LIMIT_S, "the leader had to wait for a proxy that did not confirm the fence")
         values = [value for _, value in writer.good]
         self.assertEqual(values, sorted(set(values)))
         with self.proxy.client() as c:
             self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
 
-    def test_what_was_lost_is_told(self):
-        """A frozen primary runs what waits in its sockets when it wakes up, and then drops it."""
+    def test_lost_writes_are_reported(self):
+        """A resumed primary executes the commands in its socket buffers and then discards the results."""
         old, leader = self.primary(0), self.meta.leader()
         files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
-        before = set(glob.glob(files))  # of an earlier death
+        before = set(glob.glob(files))  # left by an earlier failover
         with old.client() as c:
             c("PING")
             old.freeze()
@@ -201,12 +200,12 @@ class Death(Base):
         self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
 
     @pytest.mark.timing
-    def test_what_is_only_busy_is_left_alone(self):
-        """A script of several times down-after, and the forks of a save: the node says that it lives."""
+    def test_busy_primary_is_not_replaced(self):
+        """Neither a script that outlasts down-after nor a background save triggers a failover."""
         writer = self.writer(0)
         old = self.primary(0)
         leader = self.meta.leader()
-        before = len(leader.log())  # where it may have taken the place of another
+        before = len(leader.log())  # the log may contain earlier failovers
         script = harness.LUA_BUSY + "busy(3) return 'done'"
         with old.client() as c:
             c.cmd("EVAL", script, 0)
@@ -216,8 +215,8 @@ class Death(Base):
         self.assertEqual(self.primary(0).port, old.port)
         self.assertNotIn("failover: Primary", leader.log()[before:])
 
-    def test_one_primary_after_the_other(self):
-        """A leader that dies in between loses nothing: the next goes on."""
+    def test_consecutive_failovers_with_leader_changes(self):
+        """The leader is killed with each primary, and the next leader completes the failover."""
         for shard in range(self.PRIMARIES):
             writer = self.writer(shard, "chain")
             old = self.primary(shard)
@@ -226,12 +225,12 @@ class Death(Base):
             leader.kill()
             writer.wait_more()
             self.meta.heal()
-            self.no_operation()
+            self.wait_idle()
             self.assertNotEqual(self.primary(shard).port, old.port)
             old.start()
 
 
-class Asked(Base):
+class Planned(Base):
     META_DIRECTIVES = {"down-after": 60000}  # a busy host must not cause an unplanned failover
 
     def failover(self, *args):
@@ -253,12 +252,12 @@ class Asked(Base):
             self.assertEqual(values, list(range(values[0], values[0] + len(values))))
 
     def test_a_planned_failover_waits_for_durable_writes(self):
-        """What the old primary has answered, and its replica has not confirmed yet, would be in doubt for ever."""
+        """Otherwise, writes that the primary has executed but the replica has not confirmed would be in doubt."""
         self.proxy.client().ok("CONFIG", "SET", "durable", 1)
         self.addCleanup(self.proxy.client().ok, "CONFIG", "SET", "durable", 0)
         writers = [self.writer(0, "durable%d" % i) for i in range(8)]
         stop = threading.Event()
-        long = harness.Worker(self.write_batches, stop)  # more than a node reads at once
+        batch_writer = harness.Worker(self.write_batches, stop)  # more than a node reads in one call
         try:
             for _ in range(4):
                 self.assertEqual(self.failover(self.primary(0).addr), b"OK")
@@ -266,7 +265,7 @@ class Asked(Base):
                     writer.wait_more()
         finally:
             stop.set()
-            long.finish()
+            batch_writer.finish()
         self.assertEqual([error for writer in writers for error in writer.errors], [])
 
     def write_batches(self, stop):
@@ -282,7 +281,7 @@ class Asked(Base):
         self.assertEqual(self.failover(old.addr, "TO", replica.addr), b"OK")
         self.assertEqual(self.primary(1).port, replica.port)
 
-    def test_what_cannot_be_done_is_refused_with_the_reason(self):
+    def test_invalid_requests_are_rejected_with_reason(self):
         old = self.primary(2)
         self.assertError(self.failover("nobody:1"), "ERR no such node")
         self.assertError(self.failover(old.addr, "TO", self.primary(0).addr), "ERR the TO node is not a replica")
@@ -291,11 +290,11 @@ class Asked(Base):
         replica.kill()
         wait_until(lambda: "replicas" in str(self.failover(old.addr)), 10, "the dead replica to be noticed")
         self.assertEqual(self.primary(2).port, old.port)
-        self.no_operation()
+        self.wait_idle()
 
 
 class Settings(Base):
-    def test_detach_gives_the_nodes_their_elections_back(self):
+    def test_detach_restores_redis_failover(self):
         self.meta.leader().keyway("DETACH")
         wait_until(
             lambda: all(n("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"no" for n in self.cluster.nodes),
@@ -305,22 +304,22 @@ class Settings(Base):
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         wait_until(self.healthy, 20, "the nodes to be taken over again")
 
-    def test_more_than_a_third_dead_at_once_is_left_alone(self):
-        """Two of three: it is likelier that the observers are cut off. Nothing is promoted, and the log says why."""
-        silent = [self.primary(0), self.primary(1)]
+    def test_no_failover_when_over_a_third_of_primaries_are_down(self):
+        """With two of three down, a partition is more likely. No replica is promoted, and the log explains why."""
+        frozen = [self.primary(0), self.primary(1)]
         leader = self.meta.leader()
-        for node in silent:
+        for node in frozen:
             node.freeze()
         wait_until(lambda: "more than a third of the primaries appear to be down" in leader.log(), 20, "the alarm")
-        self.assertEqual([self.primary(0).port, self.primary(1).port], [node.port for node in silent])
-        silent[0].thaw()
-        wait_until(lambda: self.primary(1).port != silent[1].port, 20, "the other to be replaced, once one is back")
+        self.assertEqual([self.primary(0).port, self.primary(1).port], [node.port for node in frozen])
+        frozen[0].thaw()
+        wait_until(lambda: self.primary(1).port != frozen[1].port, 20, "the other to be replaced, once one is back")
 
 
-class CutOff(Base):
+class Partition(Base):
     @staticmethod
     def wait_until_held(c, key):
-        """A GET of the client is left without an answer. The line in the log comes first: the workers hear of it after that."""
+        """Waits until a GET gets no reply. The proxy logs the hold before its workers apply it."""
         def held():
             c.cmd("GET", key)
             try:
@@ -331,14 +330,15 @@ class CutOff(Base):
 
         wait_until(held, 20, "requests to be held")
 
-    def test_a_proxy_that_may_be_cut_off_holds_writes(self):
-        """Without the service, and with one primary of three: that one may have been replaced on the other side."""
+    def test_possibly_partitioned_proxy_holds_writes(self):
+        """The proxy reaches only one of three primaries and no metadata node, so that primary may have been replaced.
+        """
         with self.proxy.client() as c:
             key = self.cluster.key(0, "alone")
             c.ok("SET", key, 1)
             for node in self.meta.nodes:
                 node.kill()
-            self.assertEqual(c.ok("INCR", key), 2, "the service alone is not needed")
+            self.assertEqual(c.ok("INCR", key), 2, "losing only the service must not block writes")
             others = [self.cluster.primary_of(shard) for shard in (1, 2)]
             for node in others:
                 node.freeze()
@@ -351,8 +351,8 @@ class CutOff(Base):
             others[0].thaw()
             self.assertEqual((c.read(20), c.read(20)), (b"2", 3))
 
-    def test_without_a_leader_a_metadata_node_is_no_proof(self):
-        """The proxy follows one that is cut off as it is itself: neither of them hears what the others do."""
+    def test_leaderless_metadata_node_does_not_extend_lease(self):
+        """The proxy follows a metadata node on the minority side, so neither learns of the majority's decisions."""
         proxy = self.new_proxy()
         self.addCleanup(proxy.stop)
         with proxy.client() as c:
@@ -374,22 +374,22 @@ class CutOff(Base):
             self.assertEqual((c.read(20), c.read(20)), (b"1", 2))
 
     def test_a_fence_outlives_the_service(self):
-        """The next leader may go on, and promote another: what the old primary answers when it wakes up must be nobody's."""
+        """The next leader may complete the failover, so the old primary must stay fenced when it resumes."""
         old = self.primary(0)
-        silent = self.new_proxy()
-        self.addCleanup(silent.stop)
+        frozen = self.new_proxy()
+        self.addCleanup(frozen.stop)
         wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
         with self.proxy.client() as c:
             key = self.cluster.key(0, "fenced")
             c.ok("SET", key, 1)
-            silent.proc.send_signal(signal.SIGSTOP)  # the leader waits for its word, too
-            self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+            frozen.proc.send_signal(signal.SIGSTOP)  # the leader also waits for this proxy's acknowledgment
+            self.addCleanup(frozen.proc.send_signal, signal.SIGCONT)
             old.freeze()
             wait_until(lambda: any("fence" in str(op) for op in self.meta.leader().keyway("OPS")), 20, "the fence")
             lost = self.proxy.log().count("Cannot connect to any metadata node")
             for node in self.meta.nodes:
                 node.kill()
-            wait_until(lambda: self.proxy.log().count("Cannot connect to any metadata node") > lost, 20, "the end of the service")
+            wait_until(lambda: self.proxy.log().count("Cannot connect to any metadata node") > lost, 20, "the proxy to lose the service")
             c.cmd("INCR", key)
             old.thaw()
             with self.assertRaises(socket.timeout):
@@ -400,13 +400,13 @@ class CutOff(Base):
 
 
 class Lease(Base):
-    """Both sides of cluster/topology/lease.h. The bounds leave room for a busy machine; test_playbooks.py has the exact one."""
+    """Both sides of cluster/topology/lease.h. The bounds tolerate a busy host; test_playbooks.py has the exact one."""
 
-    META_DIRECTIVES = {"election-timeout": 300}  # as delivered: the lease grows with it
+    META_DIRECTIVES = {"election-timeout": 300}  # the default; the lease scales with it
 
     @pytest.mark.timing
     def test_a_proxy_stops_writing_soon_after_it_is_cut_off(self):
-        """Nobody closes a connection. One primary stays on its side."""
+        """Simulates a partition that closes no connections and leaves one primary reachable."""
         writer = self.writer(0, "leased")
         writer.wait_more()
         others = [self.cluster.primary_of(shard) for shard in (1, 2)]
@@ -425,18 +425,18 @@ class Lease(Base):
         writer.wait_more()
 
     @pytest.mark.timing
-    def test_a_machine_with_a_primary_a_proxy_and_the_leader_is_gone(self):
-        silent = self.new_proxy()
-        self.addCleanup(silent.stop)
+    def test_loss_of_host_with_primary_proxy_and_leader(self):
+        frozen = self.new_proxy()
+        self.addCleanup(frozen.stop)
         wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
         writer, old, leader = self.writer(1, "machine"), self.primary(1), self.meta.leader()
         writer.wait_more()
-        self.addCleanup(silent.proc.send_signal, signal.SIGCONT)
+        self.addCleanup(frozen.proc.send_signal, signal.SIGCONT)
         self.addCleanup(leader.cont)
-        silent.proc.send_signal(signal.SIGSTOP)
+        frozen.proc.send_signal(signal.SIGSTOP)
         leader.stop()
         old.freeze()
         writer.wait_more(200)
         print("note: a machine is gone: %.2f s without a write" % writer.gap)
-        self.assertGreater(writer.gap, 2.0, "down-after, and the lease of the proxy that says nothing")
+        self.assertGreater(writer.gap, 2.0, "expected down-after plus the frozen proxy's lease")
         self.assertLess(writer.gap, 5.0)

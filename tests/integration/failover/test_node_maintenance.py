@@ -1,4 +1,5 @@
-"""What the metadata leader does to the Redis nodes: managed and stored settings, the script probe, and failing steps."""
+"""How the metadata leader maintains the Redis nodes: managed and stored settings, the script probe and failed steps.
+"""
 
 import json
 import os
@@ -105,7 +106,7 @@ class Detach(MaintenanceTest):
         rewritten, untouched = self.replicas
         text = config_text(untouched)
         rewritten("CONFIG", "REWRITE")
-        self.good(self.cli("detach", "--yes"))
+        self.assertSuccess(self.cli("detach", "--yes"))
         for node in self.cluster.nodes:
             self.assert_restored(node)
         self.assertEqual(config_text(untouched), text)
@@ -114,40 +115,40 @@ class Detach(MaintenanceTest):
         missed = self.replicas[0]
         missed("CONFIG", "REWRITE")
         missed.kill()
-        self.gives(self.cli("detach", "--yes"), DEGRADED, missed.addr, "detach --nodes")
+        self.assertExit(self.cli("detach", "--yes"), DEGRADED, missed.addr, "detach --nodes")
         missed.start()
         self.assertEqual(settings(missed, MANAGED), MANAGED)
-        self.good(self.cli("detach", "--nodes", missed.addr), "3 of 3 nodes")
+        self.assertSuccess(self.cli("detach", "--nodes", missed.addr), "3 of 3 nodes")
         self.assert_restored(missed)
 
     def test_attaching_another_cluster_restores_the_old_nodes(self):
         other = Cluster(primaries=1)
         self.addCleanup(other.stop)
         self.replicas[0]("CONFIG", "REWRITE")
-        self.good(self.cli("attach", other.nodes[0].addr, "--replace"))
+        self.assertSuccess(self.cli("attach", other.nodes[0].addr, "--replace"))
         for node in self.cluster.nodes:
             self.assert_restored(node)
         wait_until(lambda: settings(other.nodes[0], MANAGED) == MANAGED, 30, "the managed settings")
-        self.good(self.cli("detach", "--yes"))
+        self.assertSuccess(self.cli("detach", "--yes"))
 
     def test_a_shard_gets_the_settings_when_it_joins_and_is_restored_when_it_leaves(self):
         self.meta.leader().keyway("NODECONFIG", "SET", "maxmemory-samples", 9)
         node = harness.Server(cluster=True, config={name: value.decode() for name, value in ORIGINAL.items()}).start()
         self.addCleanup(node.kill)
-        self.good(self.cli("shard", "add", node.addr, "--empty", "--yes"))
+        self.assertSuccess(self.cli("shard", "add", node.addr, "--empty", "--yes"))
         expected = {**MANAGED, "maxmemory-samples": b"9"}
         wait_until(lambda: settings(node, expected) == expected, 30, "the managed and stored settings")
-        self.good(self.cli("shard", "remove", node.addr, "--yes"))
+        self.assertSuccess(self.cli("shard", "remove", node.addr, "--yes"))
         self.assertEqual(settings(node, ORIGINAL), ORIGINAL)
         wait_until(lambda: self.meta.leader().keyway("COUNT", "node-config") == 4, 30, "one setting and three progress records")
 
     def test_node_remove_restores_the_node_or_fails(self):
         for node in self.replicas:
             node("CONFIG", "REWRITE")
-        self.good(self.cli("node", "remove", self.replicas[0].addr, "--yes"))
+        self.assertSuccess(self.cli("node", "remove", self.replicas[0].addr, "--yes"))
         self.assert_restored(self.replicas[0])
         self.deny(self.replicas[1], "config|rewrite")
-        self.gives(self.cli("node", "remove", self.replicas[1].addr, "--yes"), FAILED, "CONFIG REWRITE failed", "NOPERM")
+        self.assertExit(self.cli("node", "remove", self.replicas[1].addr, "--yes"), FAILED, "CONFIG REWRITE failed", "NOPERM")
 
 
 class Attached(MaintenanceTest):
@@ -163,7 +164,7 @@ class Attached(MaintenanceTest):
         client = self.start_proxy()
         command = ("MSETNX", self.cluster.key(0), 1, self.cluster.key(1), 1)
         client.ok("CONFIG", "SET", "maxmemory-samples", 7)
-        self.good(self.cli("detach", "--yes"))
+        self.assertSuccess(self.cli("detach", "--yes"))
         wait_until(lambda: "require an attached cluster" in str(client(*command)), 15, "cross-slot writes to be rejected")
         self.assertEqual(client.ok("KEYWAY", "NODECONFIG", "LIST"), [])
         self.attach_and_wait()
@@ -190,9 +191,9 @@ class Attached(MaintenanceTest):
             self.assertIsInstance(leader("KEYWAY", "NODECONFIG", "SET", "requirepass", "x"), ReplyError)
 
     def progress(self, node):
-        """Returns the words that follow the run ID in the leader's record of the node's current process."""
-        words = (self.meta.leader().keyway("GET", "node-config", b"node:" + node("CLUSTER", "MYID")) or b"").decode().split()
-        return words[1:] if words[:1] == [node.info("server")["run_id"]] else None
+        """Returns the fields after the run ID in the leader's record of the node's current process."""
+        fields = (self.meta.leader().keyway("GET", "node-config", b"node:" + node("CLUSTER", "MYID")) or b"").decode().split()
+        return fields[1:] if fields[:1] == [node.info("server")["run_id"]] else None
 
     def test_a_new_leader_changes_only_the_nodes_that_restarted(self):
         leader, name = self.meta.leader(), "maxmemory-samples"
@@ -224,26 +225,26 @@ class Attached(MaintenanceTest):
         self.meta.leader().keyway("NODECONFIG", "SET", "no-such-setting", 1, "maxmemory-samples", 9)
         restart(self.replica)
         wait_until(lambda: self.warning("rejects a stored setting", "no-such-setting"), 30, "a warning")
-        self.good(self.cli("ops"), "no-such-setting")
+        self.assertSuccess(self.cli("ops"), "no-such-setting")
         self.assertEqual(self.replica("CONFIG", "GET", "maxmemory-samples")[1], b"9")
         self.meta.leader().keyway("NODECONFIG", "DEL", "no-such-setting", "maxmemory-samples")
-        wait_until(lambda: not self.warning("rejects a stored setting"), 30, "the warning to end")
+        wait_until(lambda: not self.warning("rejects a stored setting"), 30, "the warning to clear")
 
     def test_a_primary_that_rejects_scripts_is_reported_and_fails_a_reshard(self):
         self.deny(self.primary, "eval")
         self.addCleanup(self.cli, "ops", "cancel")
         error = "node %s rejected a step (NOPERM" % self.primary.addr
         result = self.cli("reshard", "--from", self.primary.addr, "--to", self.cluster.primary_of(1).addr, "--slots", 2, "--yes")
-        self.gives(result, FAILED, "has made no progress", error)
-        self.good(self.cli("ops"), error)
+        self.assertExit(result, FAILED, "has made no progress", error)
+        self.assertSuccess(self.cli("ops"), error)
         self.assertTrue(self.warning("migration is stalled", error))
         self.assertIn(error, self.meta.leader().log())
 
         wait_until(lambda: self.warning(self.primary.addr + " cannot run scripts (NOPERM", "keyway-cli failover"), 30, "a warning")
-        self.gives(self.cli("doctor"), DEGRADED, "keyway-cli failover " + self.primary.addr)
+        self.assertExit(self.cli("doctor"), DEGRADED, "keyway-cli failover " + self.primary.addr)
         self.primary("ACL", "SETUSER", "default", "+eval")
         wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "the migration to finish")
-        wait_until(lambda: not self.warning("cannot run scripts"), 30, "the warning to end")
+        wait_until(lambda: not self.warning("cannot run scripts"), 30, "the warning to clear")
         self.assertNotIn("scripts-rejected", self.findings())
 
     def test_a_rejected_failover_step_reaches_the_operator(self):

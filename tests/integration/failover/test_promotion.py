@@ -1,6 +1,5 @@
-"""
-What clients see when a shard gets a new primary at once: the primary is killed and its replica told to take over, as the
-metadata service does. Gossip decides nothing here.
+"""Client-visible effects of an immediate promotion. The tests kill the primary and run CLUSTER FAILOVER TAKEOVER on its
+replica, as the metadata service does. Redis Cluster's own failover is off.
 """
 
 
@@ -15,8 +14,8 @@ class Base(harness.ProxyTest):
     def setUp(self):
         self.cluster.heal()
 
-    def in_step(self, primary):
-        """Waits until the replica of this primary has all that it has; answers the replica."""
+    def wait_replicated(self, primary):
+        """Waits until the primary's replica has caught up, and returns the replica."""
 
         def same():
             replicas = self.cluster.replicas_of(primary)
@@ -27,22 +26,22 @@ class Base(harness.ProxyTest):
         return harness.wait_until(same, 10, "the replica to have everything")
 
     def promote(self, shard):
-        """Kills the primary of a shard and has its replica take over; answers the new primary."""
+        """Kills a shard's primary, promotes its replica and returns the new primary."""
         old = self.cluster.primary_of(shard)
-        replica = self.in_step(old)
+        replica = self.wait_replicated(old)
         old.kill()
         replica("CLUSTER", "FAILOVER", "TAKEOVER")
         harness.wait_until(lambda: replica.info("replication")["role"] == "master", 10, "the replica to take over")
         return replica
 
     def hand_over(self, shard):
-        """The same while the old primary lives: it becomes a replica."""
-        replica = self.in_step(self.cluster.primary_of(shard))
+        """Promotes the replica while the old primary is running, which demotes it."""
+        replica = self.wait_replicated(self.cluster.primary_of(shard))
         replica("CLUSTER", "FAILOVER", "TAKEOVER")
         harness.wait_until(lambda: replica.info("replication")["role"] == "master", 10, "the replica to take over")
 
     def restart(self, shard):
-        """Ends the primary of a shard and starts it again with its data: the same node and address, another process."""
+        """Restarts a shard's primary with the same data, node ID and address."""
         primary = self.cluster.primary_of(shard)
         primary.kill()
         primary.start()
@@ -50,7 +49,7 @@ class Base(harness.ProxyTest):
 
 
 class Scan(Base):
-    """A cursor means nothing at another process: the shard is begun anew, and no key is missed."""
+    """A cursor is valid only on the process that issued it. The shard's scan restarts, so no key is missed."""
 
     COUNT = 20000
 
@@ -65,21 +64,20 @@ class Scan(Base):
         self.addCleanup(self.clients[1].close)
 
     def scan(self, disturb, *options):
-        """
-        Scans the keyspace, each call at another proxy than the one before. disturb(shard) is called once for each
-        shard, when about half of its keys have been found.
+        """Scans the keyspace, alternating between proxies. Calls disturb(shard) once per shard, when about half of its
+        keys have been returned.
         """
         found, cursor, calls = set(), b"0", 0
         half = {shard: self.COUNT // 6 for shard in range(3)}
         seen = {shard: 0 for shard in range(3)}
         while True:
-            cursor, some = self.clients[calls % 2].ok("SCAN", cursor, *options)
+            cursor, page = self.clients[calls % 2].ok("SCAN", cursor, *options)
             self.assertLess(int(cursor), 1 << 53, "JavaScript reads cursors as numbers")
             calls += 1
             self.assertLess(calls, 10 * self.COUNT)
-            for key in set(some) - found:
+            for key in set(page) - found:
                 seen[harness.slot_of(key) * 3 // harness.SLOTS] += 1
-            found.update(some)
+            found.update(page)
             if cursor == b"0":
                 return found
             for shard in [s for s in half if seen[s] > half[s]]:
@@ -92,22 +90,22 @@ class Scan(Base):
     def test_no_key_is_missed_when_primaries_die(self):
         self.assertEqual(self.missed(self.scan(self.promote, "COUNT", 200)), 0)
 
-    def test_no_key_is_missed_when_primaries_change_places(self):
+    def test_no_key_is_missed_when_roles_are_swapped(self):
         self.assertEqual(self.missed(self.scan(self.hand_over)), 0)
 
     def test_no_key_is_missed_when_a_primary_is_restarted(self):
         self.assertEqual(self.missed(self.scan(self.restart, "TYPE", "string", "COUNT", 500, "MATCH", "scan:*")), 0)
 
-    def test_nothing_comes_twice_while_nothing_happens(self):
+    def test_no_duplicates_on_stable_cluster(self):
         found, cursor = [], b"0"
         while cursor != b"0" or not found:
-            cursor, some = self.clients[len(found) % 2].ok("SCAN", cursor, "COUNT", 300)
-            found += some
+            cursor, page = self.clients[len(found) % 2].ok("SCAN", cursor, "COUNT", 300)
+            found += page
         self.assertEqual((len(found), set(found)), (self.COUNT, self.keys))
 
 
 class Elements(Base):
-    """The same for the cursors of HSCAN, SSCAN and ZSCAN, which go through one collection at one node."""
+    """HSCAN, SSCAN and ZSCAN cursors also survive a change of primary."""
 
     COUNT = 10000
     WIDTH = {"HSCAN": 2, "SSCAN": 1, "ZSCAN": 2}
@@ -118,22 +116,22 @@ class Elements(Base):
         self.keys = {name: self.cluster.key(shard, name) for shard, name in enumerate(self.WIDTH)}
         c = self.client()
         c.ok("DEL", *self.keys.values())
-        c.ok("HSET", self.keys["HSCAN"], *[word for member in self.members for word in (member, "v")])
+        c.ok("HSET", self.keys["HSCAN"], *[arg for member in self.members for arg in (member, "v")])
         c.ok("SADD", self.keys["SSCAN"], *self.members)
-        c.ok("ZADD", self.keys["ZSCAN"], *[word for member in self.members for word in (1, member)])
+        c.ok("ZADD", self.keys["ZSCAN"], *[arg for member in self.members for arg in (1, member)])
         other = self.start_proxy(self.DIRECTIVES)
         self.clients = [c, other.client()]
         self.addCleanup(self.clients[1].close)
 
     def scan(self, call, name, disturb=None):
-        """Goes through a collection by call(client, name, key, cursor, options ...)."""
+        """Iterates over a collection using call(client, name, key, cursor, *options)."""
         found, cursor, calls = set(), b"0", 0
         while True:
-            cursor, some = call(self.clients[calls % 2], name, self.keys[name], cursor, "COUNT", 100)
+            cursor, page = call(self.clients[calls % 2], name, self.keys[name], cursor, "COUNT", 100)
             self.assertLess(int(cursor), 1 << 53, "JavaScript reads cursors as numbers")
             calls += 1
             self.assertLess(calls, self.COUNT)
-            found.update(some[:: self.WIDTH[name]])
+            found.update(page[:: self.WIDTH[name]])
             if cursor == b"0":
                 return found
             if disturb and len(found) > self.COUNT // 2:
@@ -145,8 +143,8 @@ class Elements(Base):
             found = self.scan(harness.Client.ok, name, lambda: self.promote(shard))
             self.assertEqual(len(self.members - found), 0, name)
 
-    def test_cursors_are_good_in_scripts_and_transactions(self):
-        """These give cursors of the node's own, and take ours."""
+    def test_cursors_work_in_scripts_and_transactions(self):
+        """Scripts and transactions return the node's native cursors and accept the proxy's."""
 
         def in_script(client, name, key, *args):
             return client.ok("EVAL", "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))", 1, key, name, *args)
@@ -154,14 +152,14 @@ class Elements(Base):
         def in_transaction(client, *argv):
             return client.pipeline([("MULTI",), argv, ("EXEC",)])[2][0]
 
-        ways = [harness.Client.ok, in_script, in_transaction]
+        callers = [harness.Client.ok, in_script, in_transaction]
 
-        def in_turn(*argv):
-            ways.append(ways.pop(0))
-            return ways[0](*argv)
+        def round_robin(*argv):
+            callers.append(callers.pop(0))
+            return callers[0](*argv)
 
         for name in self.WIDTH:
-            self.assertEqual(self.scan(in_turn, name), self.members, name)
+            self.assertEqual(self.scan(round_robin, name), self.members, name)
 
 
 class ElementsValkey(Elements):

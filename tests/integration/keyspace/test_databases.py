@@ -1,6 +1,5 @@
-"""
-Databases 1 to 15: each behaves as one Redis, with commands, transactions and scripts over all of its keys. Nobody sees
-the keys of another one, nor the names that they have at the nodes. Replies to random commands: test_databases_random.py.
+"""Numbered databases. Each behaves like a single Redis, with commands, transactions and scripts on any of its keys.
+Clients see neither other databases' keys nor stored key names. See also test_databases_random.py.
 """
 
 import hashlib
@@ -10,9 +9,9 @@ import pytest
 
 import harness
 
-SLOT = 6232  # of database 3
+SLOT = 6232  # the slot of database 3
 BIG = b"x" * 3_000_000
-# Application names that look special somewhere on the way.
+# Key names that some layer might treat specially.
 NAMES = [b"", b"a", b"{x}y", b"{", b"}", b"{}", b"{db3q}", b"{db3q}a", b"{db5u}b", b"\x00\r\n\xff", b"*", b"a:b:c", b"long" * 100]
 
 
@@ -44,13 +43,13 @@ class Databases(harness.ProxyTest):
         c.ok("SELECT", 3)
         return c
 
-    # ---- which database
+    # ---- SELECT and database-wide commands
 
     def test_select(self):
         c, new = self.c, self.client()
         c.ok("SET", "a", "3")
         self.assertIsNone(new("GET", "a"))
-        # In a pipeline each command is for the database that was selected before it.
+        # Each pipelined command runs in the database that the preceding SELECT chose.
         replies = new.pipeline([x for n in range(16) for x in (("SELECT", n), ("SETNX", "a", n))] + [("SELECT", 7), ("GET", "a")])
         self.assertEqual(replies, [x for n in range(16) for x in (b"OK", int(n != 3))] + [b"OK", b"7"])
         self.assertError(new("SELECT", 16), "ERR DB index is out of range")
@@ -120,23 +119,23 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("SET", "{db3q}a", 1), b"OK")
         self.assertEqual(c("KEYS", "*"), [b"{db3q}a"])
 
-    def test_the_shards_say_which_names_keys_have(self):
-        """There is no metadata service here."""
+    def test_shards_store_key_naming_settings(self):
+        """Without a metadata service, the key naming settings are stored on the shards."""
         first = {"databases-spread": "1,2", "family": ["jobs", "preset", "bullmq"]}
         self.start_proxy(first)
-        harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to have them")
+        harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to store the settings")
         self.c.ok("FLUSHALL")
-        self.cluster.nodes[0]("FUNCTION", "FLUSH")  # one shard that has them is enough
+        self.cluster.nodes[0]("FUNCTION", "FLUSH")  # a copy on one shard is enough
         for others in ({}, {**first, "databases-spread": "1"}, {**first, "databases": 8}, {**first, "family": ["jobs", "{bull}:*"]}):
             proxy = harness.Proxy(self.cluster, others, wait=False)
             self.assertEqual(proxy.wait(), 1, others)
             self.assertIn("the shards have [databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
         self.start_proxy({"databases-spread": "2,1", "family": ["jobs", "bull:{*}:*"]})
-        harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "that shard to have them again")
+        harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "the shard to store the settings again")
         self.c.ok("FUNCTION", "DELETE", "keyway_names")
         self.start_proxy({})
 
-    def test_traffic(self):
+    def test_commands_are_counted_per_database(self):
         def commands():
             return [dict(zip(row[::2], row[1::2]))[b"commands"] for row in self.other.ok("KEYWAY", "DATABASES")]
 
@@ -145,7 +144,7 @@ class Databases(harness.ProxyTest):
         self.other.pipeline([("GET", "a")] * 20)
         self.assertEqual([now - was for now, was in zip(commands(), before)][:5], [21, 0, 0, 40, 0])
 
-    # ---- names
+    # ---- key names
 
     def test_any_name(self):
         c = self.c
@@ -192,42 +191,42 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("MSET", "a", BIG[:100_000], name, "b"), b"OK")
         self.assertEqual(c("MGET", "a", name), [BIG[:100_000], b"b"])
 
-    # ---- strangers: keys of database 0, some in the same slot
+    # ---- isolation from database 0, including its keys in the same slot
 
-    def strangers(self):
-        near = [k for k in ("n%d" % i for i in range(90000)) if harness.slot_of(k) == SLOT]
-        self.assertGreater(len(near), 0)
-        names = near + ["far%d" % i for i in range(20)]
+    def fill_database_0(self):
+        same_slot = [k for k in ("n%d" % i for i in range(90000)) if harness.slot_of(k) == SLOT]
+        self.assertGreater(len(same_slot), 0)
+        names = same_slot + ["far%d" % i for i in range(20)]
         self.other.ok("MSET", *[x for k in names for x in (k, "theirs")])
         return sorted(k.encode() for k in names)
 
     def test_each_database_has_its_own_keys(self):
-        theirs = self.strangers()
-        ours = [b"k%04d" % i for i in range(3000)]
-        self.c.ok("MSET", *[x for k in ours for x in (k, "ours")])
-        for c, keys in ((self.c, ours), (self.other, theirs)):
+        db0_keys = self.fill_database_0()
+        db3_keys = [b"k%04d" % i for i in range(3000)]
+        self.c.ok("MSET", *[x for k in db3_keys for x in (k, "ours")])
+        for c, keys in ((self.c, db3_keys), (self.other, db0_keys)):
             self.assertEqual(c("DBSIZE"), len(keys))
             self.assertEqual(sorted(c("KEYS", "*")), keys)
             self.assertEqual(scan(c), keys)
             self.assertIn(c("RANDOMKEY"), keys)
-        self.assertEqual(sorted(self.c("KEYS", "k000?")), ours[:10])
-        self.assertEqual(scan(self.c, "MATCH", "k001*", "COUNT", 5), ours[10:20])
+        self.assertEqual(sorted(self.c("KEYS", "k000?")), db3_keys[:10])
+        self.assertEqual(scan(self.c, "MATCH", "k001*", "COUNT", 5), db3_keys[10:20])
         keyspace = self.other("INFO", "keyspace").decode()
-        self.assertIn("db0:keys=%d," % len(theirs), keyspace)
+        self.assertIn("db0:keys=%d," % len(db0_keys), keyspace)
         self.assertIn("db3:keys=3000,", keyspace)
         rows = self.other("KEYWAY", "DATABASES")
-        self.assertEqual([row[3] for row in rows[:5]], [len(theirs), 0, 0, 3000, 0])
+        self.assertEqual([row[3] for row in rows[:5]], [len(db0_keys), 0, 0, 3000, 0])
         shown = subprocess.run([harness.bin_path("keyway-cli"), "databases", "--port", str(self.proxy.port)], capture_output=True, text=True, check=True)
-        self.assertEqual([line.split()[:2] for line in shown.stdout.splitlines()[1:]], [["0", str(len(theirs))], ["3", "3000"]])
+        self.assertEqual([line.split()[:2] for line in shown.stdout.splitlines()[1:]], [["0", str(len(db0_keys))], ["3", "3000"]])
         self.assertEqual(self.c("FLUSHDB"), b"OK")
-        self.assertEqual((self.c("DBSIZE"), self.other("DBSIZE")), (0, len(theirs)))
+        self.assertEqual((self.c("DBSIZE"), self.other("DBSIZE")), (0, len(db0_keys)))
         self.c.ok("SET", "a", 1)
         self.assertEqual(self.other("FLUSHDB"), b"OK")
         self.assertEqual((self.c("DBSIZE"), self.other("DBSIZE")), (1, 0))
         self.assertEqual(self.other("FLUSHALL"), b"OK")
         self.assertEqual(self.c("KEYS", "*"), [])
 
-    def test_names_of_others_are_refused(self):
+    def test_rejects_stored_names_of_other_databases(self):
         self.c.ok("SET", "a", 1)
         for command in (["GET", "{db3q}a"], ["MGET", "b", "{db3q}a"], ["SET", "{db3q}a", BIG], ["EVAL", "return 1", 1, "{db3q}a"]):
             self.assertError(self.other(*command), "ERR Key names that begin with '{db3q}'")
@@ -235,7 +234,7 @@ class Databases(harness.ProxyTest):
         self.assertError(self.other.pipeline([("MULTI",), ("GET", "{db3q}a"), ("EXEC",)])[-1], "EXECABORT")
         self.assertEqual(self.c("GET", "a"), b"1")
 
-    def test_unknown_commands_are_refused(self):
+    def test_rejects_unsupported_commands(self):
         self.assertError(self.c("MIGRATE", "127.0.0.1", 1, "a", 0, 10), "ERR")
 
     # ---- functions
@@ -248,7 +247,7 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("FCALL_RO", "KW_Board_Top", 1, "board", 3), [[1, b"ann", 5]])
         self.assertEqual(zero("FCALL_RO", "kw_board_top", 1, "board", 3), [])
         self.assertIn(b"FCALL kw_help 0", c("FCALL_RO", "kw_help", 0))
-        # Keys without a common tag, which database 0 refuses.
+        # These keys share no hash tag, so database 0 would reject them.
         self.assertEqual(c("FCALL", "kw_stock_add", 2, "stock", "holds", 7), 7)
         self.assertEqual(c.pipeline([("MULTI",), ("FCALL", "kw_stock_count", 2, "stock", "holds"), ("EXEC",)])[-1], [[7, 0]])
         self.assertEqual(sorted(c("KEYS", "*")), [b"board", b"stock"])
@@ -257,12 +256,12 @@ class Databases(harness.ProxyTest):
         for inner in (["RENAME", "b"], ["BLPOP", 0], ["SORT", "STORE", "b"], ["GEORADIUS", 0, 0, 1, "m", "STORE", "b"], ["XREAD"], ["nosuch"]):
             self.assertError(c("FCALL", "kw_FENCED", 2, "a", "fence", 6, *inner), "ERR In databases 1 to 15, kw_fenced supports only single-key")
 
-    def test_functions_that_make_names(self):
+    def test_functions_that_compute_key_names(self):
         library = """#!lua name=mine
             local function count(keys, args) return {keys[1], redis.call('INCRBY', keys[1] .. ':' .. args[1], %d)} end
             redis.register_function('count', count)
             redis.register_function{function_name='look', flags={'no-writes'}, callback=function(keys) return redis.call('GET', 'a:x') end}"""
-        c, elsewhere = self.c, self.start_proxy().client()
+        c, other_proxy = self.c, self.start_proxy().client()
         self.addCleanup(self.client().ok, "FUNCTION", "FLUSH")
         self.assertEqual(c.pipeline([("FUNCTION", "LOAD", library % 1), ("FCALL", "Count", 1, "a", "x")])[1], [b"a", 1])
         self.assertEqual((c("FCALL_RO", "look", 0), c("KEYS", "*"), self.other("DBSIZE")), (b"1", [b"a:x"], 0))
@@ -272,12 +271,12 @@ class Databases(harness.ProxyTest):
         self.assertEqual(replies, [harness.ReplyError("ERR Function not found"), b"11"])
         for name in ("f", "", "kw_boar", "kw_board_addd", BIG):
             self.assertError(c("FCALL", name, 1, "a"), "ERR Function not found")
-        elsewhere.ok("SELECT", 3)
-        self.assertEqual(elsewhere("FCALL", "look", 0), b"11")
+        other_proxy.ok("SELECT", 3)
+        self.assertEqual(other_proxy("FCALL", "look", 0), b"11")
         c.ok("FUNCTION", "DELETE", "mine")
-        harness.wait_until(lambda: elsewhere("FCALL", "look", 0) != b"11", 5, "another proxy to forget it")
+        harness.wait_until(lambda: other_proxy("FCALL", "look", 0) != b"11", 5, "another proxy to forget it")
 
-    # ---- from one to another
+    # ---- MOVE and COPY between databases
 
     def test_move_and_copy(self):
         c, zero = self.c, self.other
@@ -329,7 +328,7 @@ class Databases(harness.ProxyTest):
         self.assertEqual(c("SORT", "l", "BY", "w*", "STORE", "sorted"), 3)
         self.assertEqual(c("LRANGE", "sorted", 0, -1), [b"3", b"2", b"1"])
 
-    # ---- what tells of keys
+    # ---- option parsing, notifications, tracking and logs
 
     def test_option_values_that_look_like_keywords(self):
         c = self.c
@@ -340,13 +339,13 @@ class Databases(harness.ProxyTest):
 
     def test_notifications(self):
         self.other.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
-        hears = self.client()
-        hears.pipeline([("SUBSCRIBE", "__keyspace@3__:a"), ("PSUBSCRIBE", "__keyevent@*__:set")])
+        subscriber = self.client()
+        subscriber.pipeline([("SUBSCRIBE", "__keyspace@3__:a"), ("PSUBSCRIBE", "__keyevent@*__:set")])
         self.c.ok("SET", "a", 1)
         self.other.ok("SET", "a", 1)
-        news = sorted(hears.read(5) for _ in range(3))
+        messages = sorted(subscriber.read(5) for _ in range(3))
         self.assertEqual(
-            news,
+            messages,
             [
                 [b"message", b"__keyspace@3__:a", b"set"],
                 [b"pmessage", b"__keyevent@*__:set", b"__keyevent@0__:set", b"a"],
@@ -361,11 +360,11 @@ class Databases(harness.ProxyTest):
         c("GET", "a")
         self.c.ok("SET", "a", 1)
         self.assertEqual(c.read(5), [b"invalidate", [b"a"]])
-        all_of = self.resp3()
-        all_of.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "user:")
+        broadcast = self.resp3()
+        broadcast.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "user:")
         self.other.ok("SET", "user:1", 1)
         self.c.ok("SET", "user:2", 1)
-        self.assertEqual(all_of.read(5), [b"invalidate", [b"user:2"]])
+        self.assertEqual(broadcast.read(5), [b"invalidate", [b"user:2"]])
 
     def test_monitor_and_slowlog(self):
         monitor = self.client()
@@ -384,7 +383,7 @@ class Databases(harness.ProxyTest):
 
 
 class Spread(harness.ProxyTest):
-    """databases-spread: like database 0, but with keys of its own."""
+    """Distributed databases (databases-spread) use all shards like database 0, but have their own keyspace."""
 
     DIRECTIVES = {"workers": 2, "databases-spread": "1,2"}
 
@@ -396,7 +395,7 @@ class Spread(harness.ProxyTest):
     def stored(self):
         return sorted(k for node in self.cluster.nodes for k in node("KEYS", "*"))
 
-    def test_keys_lie_on_all_shards(self):
+    def test_keys_are_spread_across_shards(self):
         names = NAMES + [b"k%d" % i for i in range(100)]
         self.assertEqual(self.c("MSET", *[x for k in names for x in (k, k)]), b"OK")
         self.assertEqual(self.c("MGET", *names), names)
@@ -412,7 +411,7 @@ class Spread(harness.ProxyTest):
         self.assertNotIn("db1h", error.text)
         self.assertError(single_slot.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
 
-    def test_nobody_sees_the_others(self):
+    def test_databases_are_isolated(self):
         two = self.client()
         two.ok("SELECT", 2)
         three = self.client()
@@ -449,17 +448,17 @@ class Spread(harness.ProxyTest):
         self.assertEqual(c("EVAL", "return {#KEYS, #ARGV, redis.call('KEYS', 'none')}", 0, "x"), [0, 1, []])
         self.assertEqual(c.pipeline([("MULTI",), ("EVALSHA", "0" * 40, 0), ("EXEC",)])[-1][0].text[:8], "NOSCRIPT")
 
-    def test_names_in_news_and_logs(self):
+    def test_key_names_in_notifications_and_logs(self):
         self.zero.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
         self.zero.ok("CONFIG", "SET", "slowlog-log-slower-than", 0)
-        hears, tracks = self.client(), self.client()
-        hears.pipeline([("SUBSCRIBE", "__keyspace@1__:a"), ("PSUBSCRIBE", "__keyevent@1__:s*")])
-        tracks.pipeline([("HELLO", 3), ("SELECT", 1), ("CLIENT", "TRACKING", "ON"), ("GET", "a")])
+        subscriber, tracker = self.client(), self.client()
+        subscriber.pipeline([("SUBSCRIBE", "__keyspace@1__:a"), ("PSUBSCRIBE", "__keyevent@1__:s*")])
+        tracker.pipeline([("HELLO", 3), ("SELECT", 1), ("CLIENT", "TRACKING", "ON"), ("GET", "a")])
         text = "return redis.call('SET', KEYS[1], #KEYS)"
         self.c.ok("EVAL", text, 1, "a")
-        news = sorted(hears.read(5) for _ in range(2))
-        self.assertEqual(news, [[b"message", b"__keyspace@1__:a", b"set"], [b"pmessage", b"__keyevent@1__:s*", b"__keyevent@1__:set", b"a"]])
-        self.assertEqual(tracks.read(5), [b"invalidate", [b"a"]])
+        messages = sorted(subscriber.read(5) for _ in range(2))
+        self.assertEqual(messages, [[b"message", b"__keyspace@1__:a", b"set"], [b"pmessage", b"__keyevent@1__:s*", b"__keyevent@1__:set", b"a"]])
+        self.assertEqual(tracker.read(5), [b"invalidate", [b"a"]])
         shown = [entry[3] for entry in self.c("SLOWLOG", "GET", 10)]
         self.assertIn([b"EVAL", text.encode(), b"1", b"a"], shown)
         self.assertIn([b"GET", b"a"], shown)

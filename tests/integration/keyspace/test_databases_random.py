@@ -1,7 +1,6 @@
-"""
-Random commands in database 3 compared with one plain redis-server, reply by reply and byte by byte: those of
-random_commands.py, but with names that need no hash tag, in RESP2 and RESP3. Another client writes to database 0 meanwhile,
-also keys of the same slot.
+"""Runs random commands in database 3 and compares each reply byte for byte with a plain redis-server, in RESP2 and
+RESP3. The commands come from random_commands.py, but the keys need no hash tag. Another client concurrently writes to
+database 0, including keys in the same slot.
 """
 
 import random
@@ -10,7 +9,7 @@ import harness
 import random_commands
 
 COMMANDS = random_commands.COMMANDS // 5
-SLOT = 6232  # of database 3
+SLOT = 6232  # the slot of database 3
 
 
 class Generator(random_commands.Generator):
@@ -41,7 +40,7 @@ class Database(random_commands.DifferentialTest):
     DIRECTIVES = {"workers": 2, "databases": 16}
 
     def same(self, command, got, got_raw, want, want_raw):
-        """BY a constant leaves a set in the order of its hash table, which is another one in each process."""
+        """SORT BY a constant returns a set in hash table order, which differs between processes."""
         if command[0] == "SORT" and command[-1] == "nosort" and isinstance(got, list) and isinstance(want, list):
             return sorted(got) == sorted(want)
         return super().same(command, got, got_raw, want, want_raw)
@@ -50,38 +49,38 @@ class Database(random_commands.DifferentialTest):
         generator = Generator(harness.SEED, number)
         history = []
         done = 0
-        with self.proxy.client() as proxy, self.judge.client() as judge:
-            for client in (proxy, judge):
+        with self.proxy.client() as proxy, self.reference.client() as reference:
+            for client in (proxy, reference):
                 if number % 2:
                     client("HELLO", 3)
                 self.assertEqual(client("SELECT", 3), b"OK")
             while done < count:
-                done += self.round(generator, proxy, judge, history)
+                done += self.round(generator, proxy, reference, history)
         return done
 
-    def others(self, stop):
+    def write_database_0(self, stop):
         r = random.Random(harness.SEED)
-        near = [k for k in ("n%d" % i for i in range(200000)) if harness.slot_of(k) == SLOT]
+        same_slot = [k for k in ("n%d" % i for i in range(200000)) if harness.slot_of(k) == SLOT]
         with self.proxy.client() as c:
             while not stop:
-                c("SET", r.choice(near), "theirs")
+                c("SET", r.choice(same_slot), "theirs")
                 c("LPUSH", "other%d" % r.randrange(9), "x")
-        return near
+        return same_slot
 
-    def test_replies_are_those_of_redis(self):
+    def test_replies_match_redis(self):
         stop = []
-        others = harness.Worker(self.others, stop)
+        write_database_0 = harness.Worker(self.write_database_0, stop)
         workers = [harness.Worker(self.one_client, i, COMMANDS // random_commands.CLIENTS) for i in range(random_commands.CLIENTS)]
         for w in workers:
             w.finish(3000)
         stop.append(True)
-        others.finish()
-        with self.proxy.client() as proxy, self.judge.client() as judge:
-            for c in (proxy, judge):
+        write_database_0.finish()
+        with self.proxy.client() as proxy, self.reference.client() as reference:
+            for c in (proxy, reference):
                 c.ok("SELECT", 3)
-            self.assertEqual(proxy.ok("DBSIZE"), judge.ok("DBSIZE"))
-            self.assertEqual(sorted(proxy.ok("KEYS", "*")), sorted(judge.ok("KEYS", "*")))
-            self.assertEqual(sorted(self.scan(proxy)), sorted(judge.ok("KEYS", "*")))
+            self.assertEqual(proxy.ok("DBSIZE"), reference.ok("DBSIZE"))
+            self.assertEqual(sorted(proxy.ok("KEYS", "*")), sorted(reference.ok("KEYS", "*")))
+            self.assertEqual(sorted(self.scan(proxy)), sorted(reference.ok("KEYS", "*")))
             proxy.ok("SELECT", 0)
             self.assertTrue(all(k.startswith((b"n", b"other")) for k in proxy.ok("KEYS", "*")))
 

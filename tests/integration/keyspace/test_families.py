@@ -1,6 +1,5 @@
-"""
-Families: keys of database 0 that get a hash tag, so that they share a slot. The application keeps its names, in requests
-and replies, scripts, transactions and whatever else tells of keys. Names alone: tests/unit/cluster/test_family.c.
+"""Key families add a hash tag to keys in database 0 so that they share a slot. Clients see their own key names in
+replies, scripts, transactions, notifications and logs. The name mapping itself is covered by tests/unit/cluster/test_family.c.
 """
 
 import fnmatch
@@ -16,7 +15,7 @@ import pytest
 import harness
 from meta_harness import SECRET, MetaCluster, pairs
 
-# As on the command line, where the directive comes once for each.
+# Command-line form, with the directive repeated for each family.
 FAMILIES = ["l", "limiter:{*}:*", "--family", "rq", "{rq}:*", "--family", "board", "board:{*}:*", "tag", "required"]
 
 
@@ -34,12 +33,12 @@ class Families(harness.ProxyTest):
         return c
 
     def stored(self):
-        """All names at the nodes."""
+        """Returns the stored key names on all nodes."""
         return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*"))
 
-    # ---- names
+    # ---- key names
 
-    def test_names_at_the_nodes(self):
+    def test_stored_key_names(self):
         c = self.c
         for name in ("limiter:42:hour", "limiter:{42}:day", "limiter:42", "rq:job", "x", "board:{7}:top"):
             c.ok("SET", name, name)
@@ -52,9 +51,9 @@ class Families(harness.ProxyTest):
         self.assertEqual(c("MSETNX", "limiter:1:a", 1, "limiter:1:b", 2), 1)
         self.assertEqual(c("RENAME", "limiter:1:a", "limiter:1:c"), b"OK")
         self.assertEqual(c("BITOP", "AND", "limiter:1:d", "limiter:1:b", "limiter:1:c"), 1)
-        # Over several slots, with keys of no family between them.
+        # Cross-slot commands that mix family keys with other keys.
         names = [b"limiter:%d:x" % i for i in range(20)] + [b"x%d" % i for i in range(20)] + [b"rq:1"]
-        c.ok("MSET", *[word for name in names for word in (name, name)])
+        c.ok("MSET", *[arg for name in names for arg in (name, name)])
         self.assertEqual(c("MGET", *names), names)
         self.assertEqual(c("EXISTS", *names), len(names))
         self.assertEqual(c("DEL", *names), len(names))
@@ -86,7 +85,7 @@ class Families(harness.ProxyTest):
                 self.assertEqual(c("BLPOP", "x", 1), [b"x", b"1"])
                 c.ok("FLUSHDB")
 
-    def test_refused_names(self):
+    def test_rejects_stored_and_untagged_names(self):
         self.c.ok("SET", "rq:a", 1)
         for command in (["GET", "{rq}:a"], ["MGET", "x", "{rq}:a"], ["EVAL", "return 1", 1, "{rq}:a"], ["MOVE", "{rq}:a", 3]):
             self.assertError(self.c(*command), "ERR '{rq}:a' is a stored key name that belongs to a key family. Use 'rq:a'")
@@ -101,7 +100,7 @@ class Families(harness.ProxyTest):
         self.assertEqual(self.c("INCR", "rq:ab"), 2)
         self.assertEqual(self.c("GET", "rq:ab"), b"2")
 
-    def test_unknown_commands_are_refused(self):
+    def test_rejects_unknown_functions(self):
         for key in ("a", "rq:a"):
             self.assertError(self.c("FCALL", "none", 1, key), "ERR Function not found")
 
@@ -151,12 +150,12 @@ class Families(harness.ProxyTest):
         three.ok("SELECT", 0)
         self.assertEqual(three("GET", "limiter:1:b"), b"1")
 
-    # ---- what tells of keys
+    # ---- key listings, notifications, tracking and logs
 
-    def test_lists_of_keys(self):
+    def test_key_listings(self):
         c = self.c
         names = sorted([b"limiter:%d:x" % i for i in range(30)] + [b"rq:%d" % i for i in range(30)] + [b"x%d" % i for i in range(30)])
-        c.ok("MSET", *[word for name in names for word in (name, 1)])
+        c.ok("MSET", *[arg for name in names for arg in (name, 1)])
         self.other.ok("SELECT", 3)
         self.other.ok("SET", "rq:theirs", 1)
         for pattern in ("*", "limiter:*", "limiter:2:*", "lim*2*:x", "r?:2*", "x*", "limiter:7:x", "{rq}*"):
@@ -175,15 +174,15 @@ class Families(harness.ProxyTest):
         self.assertEqual((c("KEYS", "*"), self.other("KEYS", "*")), ([], [b"rq:theirs"]))
 
     def test_notifications(self):
-        c, hears = self.c, self.client()
+        c, subscriber = self.c, self.client()
         c.ok("CONFIG", "SET", "notify-keyspace-events", "KEA")
-        hears.pipeline([("SUBSCRIBE", "__keyspace@0__:limiter:1:a"), ("PSUBSCRIBE", "__keyevent@0__:set"), ("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
+        subscriber.pipeline([("SUBSCRIBE", "__keyspace@0__:limiter:1:a"), ("PSUBSCRIBE", "__keyevent@0__:set"), ("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
         c.ok("SET", "limiter:2:a", 1)
         c.ok("SET", "limiter:1:a", 1)
-        news = sorted(hears.read(5) for _ in range(4))
+        messages = sorted(subscriber.read(5) for _ in range(4))
         c.ok("CONFIG", "SET", "notify-keyspace-events", "")
         self.assertEqual(
-            news,
+            messages,
             [
                 [b"message", b"__keyspace@0__:limiter:1:a", b"set"],
                 [b"pmessage", b"__keyevent@0__:set", b"__keyevent@0__:set", b"limiter:1:a"],
@@ -198,12 +197,12 @@ class Families(harness.ProxyTest):
         c("GET", "limiter:1:a")
         self.other.ok("SET", "limiter:1:a", 1)
         self.assertEqual(c.read(5), [b"invalidate", [b"limiter:1:a"]])
-        all_of = self.resp3()
-        self.assertError(all_of("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR This PREFIX ends inside")
-        all_of.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:")
+        broadcast = self.resp3()
+        self.assertError(broadcast("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR This PREFIX ends inside")
+        broadcast.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:")
         self.other.ok("SET", "limiter:2:b", 1)
         self.other.ok("SET", "limiter:1:b", 1)
-        self.assertEqual(all_of.read(5), [b"invalidate", [b"limiter:1:b"]])
+        self.assertEqual(broadcast.read(5), [b"invalidate", [b"limiter:1:b"]])
 
     def test_monitor_and_slowlog(self):
         c, monitor = self.c, self.client()
@@ -220,7 +219,7 @@ class Families(harness.ProxyTest):
 
 
 class Live(harness.ProxyTest):
-    """Families that change while clients are served. All proxies have the same ones."""
+    """Families change at runtime, consistently across all proxies."""
 
     PRIMARIES = 2
 
@@ -259,7 +258,7 @@ class Live(harness.ProxyTest):
     def test_set_and_del(self):
         c, other = self.c, self.other
         c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
-        # The next command of whatever client is by the new names, at every proxy.
+        # The change applies to the next command of any client on any proxy.
         other.ok("SET", "limiter:1:a", 1)
         self.assertEqual(c("GET", "limiter:1:a"), b"1")
         self.assertEqual(self.stored(), [b"limiter:{1}:a"])
@@ -275,7 +274,7 @@ class Live(harness.ProxyTest):
         c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*", "FORCE")
         self.assertIsNone(other("GET", "limiter:1:a"))
 
-    def test_order_and_mistakes(self):
+    def test_order_and_errors(self):
         c = self.c
         for name, pattern in (("a", "a:{*}:*"), ("b", "b:{*}:*"), ("c", "{c}:*")):
             c.ok("KEYWAY", "FAMILY", "SET", name, pattern)
@@ -283,13 +282,13 @@ class Live(harness.ProxyTest):
         self.assertEqual(self.names(), ["a", "b", "c"])
         self.assertEqual([pairs(f)["options"] for f in c("KEYWAY", "FAMILY", "LIST")], ["", "tag required", ""])
         self.assertError(self.other("GET", "bb:1:x"), "NOTAG")
-        for words, error in (
+        for argv, error in (
             (("SET", "d"), "ERR wrong number"),
             (("SET", "d", "x"), "ERR family 'd': the pattern must mark"),
             (("DEL", "d"), "ERR family 'd' does not exist"),
             (("DEL",), "ERR wrong number"),
         ):
-            self.assertError(c("KEYWAY", "FAMILY", *words), error)
+            self.assertError(c("KEYWAY", "FAMILY", *argv), error)
         self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR family 'a' does not exist")
 
     def stats(self, name):
@@ -299,7 +298,7 @@ class Live(harness.ProxyTest):
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "s", "s:{*}:*", "stream-maxlen", 10)
         c.ok("KEYWAY", "FAMILY", "SET", "plain", "events:*", "stream-maxlen", 10)
-        for name, words, trimmed in (
+        for name, argv, trimmed in (
             ("s:1:a", (), True),
             ("events:1", (), True),
             ("s:1:b", ("NOMKSTREAM",), True),
@@ -309,8 +308,8 @@ class Live(harness.ProxyTest):
         ):
             with self.subTest(name):
                 c.ok("XADD", name, "*", "maxlen", 1)
-                c.pipeline([("MULTI",), ("XADD", name, *words, "*", "f", "v"), ("EXEC",)])
-                replies = c.pipeline([("XADD", name, *words, "*", "f", "v")] * 998)
+                c.pipeline([("MULTI",), ("XADD", name, *argv, "*", "f", "v"), ("EXEC",)])
+                replies = c.pipeline([("XADD", name, *argv, "*", "f", "v")] * 998)
                 self.assertNoErrors(replies)
                 length = c("XLEN", name)
                 self.assertTrue(length < 300 if trimmed else length == 1000, length)
@@ -341,7 +340,7 @@ class Live(harness.ProxyTest):
                 self.assertIs(type(got), type(want), (got, want))
                 self.assertEqual(self.stats("s")["trimmed"] - before, int(limited))
 
-    def test_what_is_counted(self):
+    def test_stats(self):
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn", "member-max", 20, "script-budget", 20)
         c.ok("ZADD", "board:{1}:top", "NX", "CH", 1, "x" * 20, 2, "y" * 21)
@@ -356,7 +355,7 @@ class Live(harness.ProxyTest):
         self.assertEqual(len(stats["slow_scripts_example"]), 40)
         self.assertError(c("KEYWAY", "FAMILY", "STATS", "x"), "ERR No such family")
 
-    def test_counts_of_all_proxies(self):
+    def test_stats_are_summed_across_proxies(self):
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn")
         proxy = self.start_proxy(self.directives)
@@ -366,10 +365,10 @@ class Live(harness.ProxyTest):
             c.ok("SET", "board:{1}:a", 1)
             harness.wait_until(lambda: self.stats("b")["calls"] == 3, 10, "the other proxy's counts")
             self.assertEqual((self.stats("b")["untagged"], self.stats("b")["untagged_example"]), (1, "board:1:a"))
-            harness.wait_until(lambda: dict(zip(*[iter(other("KEYWAY", "FAMILY", "STATS", "b")[0])] * 2))[b"calls"] == 3, 10, "the sum there")
+            harness.wait_until(lambda: dict(zip(*[iter(other("KEYWAY", "FAMILY", "STATS", "b")[0])] * 2))[b"calls"] == 3, 10, "the total on the other proxy")
 
     def test_durable(self):
-        """The shards have no replica, so that such a write is refused; not those of others."""
+        """The shards have no replicas, so writes to the durable family are rejected. Other writes succeed."""
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "o", "order:{*}:*", "durable", 1)
         harness.wait_until(lambda: isinstance(c("SET", "order:1:a", 1), harness.ReplyError), 10, "the lack of replicas to be known")
@@ -382,9 +381,9 @@ class Live(harness.ProxyTest):
         c.ok("KEYWAY", "FAMILY", "SET", "o", "order:{*}:*")
         c.ok("SET", "order:1:a", 1)
 
-    def cli(self, *words, code=0):
+    def cli(self, *argv, code=0):
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
-        done = subprocess.run([harness.bin_path("keyway-cli"), "families", *map(str, words)], env=env, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([harness.bin_path("keyway-cli"), "families", *map(str, argv)], env=env, capture_output=True, text=True, timeout=60)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout + done.stderr
 
@@ -409,9 +408,9 @@ class Live(harness.ProxyTest):
         self.cli("check", node, code=1)
 
     @pytest.mark.tsan
-    def test_two_at_once(self):
-        """Each change is made whole, or refused."""
-        made = []
+    def test_concurrent_changes(self):
+        """Each change is either applied atomically or rejected."""
+        created = []
 
         def work(proxy, letter):
             with proxy.client() as c:
@@ -419,20 +418,20 @@ class Live(harness.ProxyTest):
                     name = "%s%d" % (letter, i)
                     while isinstance(reply := c("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*"), harness.ReplyError):
                         if "Try again" not in reply.text:
-                            made.append(reply.text)
-                    made.append(name)
+                            created.append(reply.text)
+                    created.append(name)
 
         threads = [threading.Thread(target=work, args=a) for a in ((self.proxy, "a"), (self.second, "b"))]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        self.assertEqual(sorted(made), ["%s%d" % (letter, i) for letter in "ab" for i in range(4)])
+        self.assertEqual(sorted(created), ["%s%d" % (letter, i) for letter in "ab" for i in range(4)])
         for proxy in (self.c, self.other):
-            harness.wait_until(lambda: sorted(self.names(proxy)) == sorted(made), 5, "all that were made, and no others")
+            harness.wait_until(lambda: sorted(self.names(proxy)) == sorted(created), 5, "exactly the created families")
 
-    def test_one_moment(self):
-        """Clients at both proxies go on meanwhile. Whoever comes after the change uses the new names, wherever."""
+    def test_change_is_atomic_across_proxies(self):
+        """Under load on both proxies, every command after a change uses the new names."""
         stop, errors, counts = threading.Event(), [], []
 
         def work(proxy):
@@ -449,13 +448,13 @@ class Live(harness.ProxyTest):
             thread.start()
         try:
             for i in range(10):
-                writes, reads = (self.c, self.other) if i % 2 else (self.other, self.c)
-                writes.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
-                reads.ok("SET", "limiter:1:a", i)
-                self.assertEqual(writes("GETDEL", "limiter:1:a"), b"%d" % i)
-                reads.ok("KEYWAY", "FAMILY", "DEL", "l")
-                writes.ok("SET", "limiter:1:a", i)
-                self.assertEqual(reads("GETDEL", "limiter:1:a"), b"%d" % i)
+                first, second = (self.c, self.other) if i % 2 else (self.other, self.c)
+                first.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
+                second.ok("SET", "limiter:1:a", i)
+                self.assertEqual(first("GETDEL", "limiter:1:a"), b"%d" % i)
+                second.ok("KEYWAY", "FAMILY", "DEL", "l")
+                first.ok("SET", "limiter:1:a", i)
+                self.assertEqual(second("GETDEL", "limiter:1:a"), b"%d" % i)
         finally:
             stop.set()
             for thread in threads:
@@ -464,60 +463,60 @@ class Live(harness.ProxyTest):
         self.assertEqual(sum(int(self.c("GET", "n:%d" % i) or 0) for i in range(50)), sum(counts))
 
     def test_phases(self):
-        """As the proxies see them, when the change is made by hand: what clients write is watched, then they wait."""
+        """Drives a change manually. The proxies first watch for conflicting writes, then hold requests."""
         c, other, m = self.c, self.other, self.meta.nodes[0].raw()
         self.addCleanup(m.close)
         change = lambda phase: m("KEYWAY", "PUT", "families", "change", phase + "\nl limiter:{*}:*")
         agreed = lambda version: m("KEYWAY", "FAMILY", "AGREED", version)
         version = change("watch")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all to watch")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to watch")
         other.ok("SET", "x", 1)
         other.ok("GET", "limiter:2:b")
         version = change("hold")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all to wait")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to hold requests")
         other.cmd("GET", "x")
-        c.cmd("SELECT", 1)  # other databases are not concerned
+        c.cmd("SELECT", 1)  # other databases are not affected
         self.assertEqual(c.read(5), b"OK")
         c.ok("SET", "limiter:1:a", 3)
         self.assertError(self.client()("KEYWAY", "FAMILY", "DEL", "l"), "ERR family 'l' does not exist")
         self.assertFalse(select.select([other.sock], [], [], 0.1)[0])
         self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
         self.assertEqual(other.read(5), b"1")
-        # Nothing has changed. Now a client writes such a key.
+        # The change was aborted. Retry with a client writing a conflicting key.
         version = change("watch")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all to watch")
+        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to watch")
         other.ok("SET", "limiter:2:a", 1)
         version = change("hold")
-        harness.wait_until(lambda: "'limiter:2:a'" in getattr(agreed(version), "text", ""), 5, "it to be refused")
+        harness.wait_until(lambda: "'limiter:2:a'" in getattr(agreed(version), "text", ""), 5, "the change to be rejected")
         self.assertEqual(other("GET", "limiter:2:a"), b"1")
         self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
 
-    def test_what_clients_have_begun(self):
-        """Of keys that get another name."""
-        c, queue, tracks = self.c, self.client(), self.client()
+    def test_change_invalidates_client_state(self):
+        """Transactions, blocked commands, subscriptions and tracking on keys whose stored name changes."""
+        c, queue, tracker = self.c, self.client(), self.client()
         c.ok("WATCH", "limiter:1:a")
         c.pipeline([("MULTI",), ("INCR", "limiter:1:a")])
-        blocks, other_blocks, news = self.client(), self.client(), self.client()
-        blocks.cmd("BLPOP", "limiter:1:l", 0)
-        other_blocks.cmd("BLPOP", "l", 0)
-        news.pipeline([("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
-        tracks.ok("HELLO", 3)
-        tracks.ok("CLIENT", "TRACKING", "ON")
-        tracks("GET", "limiter:1:a")
+        blocked, other_blocked, subscription = self.client(), self.client(), self.client()
+        blocked.cmd("BLPOP", "limiter:1:l", 0)
+        other_blocked.cmd("BLPOP", "l", 0)
+        subscription.pipeline([("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
+        tracker.ok("HELLO", 3)
+        tracker.ok("CLIENT", "TRACKING", "ON")
+        tracker("GET", "limiter:1:a")
         harness.wait_until(lambda: b"blocked_clients:2" in queue("INFO", "clients"), 10, "both to block")
         queue.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
-        for client in (blocks, news):
+        for client in (blocked, subscription):
             with self.assertRaises(harness.ConnectionClosed):
                 client.read(5)
         queue.ok("RPUSH", "l", 1)
-        self.assertEqual(other_blocks.read(5), [b"l", b"1"])
-        self.assertEqual(tracks.read(5), [b"invalidate", None])
+        self.assertEqual(other_blocked.read(5), [b"l", b"1"])
+        self.assertEqual(tracker.read(5), [b"invalidate", None])
         self.assertError(c("EXEC"), "EXECABORT")
         self.assertEqual(c.pipeline([("MULTI",), ("INCR", "limiter:1:a"), ("EXEC",)])[-1], [1])
         self.assertEqual(self.stored(), [b"limiter:{1}:a"])
 
-    def test_other_configurations(self):
-        """Who has none takes those of the whole; who has others does not start."""
+    def test_proxy_configuration_must_match_cluster(self):
+        """A proxy without families adopts the cluster's. A proxy with different ones does not start."""
         self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
         for family in ([], ["l", "limiter:{*}:*", "tag", "add"]):
             same = self.start_proxy(dict(self.directives, **({"family": family} if family else {})))
@@ -527,8 +526,8 @@ class Live(harness.ProxyTest):
         self.assertEqual(different.wait(), 1)
         self.assertRegex(different.log(), "only on this proxy: 'family rq {rq}:\\*'; only in the cluster: 'family l limiter")
 
-    def test_a_proxy_that_does_not_answer(self):
-        """Its clients are served by the old names, or will be: so these stay."""
+    def test_unresponsive_proxy_blocks_change(self):
+        """The unresponsive proxy may still use the old names, so the change is rejected."""
         third = self.start_proxy(self.directives)
         with third.client() as c:
             self.assertEqual(self.names(c), [])
@@ -539,4 +538,4 @@ class Live(harness.ProxyTest):
             third.proc.send_signal(signal.SIGCONT)
         self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
         with third.client() as c:
-            harness.wait_until(lambda: self.names(c) == ["l"], 5, "it to have gone along")
+            harness.wait_until(lambda: self.names(c) == ["l"], 5, "the proxy to apply the change")

@@ -11,8 +11,8 @@ import pytest
 import harness
 import meta_harness
 
-# The database, and the beginning of the key names. The families store `fam:1:a` as `fam:{1}:a`, and `rq:a` as `{rq}:a`.
-SPACES = {"database": (3, "user:"), "distributed": (2, "user:"), "family": (0, "fam:1:")}
+# (database, key prefix). The families store `fam:1:a` as `fam:{1}:a`, and `rq:a` as `{rq}:a`.
+NAMESPACES = {"database": (3, "user:"), "distributed": (2, "user:"), "family": (0, "fam:1:")}
 FAMILIES = ["fam", "fam:{*}:*", "--family", "rq", "{rq}:*", "--family", "log", "log:{*}:*", "stream-maxlen", "10"]
 
 # Expressions for a key name. ARGV[1] is a name that the script does not declare.
@@ -50,12 +50,12 @@ def generate(r):
 
 
 @pytest.mark.core
-class ScriptNames(harness.JudgedTest):
+class ScriptNames(harness.ReferenceTest):
     NODE_TIMEOUT = 60000
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         cls.DIRECTIVES = {
@@ -70,7 +70,7 @@ class ScriptNames(harness.JudgedTest):
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
 
     def setUp(self):
-        self.c, self.plain = self.client(), self.judge.client()
+        self.c, self.plain = self.client(), self.reference.client()
         self.addCleanup(self.plain.close)
         a, b = self.cluster.key(0), self.cluster.key(1)
         harness.wait_until(lambda: self.c("SMOVE", a, b, "x") == 0, what="cross-slot writes to be enabled")
@@ -78,12 +78,12 @@ class ScriptNames(harness.JudgedTest):
     def check(self, *command):
         self.assertEqual(self.c(*command), self.plain(*command), command)
 
-    def spaces(self):
-        """Yields the beginning of the key names, with both clients in an empty database."""
-        for database, head in SPACES.values():
+    def namespaces(self):
+        """Yields each namespace's key prefix, after switching both clients to its empty database."""
+        for database, prefix in NAMESPACES.values():
             self.check("FLUSHALL")
             self.check("SELECT", database)
-            yield head
+            yield prefix
 
     def check_data(self, context):
         names = sorted(self.plain("KEYS", "*"))
@@ -91,27 +91,27 @@ class ScriptNames(harness.JudgedTest):
         reads = [("GET", name) for name in names]
         self.assertEqual(self.c.pipeline(reads), self.plain.pipeline(reads), context)
 
-    def check_call(self, key, *words):
-        """Runs a command in a script that names it, and in one that does not."""
-        self.check("EVAL", "return redis.pcall('%s', unpack(ARGV))" % words[0], 1, key, *words[1:])
-        self.check("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *words)
+    def check_call(self, key, *args):
+        """Runs a command from a script twice: with a literal command name, and with the name in ARGV."""
+        self.check("EVAL", "return redis.pcall('%s', unpack(ARGV))" % args[0], 1, key, *args[1:])
+        self.check("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *args)
 
     def test_generated_scripts(self):
         r = random.Random(harness.SEED)
-        for head in self.spaces():
+        for prefix in self.namespaces():
             for i in range(200):
                 text = generate(r)
-                keys = r.choice([(head + "a", head + "b")] * 3 + [("{x}a", "{x}b")])
-                got, want = (client("EVAL", text, 2, *keys, head + "d", "z") for client in (self.c, self.plain))
+                keys = r.choice([(prefix + "a", prefix + "b")] * 3 + [("{x}a", "{x}b")])
+                got, want = (client("EVAL", text, 2, *keys, prefix + "d", "z") for client in (self.c, self.plain))
                 if "loadstring" in text:  # an error in compiled code has another location
                     got, want = (reply.text.split(" script: ")[0] if isinstance(reply, harness.ReplyError) else reply for reply in (got, want))
-                self.assertEqual(got, want, (head, keys, text))
+                self.assertEqual(got, want, (prefix, keys, text))
                 self.check_data(text)
                 if i % 10 == 0:
                     self.check("FLUSHDB")
 
     def test_indirect_uses(self):
-        for head in self.spaces():
+        for prefix in self.namespaces():
             for text in (
                 "return redis.call('SET', KEYS[1]:gsub('^user:','profile:')..'', 'new')",
                 "-- comment\rreturn KEYS[1]",
@@ -126,39 +126,39 @@ class ScriptNames(harness.JudgedTest):
                 "local k = KEYS[1]\nif not k then return redis.call('GET', k) end\n\nreturn redis.call('LPOP', k)",
                 "return redis.pcall('GET', KEYS[9]).err",
             ):
-                self.check("EVAL", text, 1, head + "a")
-                self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, head + "a")
+                self.check("EVAL", text, 1, prefix + "a")
+                self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, prefix + "a")
                 self.check_data(text)
 
-    def test_scripts_and_functions_without_such_a_key(self):
+    def test_scripts_and_functions_with_undeclared_keys(self):
         library = "#!lua name=names\nredis.register_function('bump', function(_, args) return redis.call('INCR', args[1]) end)"
         self.check("FUNCTION", "LOAD", library)
         self.addCleanup(self.check, "FUNCTION", "DELETE", "names")
-        for head in self.spaces():
+        for prefix in self.namespaces():
             for keys in ((0,), (1, "other")):
-                self.check("EVAL", "return {redis.call('INCR', ARGV[1]), #ARGV}", *keys, head + "n")
-            self.check("FCALL", "bump", 0, head + "n")
-            self.check_data(head)
+                self.check("EVAL", "return {redis.call('INCR', ARGV[1]), #ARGV}", *keys, prefix + "n")
+            self.check("FCALL", "bump", 0, prefix + "n")
+            self.check_data(prefix)
 
-    def test_keys_that_the_node_locates(self):
-        for head in self.spaces():
-            a, b, c = (head + name for name in "abc")
+    def test_key_positions_resolved_by_node(self):
+        for prefix in self.namespaces():
+            a, b, c = (prefix + name for name in "abc")
             for resp in (2, 3):
                 text = "redis.setresp(%d) return redis.pcall(unpack(ARGV))" % resp
-                for words in (
+                for args in (
                     ("ZADD", a, 1, a), ("ZUNIONSTORE", b, 2, a, b), ("ZINTERCARD", 2, a, b), ("OBJECT", "ENCODING", a),
                     ("XGROUP", "CREATE", c, c, "$", "MKSTREAM"), ("XGROUP", "CREATECONSUMER", c, c, c), ("XPENDING", c, c),
                     ("XREADGROUP", "GROUP", c, "streams", "STREAMS", c, 0), ("DEL", a, b, c), ("MSETEX", 2, a, a, b, a),
                     ("MGET", a, b), ("DELEX", a), ("DEL", a, b), ("ZUNIONSTORE", a, 5, b), ("NOSUCH", a),
                 ):  # fmt: skip
-                    self.check("EVAL", text, 1, a, *words)
-                    self.check_data(words)
+                    self.check("EVAL", text, 1, a, *args)
+                    self.check_data(args)
 
     def test_commands_on_the_database(self):
-        for head in self.spaces():
-            self.check("MSET", head + "a", 1, head + "b]", 2, "rq:c", 3, "d", 4)
-            for pattern in ("*", head + "?", head[:-1] + "*", "r*", "*[a-c]", "*[^a]", "*\\]", "rq:c", "{*", "[", "d%"):
-                self.check("EVAL", "local t = redis.call('KEYS', ARGV[1]) table.sort(t) return t", 1, head, pattern)
+        for prefix in self.namespaces():
+            self.check("MSET", prefix + "a", 1, prefix + "b]", 2, "rq:c", 3, "d", 4)
+            for pattern in ("*", prefix + "?", prefix[:-1] + "*", "r*", "*[a-c]", "*[^a]", "*\\]", "rq:c", "{*", "[", "d%"):
+                self.check("EVAL", "local t = redis.call('KEYS', ARGV[1]) table.sort(t) return t", 1, prefix, pattern)
             scan = """local t, at = {}, '0'
                 repeat
                   local page = redis.call('SCAN', at, unpack(ARGV))
@@ -166,17 +166,17 @@ class ScriptNames(harness.JudgedTest):
                   for _, name in ipairs(page[2]) do t[#t + 1] = name end
                 until at == '0'
                 table.sort(t) return t"""
-            self.check("EVAL", scan, 1, head)
-            self.check("EVAL", scan, 1, head, "MATCH", "r*")
-            self.check("EVAL", "return redis.call('EXISTS', redis.call('RANDOMKEY'))", 1, head)
+            self.check("EVAL", scan, 1, prefix)
+            self.check("EVAL", scan, 1, prefix, "MATCH", "r*")
+            self.check("EVAL", "return redis.call('EXISTS', redis.call('RANDOMKEY'))", 1, prefix)
             self.check("SET", "{t}a", 5)
             for database in (self.plain("CLIENT", "INFO").split(b" db=")[1].split()[0], "x"):
-                self.check_call(head, "COPY", "{t}a", "{t}b", "DB", database, "REPLACE")
-                self.check_call(head, "SELECT", database)
-            self.check("EVAL_RO", "return redis.pcall('FLUSHDB')", 1, head)
-            for words in (("DBSIZE",), ("FLUSHDB", "x"), ("FLUSHDB",), ("DBSIZE",), ("RANDOMKEY",)):
-                self.check_call(head, *words)
-            self.check_data(head)
+                self.check_call(prefix, "COPY", "{t}a", "{t}b", "DB", database, "REPLACE")
+                self.check_call(prefix, "SELECT", database)
+            self.check("EVAL_RO", "return redis.pcall('FLUSHDB')", 1, prefix)
+            for args in (("DBSIZE",), ("FLUSHDB", "x"), ("FLUSHDB",), ("DBSIZE",), ("RANDOMKEY",)):
+                self.check_call(prefix, *args)
+            self.check_data(prefix)
 
     def test_flushdb_leaves_other_databases(self):
         for database in (0, 2, 3):
@@ -190,13 +190,13 @@ class ScriptNames(harness.JudgedTest):
                 self.check_data((database, other))
 
     def test_sort_with_patterns(self):
-        for head in self.spaces():
-            self.check("RPUSH", head + "list", 3, 1, 2, 10)
+        for prefix in self.namespaces():
+            self.check("RPUSH", prefix + "list", 3, 1, 2, 10)
             self.check("SADD", "set", 3, 1, 2, 10)
             for element, weight in ((1, 9), (2, 8), (10, 8)):
                 self.check("SET", "fam:%d:w" % element, weight)
                 self.check("HSET", "rq:%d" % element, "f", "v%d" % element)
-            for key in (head + "list", "set", "none", "rq:1"):
+            for key in (prefix + "list", "set", "none", "rq:1"):
                 for options in (
                     "BY fam:*:w", "BY fam:*:w DESC LIMIT 1 2 GET # GET rq:*->f GET rq:*", "BY nosort GET # LIMIT 0 3", "GET fam:*:w",
                     "BY rq:*->f ALPHA DESC", "BY rq:*->f", "BY fam:*:w LIMIT x 1", "GET # BY", "GET # NOSUCH",
@@ -211,7 +211,7 @@ class ScriptNames(harness.JudgedTest):
 
     def test_publish_counts_subscribers(self):
         def subscribe(*command):
-            for server in (self.proxy, self.judge):
+            for server in (self.proxy, self.reference):
                 client = server.client()
                 self.addCleanup(client.close)
                 client.send(harness.encode(*command))
@@ -224,12 +224,12 @@ class ScriptNames(harness.JudgedTest):
 
         for command in (("SUBSCRIBE", "news"), ("SUBSCRIBE", "news", "c 1 1 x"), ("PSUBSCRIBE", "n[a-f]*")):
             subscribe(*command)
-        for head in self.spaces():
+        for prefix in self.namespaces():
             for channel in ("news", "near", "none"):
-                publish(head, channel)
-            self.check("EVAL", "return redis.call('PUBLISH', 'ne' .. 'ws', 1)", 1, head)
+                publish(prefix, channel)
+            self.check("EVAL", "return redis.call('PUBLISH', 'ne' .. 'ws', 1)", 1, prefix)
         subscribe("SUBSCRIBE", *range(100))
-        for database in range(1, 16):  # they are on all shards
+        for database in range(1, 16):  # the databases cover all shards
             self.check("SELECT", database)
             publish("news", "news")
 

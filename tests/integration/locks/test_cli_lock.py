@@ -1,4 +1,4 @@
-"""keyway-cli lock: what people see of locks, and how they take one away."""
+"""keyway-cli lock: listing, inspecting, watching and force-releasing locks."""
 
 import json
 import os
@@ -25,14 +25,14 @@ class LockCommand(CliTest):
         token = self.acquire("order:17", "ann")
         self.acquire("readers", "bob", "SHARED")
         self.acquire("readers", "cid", "SHARED")
-        self.gives(self.cli("lock", "list"), HEALTHY, "order:17", "exclusive", "ann", "readers", "shared")
+        self.assertExit(self.cli("lock", "list"), HEALTHY, "order:17", "exclusive", "ann", "readers", "shared")
         rows = {row["name"]: row for row in json.loads(self.cli("lock", "list", "--json").stdout)}
         self.assertEqual(rows["order:17"], {"name": "order:17", "kind": "exclusive", "holders": 1, "waiters": 0, "owner": "ann"})
         self.assertEqual(rows["readers"]["holders"], 2)
-        self.gives(self.cli("lock", "info", "order:17"), HEALTHY, "ann", str(token), "60s")
+        self.assertExit(self.cli("lock", "info", "order:17"), HEALTHY, "ann", str(token), "60s")
         held = json.loads(self.cli("lock", "info", "order:17", "--json").stdout)["held_by"]
         self.assertEqual([(claim["owner"], claim["token"]) for claim in held], [("ann", token)])
-        self.gives(self.cli("lock", "info", "nobody's"), HEALTHY, "free")
+        self.assertExit(self.cli("lock", "info", "nobody's"), HEALTHY, "free")
 
     def test_many_locks_are_all_listed(self):
         for start in range(0, 1100, 100):
@@ -40,23 +40,23 @@ class LockCommand(CliTest):
         rows = json.loads(self.cli("lock", "list", "--json").stdout)
         self.assertEqual(sum(row["name"].startswith("many:") for row in rows), 1100)
 
-    def test_release_gives_it_to_the_next(self):
+    def test_release_grants_lock_to_next_waiter(self):
         self.acquire("stuck", "ann")
         waiter = self.meta.leader().raw()
         self.addCleanup(waiter.close)
         waiter.send(harness.encode("LOCK", "ACQUIRE", "stuck", "OWNER", "bob", "PX", LONG, "WAIT", LONG))
         harness.wait_until(lambda: meta_harness.pairs(self.c("LOCK", "INFO", "stuck"))["waiters"] == 1, 10, "bob to wait")
-        self.gives(self.cli("lock", "release", "stuck", "--owner", "eve"), FAILED, "eve")
-        self.gives(self.cli("lock", "release", "stuck"), HEALTHY, "ann")
+        self.assertExit(self.cli("lock", "release", "stuck", "--owner", "eve"), FAILED, "eve")
+        self.assertExit(self.cli("lock", "release", "stuck"), HEALTHY, "ann")
         self.assertIsInstance(waiter.read(), int)
         self.assertIsNone(self.c("LOCK", "CHECK", "stuck", "OWNER", "ann"))
-        self.gives(self.cli("lock", "release", "stuck", "--owner", "bob"), HEALTHY, "bob")
-        self.gives(self.cli("lock", "release", "stuck"), FAILED, "not held")
+        self.assertExit(self.cli("lock", "release", "stuck", "--owner", "bob"), HEALTHY, "bob")
+        self.assertExit(self.cli("lock", "release", "stuck"), FAILED, "not held")
 
     def test_watch_prints_each_change(self):
-        words = [harness.bin_path("keyway-cli"), "lock", "watch", "seen", "--meta", ",".join(self.meta.addresses())]
+        args = [harness.bin_path("keyway-cli"), "lock", "watch", "seen", "--meta", ",".join(self.meta.addresses())]
         env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
-        with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=env) as watch:
+        with subprocess.Popen(args, stdout=subprocess.PIPE, text=True, env=env) as watch:
             try:
                 self.assertIn("free", watch.stdout.readline())
                 token = self.acquire("seen", "ann")
@@ -66,6 +66,6 @@ class LockCommand(CliTest):
             finally:
                 watch.terminate()
 
-    def test_mistakes(self):
-        self.gives(self.cli("lock", "info"), USAGE, "lock info NAME")
-        self.gives(self.cli("lock", "lsit"), USAGE, "Did you mean `lock list`")
+    def test_usage_errors(self):
+        self.assertExit(self.cli("lock", "info"), USAGE, "lock info NAME")
+        self.assertExit(self.cli("lock", "lsit"), USAGE, "Did you mean `lock list`")

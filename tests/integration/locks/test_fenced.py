@@ -47,7 +47,7 @@ class FencedTest(MetaTest):
         self.assertEqual(self.c("LOCK", "RELEASE", self.lock, "OWNER", owner), 1)
 
     def stale_and_current(self, key="k"):
-        """Two successive holders, each of which has used the key's slot."""
+        """Returns the fences of two successive holders, each of which has used the key's slot."""
         stale = self.acquire("first")
         self.c.ok(*stale, "GET", key)
         self.release("first")
@@ -155,7 +155,7 @@ class Tokens(FencedTest):
             self.assertError(self.c(*readers[-1], "GET", "k"), "STALETOKEN")
             self.release("writer")
 
-    def test_a_semaphore_holder_is_rejected_once_its_successor_has_come(self):
+    def test_semaphore_holder_is_rejected_after_successor_writes(self):
         first, second = self.acquire("a", "LIMIT", 2), self.acquire("b", "LIMIT", 2)
         self.c.ok(*second, "INCR", "k")
         self.release("b")
@@ -205,7 +205,7 @@ class Tokens(FencedTest):
             self.c.ok(*stale, "GET", "k")
             node("ECHO", "end of capture")
             gates = [line for line in iter(lambda: monitor.read().split(b"] ", 1)[1], b'"ECHO" "end of capture"') if b"UNVERIFIED" in line]
-        late = [word.encode().decode("unicode_escape") for word in gates[-1].decode()[1:-1].split('" "')]
+        late = [arg.encode().decode("unicode_escape") for arg in gates[-1].decode()[1:-1].split('" "')]
         direct = self.client(node)
         self.assertEqual(direct(*late), b"OK")
         self.release("first")

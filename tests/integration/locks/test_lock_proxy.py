@@ -1,6 +1,5 @@
-"""
-Locks through the proxy's port: real Redis nodes, a real metadata service of three, and a proxy that waits for locks on
-behalf of many clients while its service loses leaders.
+"""Locks through the proxy, with real Redis nodes and three metadata nodes. The proxy waits for locks on behalf of many
+clients, including during leader changes.
 """
 
 import os
@@ -21,7 +20,7 @@ REQUEST_TIMEOUT_MS = 20000  # outlasts an election on a busy host
 
 
 class LockProxyTest(MetaTest):
-    """The service, the cluster and the proxy are those of the whole file."""
+    """The metadata service, the cluster and the proxy are shared by the whole file."""
 
     @classmethod
     def setUpClass(cls):
@@ -50,7 +49,7 @@ class LockProxyTest(MetaTest):
         return info["waiters"] if info else 0
 
     def waiter(self, name, owner, *more):
-        """A client whose ACQUIRE waits in the queue already."""
+        """Returns a client whose ACQUIRE is already queued."""
         c, before = self.client(), self.waiters(name)
         c.cmd("LOCK", "ACQUIRE", name, "OWNER", owner, "PX", LONG, "WAIT", LONG, *more)
         wait_until(lambda: self.waiters(name) > before, 10, "%s to wait" % owner)
@@ -75,7 +74,7 @@ def service(workers=2):
 
 @pytest.mark.core
 class Commands(LockProxyTest):
-    def test_take_and_give_back(self):
+    def test_acquire_and_release(self):
         token = self.c("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG)
         self.assertIsInstance(token, int)
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "l", "OWNER", "bob", "PX", LONG))
@@ -83,7 +82,7 @@ class Commands(LockProxyTest):
         self.assertEqual(self.c("LOCK", "RELEASE", "l", "OWNER", "ann"), 1)
         self.assertEqual(self.c("LOCK", "RELEASE", "l", "OWNER", "ann"), 0)
 
-    def test_what_follows_in_a_pipeline_waits(self):
+    def test_later_pipelined_commands_wait(self):
         key = self.cluster.key(0, "pipelined")
         self.c.ok("LOCK", "ACQUIRE", "p", "OWNER", "ann", "PX", LONG)
         other = self.client()
@@ -92,22 +91,22 @@ class Commands(LockProxyTest):
         other.cmd("SET", key, "behind")
         other.cmd("LOCK", "RELEASE", "p", "OWNER", "bob")
         self.assertEqual(other.read(), b"OK")
-        wait_until(lambda: self.waiters("p") == 1, 10, "it to wait")
+        wait_until(lambda: self.waiters("p") == 1, 10, "the request to be queued")
         self.assertEqual(self.c("GET", key), b"before")
         self.c.ok("LOCK", "RELEASE", "p", "OWNER", "ann")
         self.assertIsInstance(other.read(), int)
         self.assertEqual([other.read(), other.read()], [b"OK", 1])
         self.assertEqual(self.c("GET", key), b"behind")
 
-    def test_resp3_and_a_wait_that_ends(self):
+    def test_resp3_and_wait_timeout(self):
         self.c.ok("HELLO", "3")
         self.c.ok("LOCK", "ACQUIRE", "three", "OWNER", "ann", "PX", LONG)
-        began = time.monotonic()
+        started = time.monotonic()
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "three", "OWNER", "bob", "PX", LONG, "WAIT", 200))
-        self.assertGreaterEqual(time.monotonic() - began, 0.2)
+        self.assertGreaterEqual(time.monotonic() - started, 0.2)
         self.assertEqual(dict(self.c("LOCK", "INFO", "three"))[b"holders"], 1)
 
-    def test_words(self):
+    def test_command_metadata_and_syntax_errors(self):
         docs = self.c("COMMAND", "DOCS", "lock|acquire", "session")
         self.assertEqual(docs[0], b"lock|acquire")
         self.assertEqual(self.c("COMMAND", "INFO", "lock|acquire")[0][1], -5)
@@ -127,22 +126,22 @@ class Commands(LockProxyTest):
         proxy = Proxy(self.cluster.addresses(), {"workers": 1})
         self.addCleanup(proxy.stop)
         with Client(proxy.port) as c:
-            for words in (("LOCK", "LIST"), ("SESSION", "OPEN", "PX", 9)):
-                self.assertError(c(*words), "ERR No metadata service is configured")
+            for args in (("LOCK", "LIST"), ("SESSION", "OPEN", "PX", 9)):
+                self.assertError(c(*args), "ERR No metadata service is configured")
 
 
 @pytest.mark.asan
 class Clients(LockProxyTest):
-    def test_a_client_that_left_does_not_wait(self):
+    def test_disconnected_client_leaves_queue(self):
         self.c.ok("LOCK", "ACQUIRE", "g", "OWNER", "ann", "PX", LONG)
         gone, stays = self.waiter("g", "bob"), self.waiter("g", "cat")
         gone.close()
-        wait_until(lambda: self.waiters("g") == 1, 10, "the wait to end")
+        wait_until(lambda: self.waiters("g") == 1, 10, "the waiter to be removed")
         self.c.ok("LOCK", "RELEASE", "g", "OWNER", "ann")
         self.assertIsInstance(stays.read(), int)
 
     def test_unblock(self):
-        """CLIENT UNBLOCK ends the wait, and the client may go on; without WAIT there is nothing to end."""
+        """CLIENT UNBLOCK cancels the wait and leaves the connection usable. It has no effect on an idle client."""
         self.c.ok("LOCK", "ACQUIRE", "u", "OWNER", "ann", "PX", LONG)
         for how, resp in (("TIMEOUT", 2), ("ERROR", 2), ("TIMEOUT", 3)):
             c = self.client()
@@ -156,30 +155,31 @@ class Clients(LockProxyTest):
                 self.assertError(c.read(), "UNBLOCKED client unblocked via CLIENT UNBLOCK")
             else:
                 self.assertIsNone(c.read())
-            wait_until(lambda: self.waiters("u") == 0, 10, "the wait to end")
+            wait_until(lambda: self.waiters("u") == 0, 10, "the waiter to be removed")
             self.assertIsNone(c("LOCK", "ACQUIRE", "u", "OWNER", "bob", "PX", LONG))
 
-    def test_a_grant_to_nobody_is_taken_back(self):
+    def test_grant_to_disconnected_client_is_withdrawn(self):
+        """A lock granted to a client that is disconnecting is freed immediately, not when its lease expires.
+
+        The proxy is frozen so that it sees the grant and the disconnect together, in either order. A grant that it had
+        already delivered would correctly be kept.
         """
-        Clients leave in the moment when they get the lock: it is free at once, not when its lease ends. Their proxy stands still
-        meanwhile, so that it finds both at once, in either order: a grant that it had written before would rightly stay.
-        """
-        theirs = Proxy(self.cluster.addresses(), service(workers=1))
-        self.addCleanup(theirs.stop)
-        self.addCleanup(theirs.proc.send_signal, signal.SIGCONT)
+        frozen_proxy = Proxy(self.cluster.addresses(), service(workers=1))
+        self.addCleanup(frozen_proxy.stop)
+        self.addCleanup(frozen_proxy.proc.send_signal, signal.SIGCONT)
         for i in range(30):
             self.c.ok("LOCK", "ACQUIRE", "m", "OWNER", "ann", "PX", LONG)
-            gone = theirs.client()
+            gone = frozen_proxy.client()
             gone.cmd("LOCK", "ACQUIRE", "m", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
             wait_until(lambda: self.waiters("m") == 1, 10, "bob to wait")
-            theirs.proc.send_signal(signal.SIGSTOP)
-            os.waitid(os.P_PID, theirs.pid, os.WSTOPPED)
+            frozen_proxy.proc.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, frozen_proxy.pid, os.WSTOPPED)
             if i % 2:
                 gone.close()
             self.assertEqual(self.c("LOCK", "RELEASE", "m", "OWNER", "ann"), 1)
             self.assertEqual(self.info("m")["held_by"][0]["owner"], "bob")
             gone.close()
-            theirs.proc.send_signal(signal.SIGCONT)
+            frozen_proxy.proc.send_signal(signal.SIGCONT)
             token = self.c("LOCK", "ACQUIRE", "m", "OWNER", "cat", "PX", LONG, "WAIT", 10000)
             self.assertIsInstance(token, int, i)
             self.c.ok("LOCK", "RELEASE", "m", "OWNER", "cat")
@@ -202,42 +202,42 @@ class Clients(LockProxyTest):
         self.assertNotEqual(int(self.info("many")["held_by"][0]["owner"]), holder)
 
 
-class KeptAlive(LockProxyTest):
+class Keepalive(LockProxyTest):
     def test_a_lock_lives_as_long_as_its_connection(self):
         holder = self.client()
-        words = ("OWNER", "ann", "PX", 4500, "KEEPALIVE", "CONNECTION")
+        args = ("OWNER", "ann", "PX", 4500, "KEEPALIVE", "CONNECTION")
         for name in ("k1", "k2"):
-            self.assertIsInstance(holder("LOCK", "ACQUIRE", name, *words), int)
-        began = time.monotonic()
+            self.assertIsInstance(holder("LOCK", "ACQUIRE", name, *args), int)
+        started = time.monotonic()
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", 5000))
         self.assertEqual(holder("LOCK", "RELEASE", "k2", "OWNER", "ann"), 1)
         holder.close()
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
-        self.assertGreater(time.monotonic() - began, 5.2)
+        self.assertGreater(time.monotonic() - started, 5.2)
 
     def test_syntax(self):
-        for words in ("KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
-            self.assertError(self.c("LOCK", "ACQUIRE", "k", "OWNER", "a", *words.split()), "ERR syntax error")
+        for args in ("KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
+            self.assertError(self.c("LOCK", "ACQUIRE", "k", "OWNER", "a", *args.split()), "ERR syntax error")
 
 
 class Events(LockProxyTest):
     def warm_up(self, client):
-        """The leader is told of a worker's first subscriber while the node confirms it: perhaps a moment later."""
+        """Waits until events flow. The leader may learn of a worker's first subscriber after SUBSCRIBE returns."""
         name = "warm %d" % time.monotonic_ns()
         client.cmd("SUBSCRIBE", "__lock__:" + name)
         self.assertIn(b"subscribe", client.read())
 
-        def heard():
+        def event_received():
             self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "x", "PX", LONG)
             self.c.ok("LOCK", "RELEASE", name, "OWNER", "x")
             return select.select([client.sock], [], [], 0.1)[0]
 
-        wait_until(heard, 10, "events")
+        wait_until(event_received, 10, "events")
         last = self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "x", "PX", LONG)
         while client.read(10)[2] != b"granted %d x" % last:
             pass
 
-    def test_subscribers_are_told(self):
+    def test_subscribers_receive_events(self):
         channel, pattern, three = self.client(), self.client(), self.client()
         three.ok("HELLO", 3)
         channel("SUBSCRIBE", "__lock__:e1")
@@ -255,16 +255,16 @@ class Events(LockProxyTest):
         texts += ["granted %d cat cat" % third, "lost %d cat cat" % third]
         for text in texts:
             self.assertEqual(channel.read(10), [b"message", b"__lock__:e1", text.encode()])
-        told = []
-        while len(told) < len(texts):
+        received = []
+        while len(received) < len(texts):
             message = pattern.read(10)
             self.assertEqual(message[:3], [b"pmessage", b"__lock__:e*", b"__lock__:e1"])
-            told.append(message[3].decode())
-        self.assertEqual(told, texts)
+            received.append(message[3].decode())
+        self.assertEqual(received, texts)
         token = self.c.ok("LOCK", "ACQUIRE", "e2", "OWNER", "ann", "PX", LONG)
         self.assertEqual(three.read(10), harness.Push([b"message", b"__lock__:e2", b"granted %d ann" % token]))
         old = self.meta.leader()
-        old.kill()  # the next leader tells of it, too
+        old.kill()  # the next leader publishes events too
         self.warm_up(three)
         self.c.ok("LOCK", "RELEASE", "e2", "OWNER", "ann")
         self.assertEqual(three.read(10)[2], b"released %d ann" % token)
@@ -291,7 +291,7 @@ with Client(port) as c:
 
 
 def unordered(reply):
-    """A map is a list of pairs, in any order."""
+    """Sorts maps, which are lists of pairs in arbitrary order."""
     if not isinstance(reply, (list, tuple)):
         return reply
     items = [unordered(item) for item in reply]
@@ -309,7 +309,7 @@ class Fenced(LockProxyTest):
         self.c.ok("LOCK", "FORCE", name)
         return self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", LONG)
 
-    def test_a_lower_token_is_refused(self):
+    def test_lower_token_is_rejected(self):
         other, first = self.take("fenced-other"), self.take("fenced")
         self.assertEqual(self.c("FENCED", "fenced", first, "SET", "k", "seven"), b"OK")
         self.assertEqual(self.c("FENCED", "fenced", first, "APPEND", "k", "!"), 6)
@@ -319,12 +319,12 @@ class Fenced(LockProxyTest):
         self.assertEqual(self.c("RANDOMKEY"), b"k")
         self.assertEqual(self.c("SCAN", 0, "COUNT", 1000), [b"0", [b"k"]])
 
-    def test_replies_are_those_of_the_command(self):
+    def test_replies_match_unfenced_command(self):
         steps = [
             "SET s 1", "INCR s", "INCRBYFLOAT s 0.5", "LPUSH l a b c", "LPOP l", "LPOP l 2", "LPOP l", "HSET h a 1 b 2",
             "HGETALL h", "SADD t a", "SPOP t", "ZADD z 1.5 a", "ZADD z INCR 2 a", "ZPOPMIN z", "SET s x NX", "GETDEL s",
             "LPUSH h x", "INCR l x", "SET s", "EXPIRE h 100", "HINCRBYFLOAT h a 0.25", "SMEMBERS t", "GETSET s y",
-            # Lists and maps with a nil inside.
+            # Arrays and maps that contain nil.
             "HMGET h none a none", "MGET none", "ZADD z 1.5 a", "ZMSCORE z none a none", "GEOADD g 1 1 p", "GEOPOS g none p none",
             "GEOHASH g none p", "BITFIELD b OVERFLOW FAIL INCRBY u8 0 300 GET u8 0", "XADD x 1-1 f v", "XGROUP CREATE x g 0",
             "XINFO GROUPS x", "XINFO STREAM x FULL", "XINFO STREAM x", "XPENDING x g", "XREADGROUP GROUP g c STREAMS x >", "XDEL x 1-1",
@@ -340,8 +340,8 @@ class Fenced(LockProxyTest):
             for step, want, got in zip(steps, plain, replies):
                 self.assertEqual(unordered(got), unordered(want), (resp, step))
 
-    def test_what_cannot_be_fenced(self):
-        for words, error in (
+    def test_rejects_unsupported_commands(self):
+        for args, error in (
             ("0 SET k v", "ERR The fencing token must be"),
             ("1 BLPOP k 0", "ERR 'blpop' cannot be fenced: blocking commands"),
             ("1 EVAL return 0", "ERR 'eval' cannot be fenced: it has no key"),
@@ -350,7 +350,7 @@ class Fenced(LockProxyTest):
             ("1 DBSIZE x", "ERR wrong number of arguments for 'dbsize' command"),
             ("1 NONE x", "ERR unknown command 'NONE'"),
         ):
-            self.assertError(self.c("FENCED", "l", *words.split()), error)
+            self.assertError(self.c("FENCED", "l", *args.split()), error)
 
     def test_in_a_numbered_database(self):
         self.c.ok("SELECT", 3)
@@ -361,20 +361,20 @@ class Fenced(LockProxyTest):
         self.assertIsNone(self.client()("GET", "a"))
 
     def count(self, mode, enough):
-        """Holders in processes of their own, each frozen while it holds the lock until another has it."""
+        """Runs holder processes, freezing each until it loses the lock. Returns the number of lost updates."""
         support = os.path.dirname(harness.__file__)
         procs = {}
         for owner in ("a", "b", "c"):
             argv = [sys.executable, "-c", HOLDER, support, str(self.proxy.port), owner, mode]
             procs[owner] = harness.spawn(argv, None, None)
-            self.addCleanup(harness.end_process, procs[owner])
+            self.addCleanup(harness.stop_process, procs[owner])
         rounds = 0
         while not enough(rounds):
             holder = self.holder()
             if holder is None:
                 continue
             procs[holder].send_signal(signal.SIGSTOP)
-            wait_until(lambda: self.holder() not in (None, holder), 20, "another to have the lock")
+            wait_until(lambda: self.holder() not in (None, holder), 20, "another owner to hold the lock")
             procs[holder].send_signal(signal.SIGCONT)
             rounds += 1
         self.c.ok("SET", "stop", 1)
@@ -393,14 +393,14 @@ class Fenced(LockProxyTest):
         self.assertEqual(self.count("fenced", lambda rounds: rounds >= 15), 0)
 
     def test_without_a_fence_updates_are_lost(self):
-        """Otherwise the test before this one would prove nothing."""
+        """Control case: shows that the previous test can detect lost updates."""
         until = time.monotonic() + 60
         lost = self.count("plain", lambda rounds: self.lost() > 1 or time.monotonic() > until)
         self.assertGreater(lost, 0)
 
 
 class Tagged(LockProxyTest):
-    """KEYWAY TAGGED, by which a proxy asks for many clients at once."""
+    """KEYWAY TAGGED, which lets a proxy multiplex the requests of many clients."""
 
     def tagged(self, name=None):
         c = self.raw()
@@ -409,7 +409,7 @@ class Tagged(LockProxyTest):
         return c
 
     def reply(self, c):
-        """The next that is no push."""
+        """Returns the next reply that is not a push."""
         while True:
             value = c.read()
             if not isinstance(value, harness.Push):
@@ -429,32 +429,32 @@ class Tagged(LockProxyTest):
         c.cmd(5, "LOCK", "FORCE", "t")
         self.assertEqual(self.reply(c), [5, 1])
 
-    def test_a_tag_is_an_id(self):
-        """Sent again by another connection of the same name, a request gets its first answer."""
+    def test_tag_makes_request_idempotent(self):
+        """A request that is resent on another connection with the same name gets the original reply."""
         first, second = self.tagged("one name"), self.tagged("one name")
-        for tag, words in enumerate((("ACQUIRE", "i", "OWNER", "a", "PX", LONG), ("RELEASE", "i", "OWNER", "a"))):
-            first.cmd(tag, "LOCK", *words)
+        for tag, args in enumerate((("ACQUIRE", "i", "OWNER", "a", "PX", LONG), ("RELEASE", "i", "OWNER", "a"))):
+            first.cmd(tag, "LOCK", *args)
             reply = self.reply(first)
-            second.cmd(tag, "LOCK", *words)
+            second.cmd(tag, "LOCK", *args)
             self.assertEqual(self.reply(second), reply)
         self.assertIsNone(self.info("i"))
 
     @pytest.mark.timing
-    def test_who_has_left(self):
+    def test_disconnect_notice_cancels_wait_and_grant(self):
         c = self.tagged()
         self.c.ok("LOCK", "ACQUIRE", "v", "OWNER", "a", "PX", LONG)
         c.cmd(1, "LOCK", "ACQUIRE", "v", "OWNER", "b", "PX", LONG, "WAIT", LONG)
-        wait_until(lambda: self.waiters("v") == 1, 10, "it to wait")
+        wait_until(lambda: self.waiters("v") == 1, 10, "the request to be queued")
         c.cmd(1)
         self.assertEqual(self.reply(c), [1, b"LEFT"])
-        wait_until(lambda: self.waiters("v") == 0, 10, "the wait to end")
+        wait_until(lambda: self.waiters("v") == 0, 10, "the waiter to be removed")
         self.c.ok("LOCK", "RELEASE", "v", "OWNER", "a")
         c.send(harness.encode(2, "LOCK", "ACQUIRE", "v", "OWNER", "b", "PX", LONG) + harness.encode(2))
         self.assertEqual(self.reply(c), [2, b"LEFT"])
         # The bound must stay below the 2 s for which a disconnected client keeps its grant (KW_LEASES_RETURN_MS).
-        wait_until(lambda: self.info("v") is None, 1.5, "the grant to be taken back at once")
+        wait_until(lambda: self.info("v") is None, 1.5, "the grant to be withdrawn immediately")
 
-    def test_refusals(self):
+    def test_rejects_invalid_requests(self):
         c = self.tagged()
         c.cmd(1, "KEYWAY", "WATCH")
         self.assertError(self.reply(c)[1], "ERR 'keyway|watch' is not allowed on a tagged connection")
@@ -464,7 +464,7 @@ class Tagged(LockProxyTest):
 
 
 class Contender:
-    """Takes a lock again and again, as a plain client would: no repeats, no REQ. Every reply must be a known outcome."""
+    """Acquires a lock in a loop, without retries or REQ. Every reply must be a definite outcome."""
 
     def __init__(self, proxy, name, owner, stop, shared):
         self.name, self.owner, self.stop, self.shared = name, owner, stop, shared
@@ -487,21 +487,21 @@ class Contender:
 
 
 class Failures(LockProxyTest):
-    def contend(self, end, back, times):
-        """Clients take locks while leaders end; answers the longest time without any grant after each."""
+    def contend(self, fail, recover, times):
+        """Fails the leader repeatedly under contention. Returns the longest gap between grants for each failure."""
         stop, shared = threading.Event(), {"problems": [], "token": {}, "rounds": 0, "at": []}
         workers = [Worker(Contender(self.proxy, "l%d" % (i % 2), "o%d" % i, stop, shared).run) for i in range(6)]
         gaps = []
         for _ in range(times):
             rounds = shared["rounds"] + 50
             wait_until(lambda: shared["rounds"] >= rounds, 60, "the locks to be taken")
-            old, began = self.meta.leader(), time.monotonic()
-            end(old)
+            old, started = self.meta.leader(), time.monotonic()
+            fail(old)
             rounds = shared["rounds"] + 50
             wait_until(lambda: shared["rounds"] >= rounds, 60, "the locks to be taken under another leader")
-            at = [t for t in shared["at"] if t >= began - 0.1]
+            at = [t for t in shared["at"] if t >= started - 0.1]
             gaps.append(max(b - a for a, b in zip(at, at[1:])))
-            back(old)
+            recover(old)
             self.meta.wait_caught_up()
         stop.set()
         for worker in workers:
@@ -525,7 +525,7 @@ class Failures(LockProxyTest):
         old = self.meta.leader()
         old.kill()
         self.meta.wait_leader(other_than=old)
-        time.sleep(2.5)  # longer than a waiter is expected back (KW_LEASES_RETURN_MS)
+        time.sleep(2.5)  # longer than a waiter's grace period (KW_LEASES_RETURN_MS)
         self.assertEqual([claim["owner"] for claim in self.info("kept")["queue"]], ["o%d" % i for i in range(5)])
         self.c.ok("LOCK", "RELEASE", "kept", "OWNER", "ann")
         for i, client in enumerate(clients):
@@ -560,11 +560,11 @@ class Failures(LockProxyTest):
         self.meta.wait_leader()
         wait_until(lambda: self.info("abandoned") is None, 5, "the proxy to release the lock")
 
-    def test_a_proxy_that_dies_keeps_locks(self):
+    def test_locks_survive_proxy_crash(self):
         proxy = Proxy(self.cluster.addresses(), service(workers=1))
         with Client(proxy.port) as c:
             token = c.ok("LOCK", "ACQUIRE", "kept on", "OWNER", "ann", "PX", LONG)
-            harness.end_process(proxy.proc)
+            harness.stop_process(proxy.proc)
         # Wait for longer than a withdrawal takes (KW_LEASES_RETURN_MS). LOCK CHECK comes later, because it would prevent one.
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "kept on", "OWNER", "bob", "PX", LONG, "WAIT", 2500))
         self.assertEqual(self.c("LOCK", "CHECK", "kept on", "OWNER", "ann"), token)

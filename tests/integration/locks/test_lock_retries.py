@@ -1,4 +1,4 @@
-"""Retried lock requests: a grant that a client may know of is never withdrawn, and sessions belong to their user."""
+"""Retried lock requests: a grant that a client may have seen is never withdrawn, and sessions belong to their user."""
 
 import os
 import signal
@@ -37,13 +37,13 @@ class RetryTest(MetaTest):
 
 
 class StalledAttempt:
-    """Plays a proxy that gets a grant, cannot deliver it, and later reports that its client has left."""
+    """Simulates a proxy that gets a grant, cannot deliver it, and later reports that its client has disconnected."""
 
-    def __init__(self, test, *words):
-        self.c, self.words = test.raw(), words
+    def __init__(self, test, *args):
+        self.c, self.args = test.raw(), args
         self.c.ok("HELLO", "3")
         self.c.ok("KEYWAY", "TAGGED", os.urandom(8).hex())
-        self.c.cmd(1, *words)
+        self.c.cmd(1, *args)
         self.reply = self.read()
 
     def read(self):
@@ -53,7 +53,7 @@ class StalledAttempt:
 
     def leave(self):
         while True:
-            self.c.send(harness.encode(1, *self.words) + harness.encode(1))
+            self.c.send(harness.encode(1, *self.args) + harness.encode(1))
             if self.read() == b"LEFT":
                 return
             self.read()  # the grant overtook the notice, so send both again
@@ -96,7 +96,7 @@ class Withdrawal(RetryTest):
         stalled = self.attempt("again", more=("REQ", 1))
         stalled.leave()
         wait_until(lambda: not self.holders("again"), 20, "the withdrawal")
-        self.assertGreater(self.c(*stalled.words), stalled.reply)
+        self.assertGreater(self.c(*stalled.args), stalled.reply)
 
     def test_a_delayed_release_spares_the_next_acquisition(self):
         release = ("LOCK", "RELEASE", "late", "OWNER", "ann", "REQ", 1)
@@ -115,20 +115,20 @@ class Withdrawal(RetryTest):
         self.assertIsNone(self.c("SET", "lock:seen", "bob", "NX"))
 
     def test_a_retry_while_the_first_proxy_is_frozen(self):
-        words = ("LOCK", "ACQUIRE", "frozen", "OWNER", "ann", "PX", LONG, "WAIT", LONG, "REQ", 1)
+        args = ("LOCK", "ACQUIRE", "frozen", "OWNER", "ann", "PX", LONG, "WAIT", LONG, "REQ", 1)
         self.c.ok("LOCK", "ACQUIRE", "frozen", "OWNER", "bob", "PX", LONG)
         first, proxy = self.connect(0), self.proxies[0]
-        first.cmd(*words)
+        first.cmd(*args)
         wait_until(lambda: pairs(self.c.ok("LOCK", "INFO", "frozen"))["waiters"] == 1, 20, "ann to wait")
         self.addCleanup(proxy.proc.send_signal, signal.SIGCONT)
         proxy.proc.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, proxy.pid, os.WSTOPPED)
         self.c.ok("LOCK", "RELEASE", "frozen", "OWNER", "bob")
-        token = self.c.ok(*words)
+        token = self.c.ok(*args)
         first.close()
         proxy.proc.send_signal(signal.SIGCONT)
         with Client(proxy.port) as c:
-            for _ in range(3):  # lets the proxy report the client that left
+            for _ in range(3):  # lets the proxy report the disconnect
                 c.ok("LOCK", "FORCE", "unused")
         self.settle()
         self.assertEqual([holder["token"] for holder in self.holders("frozen")], [token])
@@ -155,11 +155,11 @@ class Keepalive(RetryTest):
     def test_the_lock_lasts_while_either_connection_does(self):
         """The service cannot tell the retry from the original, because either may arrive first."""
         for name, closed in (("first", 0), ("second", 1)):
-            words = ("LOCK", "ACQUIRE", name, "OWNER", "ann", "PX", LONG, "KEEPALIVE", "CONNECTION", "REQ", 1)
+            args = ("LOCK", "ACQUIRE", name, "OWNER", "ann", "PX", LONG, "KEEPALIVE", "CONNECTION", "REQ", 1)
             tokens, opened = set(), []
             for proxy in range(2):
                 before = self.sessions()
-                tokens.add(self.connect(proxy).ok(*words))
+                tokens.add(self.connect(proxy).ok(*args))
                 opened += self.sessions() - before
             self.assertEqual([(holder["token"], holder["session"]) for holder in self.holders(name)], [(*tokens, opened[1])])
             self.assertEqual(self.c("SESSION", "CLOSE", opened[closed]), 1)  # what expiry does after a disconnect
@@ -168,14 +168,14 @@ class Keepalive(RetryTest):
             self.assertEqual(self.holders(name), [])
 
     def test_a_retry_after_nosession_runs(self):
-        words = ("LOCK", "ACQUIRE", "n", "OWNER", "ann", "REQ", 1, "SESSION")
-        self.assertError(self.c(*words, 1 << 52), "NOSESSION")
-        self.assertIsInstance(self.c(*words, self.c.ok("SESSION", "OPEN", "PX", LONG)), int)
+        args = ("LOCK", "ACQUIRE", "n", "OWNER", "ann", "REQ", 1, "SESSION")
+        self.assertError(self.c(*args, 1 << 52), "NOSESSION")
+        self.assertIsInstance(self.c(*args, self.c.ok("SESSION", "OPEN", "PX", LONG)), int)
 
     def test_keepalive_is_not_promised_for_a_plain_lease(self):
-        words = ("LOCK", "ACQUIRE", "plain", "OWNER", "ann", "PX", LONG)
-        self.c.ok(*words)
-        self.assertError(self.c(*words, "KEEPALIVE", "CONNECTION"), "ERR this owner already holds")
+        args = ("LOCK", "ACQUIRE", "plain", "OWNER", "ann", "PX", LONG)
+        self.c.ok(*args)
+        self.assertError(self.c(*args, "KEEPALIVE", "CONNECTION"), "ERR this owner already holds")
 
 
 class SessionOwners(RetryTest):

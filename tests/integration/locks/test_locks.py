@@ -1,4 +1,4 @@
-"""Locks at real metadata nodes: who gets them and when, and that no failure loses one or grants it twice."""
+"""Locks on real metadata nodes: grant order and timing, and that no failure loses a lock or grants it twice."""
 
 import threading
 import time
@@ -14,13 +14,13 @@ class LockTest(MetaTest):
     def setUp(self):
         self.c = self.raw()
 
-    def waiter(self, *words, node=None):
-        """A connection whose ACQUIRE waits in the queue already."""
+    def waiter(self, *args, node=None):
+        """Returns a connection whose ACQUIRE is already queued."""
         c = self.raw(node)
-        name = words[0]
+        name = args[0]
         before = self.waiters(name)
-        c.cmd("LOCK", "ACQUIRE", *words)
-        wait_until(lambda: self.waiters(name) > before, 10, "%s to wait" % (words,))
+        c.cmd("LOCK", "ACQUIRE", *args)
+        wait_until(lambda: self.waiters(name) > before, 10, "%s to wait" % (args,))
         return c
 
     def waiters(self, name):
@@ -32,7 +32,7 @@ class LockTest(MetaTest):
             reply = c.ok("LOCK", "INFO", name)
             return None if reply is None else pairs(reply)
 
-    def assertRefused(self, reply, start):
+    def assertRejected(self, reply, start):
         self.assertIsInstance(reply, ReplyError)
         self.assertTrue(str(reply).startswith(start), reply)
 
@@ -40,7 +40,7 @@ class LockTest(MetaTest):
 class Locks(LockTest):
     NODES = 1
 
-    def test_take_and_give_back(self):
+    def test_acquire_and_release(self):
         first = self.c("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG)
         self.assertIsInstance(first, int)
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "l", "OWNER", "bob", "PX", LONG))
@@ -55,10 +55,10 @@ class Locks(LockTest):
         self.assertEqual(self.c("LOCK", "FORCE", "l"), 1)
 
     def test_a_pipeline_keeps_its_order(self):
-        words = ("l", "OWNER", "ann")
+        args = ("l", "OWNER", "ann")
         for _ in range(20):
-            self.c.cmd("LOCK", "ACQUIRE", *words, "PX", LONG)
-            self.c.cmd("LOCK", "RELEASE", *words)
+            self.c.cmd("LOCK", "ACQUIRE", *args, "PX", LONG)
+            self.c.cmd("LOCK", "RELEASE", *args)
         for _ in range(20):
             self.assertIsInstance(self.c.read(), int)
             self.assertEqual(self.c.read(), 1)
@@ -72,21 +72,21 @@ class Locks(LockTest):
             self.assertEqual(self.c("LOCK", "RELEASE", "polled", "OWNER", "bob"), 0)
         self.assertLess(int(self.meta.leader().info("raft")["entries"]) - entries, 10)
 
-    def test_a_lease_ends(self):
-        began = time.monotonic()
+    def test_lease_expires(self):
+        started = time.monotonic()
         first = self.c("LOCK", "ACQUIRE", "short", "OWNER", "ann", "PX", 300)
         second = self.c("LOCK", "ACQUIRE", "short", "OWNER", "bob", "PX", LONG, "WAIT", 20000)
         self.assertGreater(second, first)
-        self.assertGreaterEqual(time.monotonic() - began, 0.3)
+        self.assertGreaterEqual(time.monotonic() - started, 0.3)
         self.assertEqual(self.c("LOCK", "RENEW", "short", "OWNER", "ann", "PX", LONG), 0)
 
-    def test_renewals_keep_it(self):
+    def test_renewals_extend_lease(self):
         self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", 3000)
         until = time.monotonic() + 4
         while time.monotonic() < until:
             self.assertEqual(self.c("LOCK", "RENEW", "kept", "OWNER", "ann", "PX", 3000), 1)
 
-    def test_those_who_wait_come_in_order(self):
+    def test_waiters_are_served_in_order(self):
         last = self.c.ok("LOCK", "ACQUIRE", "q", "OWNER", "0", "PX", LONG)
         clients = [self.waiter("q", "OWNER", i, "PX", LONG, "WAIT", LONG) for i in range(1, 6)]
         self.assertEqual([claim["owner"] for claim in self.info("q")["queue"]], ["1", "2", "3", "4", "5"])
@@ -96,47 +96,47 @@ class Locks(LockTest):
             self.assertGreater(token, last)
             last = token
 
-    def test_waiting_ends(self):
+    def test_wait_times_out_or_is_canceled(self):
         self.c.ok("LOCK", "ACQUIRE", "w", "OWNER", "ann", "PX", LONG)
-        began = time.monotonic()
+        started = time.monotonic()
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "w", "OWNER", "bob", "PX", LONG, "WAIT", 200))
-        self.assertGreaterEqual(time.monotonic() - began, 0.2)
+        self.assertGreaterEqual(time.monotonic() - started, 0.2)
         self.assertEqual(self.waiters("w"), 0)
         client = self.waiter("w", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
         self.assertEqual(self.c("LOCK", "CANCEL", "w", "OWNER", "bob"), 1)
         self.assertIsNone(client.read())
 
-    def test_a_client_that_left_does_not_wait(self):
+    def test_disconnected_client_leaves_queue(self):
         self.c.ok("LOCK", "ACQUIRE", "g", "OWNER", "ann", "PX", LONG)
         gone = self.waiter("g", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
         client = self.waiter("g", "OWNER", "cat", "PX", LONG, "WAIT", LONG)
         gone.close()
-        wait_until(lambda: self.waiters("g") == 1, 10, "the wait to end")
+        wait_until(lambda: self.waiters("g") == 1, 10, "the waiter to be removed")
         self.c.ok("LOCK", "RELEASE", "g", "OWNER", "ann")
         self.assertIsInstance(client.read(), int)
 
-    def test_a_client_that_comes_back_keeps_its_place(self):
+    def test_reconnected_client_keeps_its_place(self):
         self.c.ok("LOCK", "ACQUIRE", "b", "OWNER", "ann", "PX", LONG)
-        words = ("b", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "request 1")
-        gone = self.waiter(*words)
+        args = ("b", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "request 1")
+        gone = self.waiter(*args)
         client = self.waiter("b", "OWNER", "cat", "PX", LONG, "WAIT", LONG)
-        back = self.raw()
+        reconnected = self.raw()
         gone.close()
-        back.cmd("LOCK", "ACQUIRE", *words)
-        time.sleep(2.5)  # longer than anybody is waited for (KW_LEASES_RETURN_MS): nothing must happen
+        reconnected.cmd("LOCK", "ACQUIRE", *args)
+        time.sleep(2.5)  # outlasts the grace period (KW_LEASES_RETURN_MS); the queue must not change
         self.assertEqual([claim["owner"] for claim in self.info("b")["queue"]], ["bob", "cat"])
         self.c.ok("LOCK", "RELEASE", "b", "OWNER", "ann")
-        self.assertIsInstance(back.read(), int)
-        self.assertEqual(back("LOCK", "RELEASE", "b", "OWNER", "bob"), 1)
+        self.assertIsInstance(reconnected.read(), int)
+        self.assertEqual(reconnected("LOCK", "RELEASE", "b", "OWNER", "bob"), 1)
         self.assertIsInstance(client.read(), int)
 
     def test_a_full_queue(self):
         self.c.ok("LOCK", "ACQUIRE", "full", "OWNER", "ann", "PX", LONG)
-        counts = [1000] * 16 + [384]  # one connection may have 1,024 requests open; then it is not read any more
+        counts = [1000] * 16 + [384]  # the server stops reading a connection at 1,024 outstanding requests
         clients = [self.raw() for _ in counts]
         for i, client in enumerate(clients):
-            words = ("LOCK", "ACQUIRE", "full", "OWNER", "%d", "PX", LONG, "WAIT", LONG)
-            client.send(b"".join(harness.encode(*words[:4], "%d:%d" % (i, n), *words[5:]) for n in range(counts[i])))
+            args = ("LOCK", "ACQUIRE", "full", "OWNER", "%d", "PX", LONG, "WAIT", LONG)
+            client.send(b"".join(harness.encode(*args[:4], "%d:%d" % (i, n), *args[5:]) for n in range(counts[i])))
         wait_until(lambda: self.waiters("full") == 16384, 60, "the queue to be full")
         reply = self.c("LOCK", "ACQUIRE", "full", "OWNER", "bob", "PX", LONG, "WAIT", LONG)
         self.assertEqual(reply, ReplyError("QUEUEFULL the wait queue for this lock is full (length 16384)"))
@@ -152,15 +152,15 @@ class Locks(LockTest):
             last = token
             self.assertEqual(self.c("LOCK", "RELEASE", "full", "OWNER", "0:%d" % n), 1)
 
-    def test_the_same_request_twice(self):
-        words = ("LOCK", "ACQUIRE", "r", "OWNER", "ann", "PX", LONG, "REQ", "7")
-        token = self.c.ok(*words)
-        self.assertEqual(self.c(*words), token)
+    def test_repeated_request_is_idempotent(self):
+        args = ("LOCK", "ACQUIRE", "r", "OWNER", "ann", "PX", LONG, "REQ", "7")
+        token = self.c.ok(*args)
+        self.assertEqual(self.c(*args), token)
         self.assertEqual(self.c("LOCK", "RELEASE", "r", "OWNER", "ann"), 1)
         self.assertIsNone(self.info("r"))
-        self.assertIsNone(self.c(*words))  # it had the lock, and has it no more
+        self.assertIsNone(self.c(*args))  # the original grant has been released
 
-    def test_shared_counting_and_several(self):
+    def test_shared_counting_and_multi_name_locks(self):
         for owner in "ab":
             self.c.ok("LOCK", "ACQUIRE", "rw", "OWNER", owner, "PX", LONG, "SHARED")
             self.assertIsInstance(self.c("LOCK", "ACQUIRE", "sem", "OWNER", owner, "PX", LONG, "LIMIT", 2), int)
@@ -171,7 +171,7 @@ class Locks(LockTest):
         token = writer.read()
         for name in ("rw", "free"):
             self.assertEqual(self.c("LOCK", "CHECK", name, "OWNER", "w"), token)
-        time.sleep(2.5)  # as above: both must stay
+        time.sleep(2.5)  # outlasts the grace period; both locks must stay held
         self.assertEqual(self.c("LOCK", "RELEASE", "free", "rw", "OWNER", "w"), 2)
 
     def test_sessions(self):
@@ -183,7 +183,7 @@ class Locks(LockTest):
         self.assertEqual(self.c("SESSION", "CLOSE", session), 1)
         self.assertIsNone(self.info("s1"))
         self.assertEqual(self.c("SESSION", "KEEP", session), 0)
-        self.assertRefused(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", session), "NOSESSION ")
+        self.assertRejected(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "ann", "SESSION", session), "NOSESSION ")
 
         def acquire_in_short_session():
             """Raises NOSESSION if the session expires between the two commands."""
@@ -193,7 +193,7 @@ class Locks(LockTest):
         wait_until(acquire_in_short_session, what="a lock in a short session")
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "s1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
 
-    def test_what_is_shown(self):
+    def test_info_list_and_help(self):
         token = self.c.ok("LOCK", "ACQUIRE", "shown", "OWNER", "ann", "PX", LONG)
         info = self.info("shown")
         self.assertEqual((info["kind"], info["holders"], info["waiters"]), ("exclusive", 1, 0))
@@ -203,8 +203,8 @@ class Locks(LockTest):
         self.assertIn(b"OPEN PX <ms> [REQ <id>]", self.c("SESSION", "HELP"))
         self.assertNotIn(b"OPEN PX <ms> [REQ <id>]", self.c("KEYWAY", "HELP"))
 
-    def test_refusals(self):
-        for words, error in (
+    def test_rejects_invalid_requests(self):
+        for args, error in (
             ("ACQUIRE l OWNER", "ERR wrong number"),
             ("ACQUIRE l OWNER a SHARED", "ERR LOCK ACQUIRE requires PX"),
             ("ACQUIRE l OWNER a PX 0", "ERR px must be between 1"),
@@ -215,29 +215,29 @@ class Locks(LockTest):
             ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner must be 1 to 128 bytes"),
             ("NONE", "ERR unknown subcommand"),
         ):
-            self.assertRefused(self.c("LOCK", *words.split()), error)
+            self.assertRejected(self.c("LOCK", *args.split()), error)
 
 
 class Contender:
-    """Takes a lock again and again, at whatever node leads, and judges that nobody else is inside."""
+    """Acquires a lock in a loop on the current leader, and checks mutual exclusion."""
 
-    inside, tokens, problems, rounds = None, None, None, None
+    holders, tokens, problems, rounds = None, None, None, None
 
     @classmethod
     def begin(cls):
-        cls.inside, cls.tokens, cls.problems, cls.rounds = {}, {}, [], [0]
+        cls.holders, cls.tokens, cls.problems, cls.rounds = {}, {}, [], [0]
 
     def __init__(self, cluster, owner, stop):
         self.cluster, self.owner, self.stop, self.link, self.number = cluster, owner, stop, None, 0
 
-    def ask(self, *words):
-        """Until a leader has answered; with a REQ it may be sent again."""
+    def request(self, *args):
+        """Retries until a leader replies. REQ makes the retry idempotent."""
         while True:
             for node in self.cluster.running():
                 try:
                     if self.link is None:
                         self.link = node.raw(timeout=3)
-                    reply = self.link(*words)
+                    reply = self.link(*args)
                     if not isinstance(reply, ReplyError):
                         return reply
                     if not str(reply).startswith(("NOTLEADER", "NOQUORUM", "INDOUBT", "LOADING", "BUSY")):
@@ -252,28 +252,28 @@ class Contender:
     def run(self, name):
         while not self.stop.is_set():
             self.number += 1
-            token = self.ask("LOCK", "ACQUIRE", name, "OWNER", self.owner, "PX", LONG, "WAIT", 5000, "REQ", self.number)
+            token = self.request("LOCK", "ACQUIRE", name, "OWNER", self.owner, "PX", LONG, "WAIT", 5000, "REQ", self.number)
             if token is None:
                 continue
-            if self.inside.setdefault(name, self.owner) != self.owner:
-                self.problems.append("%s and %s both hold %s" % (self.inside[name], self.owner, name))
+            if self.holders.setdefault(name, self.owner) != self.owner:
+                self.problems.append("%s and %s both hold %s" % (self.holders[name], self.owner, name))
             if token <= self.tokens.get(name, 0):
                 self.problems.append("token %d after %d" % (token, self.tokens[name]))
             self.tokens[name] = token
             self.rounds[0] += 1
-            time.sleep(0.001)  # inside: others have time to come in, if they can
-            self.inside.pop(name, None)
-            self.ask("LOCK", "RELEASE", name, "OWNER", self.owner, "REQ", self.number)
+            time.sleep(0.001)  # widens the critical section to expose overlaps
+            self.holders.pop(name, None)
+            self.request("LOCK", "RELEASE", name, "OWNER", self.owner, "REQ", self.number)
         if self.link is not None:
             self.link.close()
 
 
 class Failures(LockTest):
-    def test_followers_name_the_leader(self):
+    def test_followers_redirect_to_leader(self):
         leader = self.meta.leader()
         follower = self.raw(self.meta.followers()[0])
-        for words in ("ACQUIRE n OWNER a PX 9", "RELEASE n OWNER a", "CHECK n OWNER a", "INFO n", "LIST"):
-            self.assertEqual(follower("LOCK", *words.split()), ReplyError("NOTLEADER %s" % leader.addr))
+        for args in ("ACQUIRE n OWNER a PX 9", "RELEASE n OWNER a", "CHECK n OWNER a", "INFO n", "LIST"):
+            self.assertEqual(follower("LOCK", *args.split()), ReplyError("NOTLEADER %s" % leader.addr))
 
     def test_held_locks_outlive_their_leader(self):
         tokens = {}
@@ -294,38 +294,38 @@ class Failures(LockTest):
 
     def test_a_waiter_survives_its_leader(self):
         self.c.ok("LOCK", "ACQUIRE", "x", "OWNER", "ann", "PX", LONG)
-        words = ("x", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "1")
-        self.waiter(*words)
-        self.waiter("x", "OWNER", "cat", "PX", LONG, "WAIT", LONG)  # will not come back
+        args = ("x", "OWNER", "bob", "PX", LONG, "WAIT", LONG, "REQ", "1")
+        self.waiter(*args)
+        self.waiter("x", "OWNER", "cat", "PX", LONG, "WAIT", LONG)  # does not reconnect
         old = self.meta.leader()
         old.kill()
         leader = self.meta.wait_leader(other_than=old)
-        back = self.raw(leader)
-        back.cmd("LOCK", "ACQUIRE", *words)
-        wait_until(lambda: [claim["owner"] for claim in self.info("x")["queue"]] == ["bob"], 20, "the other to be given up")
+        reconnected = self.raw(leader)
+        reconnected.cmd("LOCK", "ACQUIRE", *args)
+        wait_until(lambda: [claim["owner"] for claim in self.info("x")["queue"]] == ["bob"], 20, "the other waiter to be dropped")
         self.raw(leader).ok("LOCK", "RELEASE", "x", "OWNER", "ann")
-        self.assertIsInstance(back.read(), int)
+        self.assertIsInstance(reconnected.read(), int)
         old.start()
         self.meta.wait_applied()
 
-    def test_a_grant_that_nobody_heard_of_is_taken_back(self):
+    def test_undelivered_grant_is_withdrawn(self):
         leader, followers = self.meta.leader(), self.meta.followers()
-        for req in ((), ("REQ", 1)):  # who can ask again has two seconds to do so
+        for req in ((), ("REQ", 1)):  # a client that sent REQ has 2 s to retry
             client = self.raw(leader)
             clients = int(leader.info("clients")["connected_clients"])
             for node in followers:
                 node.stop()
             client.cmd("LOCK", "ACQUIRE", "unheard", "OWNER", "ann", "PX", LONG, *req)
-            wait_until(lambda: leader.info("raft")["queue_records"] != "0", 10, "the request to be under way")
+            wait_until(lambda: leader.info("raft")["queue_records"] != "0", 10, "the request to be in flight")
             client.close()
-            wait_until(lambda: int(leader.info("clients")["connected_clients"]) < clients, 10, "its client to have gone")
-            began = time.monotonic()
+            wait_until(lambda: int(leader.info("clients")["connected_clients"]) < clients, 10, "the client to disconnect")
+            started = time.monotonic()
             for node in followers:
                 node.cont()
             self.assertIsInstance(self.raw(leader)("KEYWAY", "PUT", "config", "behind", "it"), int)
             wait_until(lambda: self.info("unheard") is None, 10, "the lock to be free")
             if req:
-                self.assertGreater(time.monotonic() - began, 1.9)
+                self.assertGreater(time.monotonic() - started, 1.9)
 
     def test_without_a_majority(self):
         node, *others = [self.meta.leader()] + self.meta.followers()
@@ -336,26 +336,26 @@ class Failures(LockTest):
         self.meta.heal()
 
 
-class Runs(harness.unittest.TestCase):
+class Scenarios(harness.unittest.TestCase):
     def test_contention_while_leaders_fail(self):
         with MetaCluster(3, {"snapshot-entries": 64}) as cluster:
             stop = threading.Event()
             Contender.begin()
             contenders = [Contender(cluster, "owner %d" % i, stop) for i in range(6)]
             workers = [Worker(c.run, "l%d" % (i % 2)) for i, c in enumerate(contenders)]
-            for end, back in ((MetaNode.kill, MetaNode.start), (MetaNode.stop, MetaNode.cont), (MetaNode.kill, MetaNode.start)):
+            for fail, recover in ((MetaNode.kill, MetaNode.start), (MetaNode.stop, MetaNode.cont), (MetaNode.kill, MetaNode.start)):
                 rounds = Contender.rounds[0] + 100
                 wait_until(lambda: Contender.rounds[0] >= rounds or Contender.problems, 60, "the lock to be taken")
                 old = cluster.leader()
-                end(old)
+                fail(old)
                 cluster.wait_leader(other_than=old)
-                back(old)
+                recover(old)
             stop.set()
             for worker in workers:
                 worker.finish()
             self.assertEqual(Contender.problems, [])
 
-    def test_restart_of_all(self):
+    def test_locks_survive_full_restart_and_restore(self):
         with MetaCluster(3, {"snapshot-entries": 16}) as cluster:
             with cluster.raw() as c:
                 session = c.ok("SESSION", "OPEN", "PX", LONG)

@@ -7,7 +7,7 @@ import pytest
 import harness
 from cli_harness import CliTest
 from harness import Client, Proxy, ReplyError, free_port, temp_dir, wait_until
-from meta_harness import CALM, SECRET, MetaCluster
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 from web import get
 
 LONG = 600000  # ms; a lease that no test outlives
@@ -31,7 +31,7 @@ class QuotaTest(CliTest):
 
     def setUp(self):
         self.metrics_port = free_port()
-        self.meta = MetaCluster(1, {**CALM, "metrics-port": self.metrics_port, "down-after": 60000})
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "metrics-port": self.metrics_port, "down-after": 60000})
         self.addCleanup(self.meta.close)
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
@@ -50,9 +50,9 @@ class QuotaTest(CliTest):
             c.ok("AUTH", user, "pw")
         return c
 
-    def fill(self, c, command, batch=16, at_most=200):
+    def fill(self, c, command, batch=16, max_batches=200):
         """Sends batches of command(n) until the last one of a batch fails, and returns that error."""
-        for start in range(0, batch * at_most, batch):
+        for start in range(0, batch * max_batches, batch):
             reply = c.pipeline([command(n) for n in range(start, start + batch)])[-1]
             if isinstance(reply, ReplyError):
                 return str(reply)
@@ -70,7 +70,7 @@ class Work(QuotaTest):
         self.assertTrue(is_error(self.client()("EVAL", script, 1, "lock:a"), "execution limit"))
 
     def test_every_script_of_a_flood_gets_its_reply(self):
-        """Both kinds of flood: scripts that end in the trial run, and scripts that write first and reach the log."""
+        """Covers scripts that fail in the trial run, and scripts that write first and so reach the log."""
         bob = self.client("bob")
         for script in (SPIN, "redis.call('set', KEYS[1], 1) " + SPIN):
             flood = [self.client("ann") for _ in range(200)]
@@ -106,7 +106,7 @@ class Work(QuotaTest):
         with self.leader.raw() as c:
             c.send(harness.encode("KEYWAY", "RECIPE", 0, "EVAL", SPIN, 0) * 1000)
             self.assertTrue(is_error(c.read(), "execution limit"))
-            self.assertEqual(self.leader.end(), 0)
+            self.assertEqual(self.leader.terminate(), 0)
 
 
 class Storage(QuotaTest):
@@ -151,17 +151,17 @@ class Storage(QuotaTest):
             error = self.fill(c, lambda n: ("KEYWAY", "RECIPE", "USER", user, 0, "SET", "lock:%s:%d" % (user, n), "x" * 60000))
         self.assertIn("'lock-prefix-quota'", error)
         names = lambda n: ["%0500d" % (16 * n + i) for i in range(16)]  # noqa: E731
-        self.assertIn("'lock-quota'", self.fill(c, lambda n: ("LOCK", "ACQUIRE", *names(n), "OWNER", "ann", "PX", LONG), at_most=2000))
+        self.assertIn("'lock-quota'", self.fill(c, lambda n: ("LOCK", "ACQUIRE", *names(n), "OWNER", "ann", "PX", LONG), max_batches=2000))
         if script_cache_and_replies:
             for _ in range(40):
                 c.pipeline([("KEYWAY", "RECIPE", 0, "EVAL", "redis.call('incr', 'lock:ready') return ARGV[1]", 0, "x" * 120000)] * 16)
             self.assertIn("script cache is full", self.fill(c, lambda n: ("KEYWAY", "PUT", "scripts", "%040x" % n, "x" * MIB)))
 
         path = os.path.join(temp_dir("backup"), "meta.backup")
-        self.good(self.cli("meta", "backup", path))
+        self.assertSuccess(self.cli("meta", "backup", path))
         self.assertGreater(os.path.getsize(path), 0.8 * (quotas["lock-quota"] + quotas["lock-prefix-quota"]))
-        with MetaCluster(1, {**CALM, **quotas}) as other:
-            self.good(self.cli("meta", "restore", path, meta=other.addresses()))
+        with MetaCluster(1, {**LONG_TIMEOUTS, **quotas}) as other:
+            self.assertSuccess(self.cli("meta", "restore", path, meta=other.addresses()))
             with other.raw(timeout=120) as restored:
                 self.assertEqual(restored("KEYWAY", "RECIPE", 0, "GET", "lock:ann:0"), b"x" * 60000)
                 reply = restored("KEYWAY", "RECIPE", "USER", "ann", 0, "SET", "lock:more", "x" * 61000)

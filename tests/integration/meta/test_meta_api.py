@@ -1,6 +1,5 @@
-"""
-The RESP API of keyway-meta, at real processes: what clients may ask before and after they have proved themselves, the
-order of replies, tables, pushes of the map, proxies, membership, backup, and the observer beside a real Redis Cluster.
+"""The RESP API of keyway-meta, against real processes: authentication, reply order, tables, slot map pushes, proxy
+registration, membership, backups, and observing a real Redis Cluster.
 """
 
 import hashlib
@@ -14,41 +13,41 @@ import pytest
 
 import harness
 from harness import Client, Push, ReplyError, Worker, encode, wait_until
-from meta_harness import CALM, SECRET, MetaCluster, MetaNode, MetaTest, pairs
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, MetaNode, MetaTest, pairs
 
 CONF = "config"
 
 
 @pytest.mark.asan
-class Strangers(MetaTest):
+class Unauthenticated(MetaTest):
     NODES = 1
 
-    def stranger(self):
+    def connect_anonymous(self):
         c = Client(self.meta.nodes[0].port)
         self.addCleanup(c.close)
         return c
 
-    def test_nothing_without_the_secret(self):
-        c = self.stranger()
-        for words in (("PING",), ("KEYWAY", "STATUS"), ("KEYWAY", "PUT", CONF, "a", "1"), ("NOSUCH", "x"), ("INFO",),
+    def test_commands_require_authentication(self):
+        c = self.connect_anonymous()
+        for arguments in (("PING",), ("KEYWAY", "STATUS"), ("KEYWAY", "PUT", CONF, "a", "1"), ("NOSUCH", "x"), ("INFO",),
                       ("SHUTDOWN",), ("KEYWAY", "WATCH"), ("COMMAND",), ("CONFIG", "GET", "secret")):
-            self.assertEqual(c(*words), ReplyError("NOAUTH Authentication required."), words)
+            self.assertEqual(c(*arguments), ReplyError("NOAUTH Authentication required."), arguments)
         self.assertError(c("HELLO", "3"), "NOAUTH HELLO must be called")
         self.assertEqual(self.keyway("COUNT", CONF), 0)
 
     def test_wrong_secret(self):
-        c = self.stranger()
-        for words in (("AUTH", "wrong"), ("AUTH", SECRET + "x"), ("AUTH", SECRET[:-1]), ("AUTH", ""), ("AUTH", "someone", SECRET),
+        c = self.connect_anonymous()
+        for arguments in (("AUTH", "wrong"), ("AUTH", SECRET + "x"), ("AUTH", SECRET[:-1]), ("AUTH", ""), ("AUTH", "someone", SECRET),
                       ("HELLO", "3", "AUTH", "default", "wrong")):
-            self.assertError(c(*words), "WRONGPASS")
+            self.assertError(c(*arguments), "WRONGPASS")
             self.assertError(c("PING"), "NOAUTH")
 
-    def test_ways_in(self):
-        for words in (("AUTH", SECRET), ("AUTH", "default", SECRET)):
-            c = self.stranger()
-            self.assertEqual(c(*words), b"OK")
+    def test_authentication_methods(self):
+        for arguments in (("AUTH", SECRET), ("AUTH", "default", SECRET)):
+            c = self.connect_anonymous()
+            self.assertEqual(c(*arguments), b"OK")
             self.assertEqual(c("PING"), b"PONG")
-        c = self.stranger()
+        c = self.connect_anonymous()
         hello = dict(c("HELLO", "3", "AUTH", "default", SECRET, "SETNAME", "me"))
         self.assertEqual((hello[b"server"], hello[b"proto"], hello[b"role"]), (b"redis", 3, b"master"))
         self.assertEqual(c("CLIENT", "GETNAME"), b"me")
@@ -57,7 +56,7 @@ class Strangers(MetaTest):
 
     def test_limits_before_authentication(self):
         for frame, text in ((b"*11\r\n", "unauthenticated multibulk length"), (b"*2\r\n$16385\r\n", "unauthenticated bulk length")):
-            c = self.stranger()
+            c = self.connect_anonymous()
             c.send(frame)
             self.assertEqual(c.read(), ReplyError("ERR Protocol error: " + text))
             self.assertEqual(c.read_until_close(), b"")
@@ -67,7 +66,7 @@ class Strangers(MetaTest):
     def test_garbage(self):
         for bytes_ in (b"*1\r\n:1\r\n", b"*-x\r\n", b"*1\r\n$-5\r\n", b"GET / HTTP/1.1\r\nHost: here\r\n\r\n", b"POST / HTTP/1.1\r\n\r\n",
                        os.urandom(40) + b"\r\n" + b"\"\r\n", b"\x16\x03\x01\x02\x00\x01\x00" * 9 + b"\r\n"):
-            c = self.stranger()
+            c = self.connect_anonymous()
             c.send(bytes_)
             c.sock.shutdown(socket.SHUT_WR)
             c.read_until_close()
@@ -75,11 +74,11 @@ class Strangers(MetaTest):
 
     def test_maxclients(self):
         c = self.raw()
-        self.alone(c)
-        here = int(harness.parse_info(c("INFO", "clients"))["connected_clients"])
-        self.assertEqual(c("CONFIG", "SET", "maxclients", here + 1), b"OK")
+        self.wait_only_client(c)
+        connected = int(harness.parse_info(c("INFO", "clients"))["connected_clients"])
+        self.assertEqual(c("CONFIG", "SET", "maxclients", connected + 1), b"OK")
         try:
-            one = self.stranger()
+            one = self.connect_anonymous()
             self.assertError(one("PING"), "NOAUTH")
             with Client(self.meta.nodes[0].port) as other:
                 self.assertEqual(other.read(), ReplyError("ERR max number of clients reached"))
@@ -91,7 +90,7 @@ class Strangers(MetaTest):
 
 @pytest.mark.asan
 class Connections(MetaTest):
-    DIRECTIVES = CALM
+    DIRECTIVES = LONG_TIMEOUTS
 
     def test_ordinary_client(self):
         c = self.raw()
@@ -135,9 +134,9 @@ class Connections(MetaTest):
             self.assertIn(name, info)
         self.assertEqual(set(harness.parse_info(c("INFO", "clients"))) & {"term", "used_memory"}, set())
 
-    def test_refusals_in_redis_words(self):
+    def test_errors_use_redis_wording(self):
         c = self.raw()
-        for words, text in (
+        for arguments, text in (
             (("FOO", "bar", "b"), "ERR unknown command 'FOO', with args beginning with: 'bar' 'b' "),
             (("KEYWAY", "FOO"), "ERR unknown subcommand 'FOO'. Try KEYWAY HELP."),
             (("CLIENT", "FOO"), "ERR unknown subcommand 'FOO'. Try CLIENT HELP."),
@@ -168,10 +167,10 @@ class Connections(MetaTest):
             (("KEYWAY", "PROXY", "REGISTER", "a", "h:1", "1", "x", "0"), "ERR value is not an integer"),
             (("KEYWAY", "RESTORE", "junk"), "ERR"),
         ):
-            self.assertError(c(*words), text)
+            self.assertError(c(*arguments), text)
         self.assertEqual(c("KEYWAY", "COUNT", CONF), 0)
 
-    def test_inline_and_pieces(self):
+    def test_inline_and_fragmented_requests(self):
         c = self.raw()
         c.send(b"PING\r\n\r\nECHO \"a b\"\n*0\r\n")
         self.assertEqual(c.read_n(2), [b"PONG", b"a b"])
@@ -183,7 +182,7 @@ class Connections(MetaTest):
         self.assertEqual(c("KEYWAY", "DELETE", CONF, "piece"), 1)
 
     def test_replies_keep_their_order(self):
-        """Reads confirmed by the quorum, writes, and what is answered at once, mixed in one pipeline."""
+        """One pipeline mixes quorum reads, writes and commands that reply immediately."""
         c = self.raw()
         commands, expected = [], []
         for i in range(400):
@@ -196,12 +195,12 @@ class Connections(MetaTest):
             elif i % 5 == 3:
                 self.assertError(reply, "ERR unknown subcommand")
             else:
-                # A read is confirmed after it came: it sees every write before it.
+                # A read is confirmed after it arrives, so it sees every earlier write.
                 self.assertGreaterEqual(int(reply), i // 5)
         c.ok("KEYWAY", "CONFIG", "DEL", "o")
 
     def test_idle_commands_wait(self):
-        """HELLO changes the protocol of what is behind it only, and no push overtakes the reply to WATCH."""
+        """HELLO affects only later replies, and no push overtakes the reply to WATCH."""
         c = self.raw()
         c.send(encode("KEYWAY", "CONFIG", "GET", "nothing*") + encode("HELLO", "3") + encode("KEYWAY", "CONFIG", "GET", "nothing*"))
         self.assertEqual(c.read(), [])
@@ -213,12 +212,12 @@ class Connections(MetaTest):
         self.assertEqual(c.read_n(2), [b"OK", b"OK"])
         self.assertEqual([c.read()[1], c.read()[1]], [b"map", b"alive"])
         reply = c.read()
-        while isinstance(reply, Push):  # a sign of life may come at any time
+        while isinstance(reply, Push):  # a heartbeat may arrive at any time
             reply = c.read()
         self.assertEqual(reply, 1)
 
     def test_big_pipeline_is_bounded(self):
-        """Far more than may be under way at once, from a client that reads only at the end."""
+        """The pipeline is far longer than the limit on requests in flight."""
         c = self.raw()
         value = b"x" * 1000
         done = Worker(lambda: c.send(b"".join(encode("KEYWAY", "PUT", CONF, "p%d" % (i % 7), value) for i in range(5000))))
@@ -229,7 +228,7 @@ class Connections(MetaTest):
         self.assertEqual(c("KEYWAY", "CONFIG", "DEL", *["p%d" % i for i in range(7)]), 7)
 
     def test_slow_reader_is_held_back(self):
-        """Replies that nobody reads do not pile up: the node stops taking requests."""
+        """Backpressure: the node stops reading requests instead of buffering unread replies."""
         c = self.raw(rcvbuf=4096)
         leader = self.meta.leader()
         c.ok("KEYWAY", "PUT", CONF, "big", b"x" * 60000)
@@ -247,9 +246,9 @@ class Connections(MetaTest):
         leader("KEYWAY", "CONFIG", "DEL", "big")
 
     def test_big_replies_in_a_pipeline(self):
-        """Replies of more than the output limit together: a client that reads gets them all, and they are not piled up."""
+        """The replies together exceed the output limit. A reading client gets them all, and memory stays bounded."""
         text = os.urandom(4 * 1024 * 1024)
-        # So large an entry can cost a slow machine its leader: sent again under the same id.
+        # An entry this large can cause an election on a slow host, so retry with the same request ID.
         put = ("ID", "b" * 32, "PUT", "scripts", "big", text)
         wait_until(lambda: isinstance(self.keyway(*put), int), 30, "the big value to be written")
         leader = self.meta.leader()
@@ -262,8 +261,8 @@ class Connections(MetaTest):
         self.assertLess(harness.rss_kb(leader.pid) - before, 64 * 1024 * (4 if harness.sanitizer_of(harness.bin_path("keyway-meta")) else 1))
         c.ok("KEYWAY", "DELETE", "scripts", "big")
 
-    def test_client_that_leaves_in_between(self):
-        """The write of a client that does not wait for its reply is done all the same, and harms nobody."""
+    def test_write_survives_client_disconnect(self):
+        """A write is applied even if its client disconnects before the reply."""
         for i in range(20):
             with self.meta.raw() as c:
                 c.send(encode("KEYWAY", "CONFIG", "SET", "gone%d" % i, "1", "CHECKED") + encode("KEYWAY", "GET", CONF, "gone0"))
@@ -297,11 +296,11 @@ class Tables(MetaTest):
         self.assertIsNone(c("KEYWAY", "GET", "families", b"k\x00\r\n"))
         self.assertEqual(c("KEYWAY", "VERSION", "families", b"k\x00\r\n"), 0)
 
-    def test_tables_of_locks_are_not_written_by_hand(self):
+    def test_lock_tables_reject_direct_writes(self):
         c = self.raw()
         for table in ("locks", "claims", "sessions"):
-            for words in (("PUT", table, "k", "v"), ("DELETE", table, "k"), ("GROUP", 4, "PUT", table, "k", "v")):
-                self.assertError(c("KEYWAY", *words), "ERR table '%s' can only be modified by LOCK and SESSION" % table)
+            for arguments in (("PUT", table, "k", "v"), ("DELETE", table, "k"), ("GROUP", 4, "PUT", table, "k", "v")):
+                self.assertError(c("KEYWAY", *arguments), "ERR table '%s' can only be modified by LOCK and SESSION" % table)
 
     def test_expect(self):
         c = self.raw()
@@ -327,7 +326,7 @@ class Tables(MetaTest):
         self.assertEqual(c(*delete), 2)
         self.assertEqual(c(*delete), 2)
 
-    def test_scan_walks_through_all(self):
+    def test_scan_returns_every_key(self):
         c = self.raw()
         keys = {b"s%d" % i for i in range(500)}
         c.pipeline([("KEYWAY", "PUT", "scripts", key, b"t" * 100) for key in sorted(keys)])
@@ -341,7 +340,7 @@ class Tables(MetaTest):
         self.assertEqual((sorted(seen), pages >= 7), (sorted(keys), True))
         c.pipeline([("KEYWAY", "DELETE", "scripts", key) for key in keys])
 
-    def test_config_of_the_whole(self):
+    def test_cluster_wide_config(self):
         c = self.raw()
         for name in ("b-two", "a-one", "a-two"):
             self.assertEqual(c("KEYWAY", "CONFIG", "SET", name, name.upper(), "CHECKED"), b"OK")
@@ -351,16 +350,16 @@ class Tables(MetaTest):
         self.assertEqual(c("KEYWAY", "CONFIG", "GET", "a-one")[:1], [b"a-one"])
         self.assertEqual(c("KEYWAY", "CONFIG", "DEL", "a-one", "a-two", "b-two", "c"), 3)
 
-    def test_followers_point_to_the_leader(self):
+    def test_followers_redirect_to_leader(self):
         leader, follower = self.meta.leader(), self.meta.followers()[0]
         version = leader("KEYWAY", "PUT", CONF, "far", "1")
         c = self.raw(follower)
         hint = ReplyError("NOTLEADER " + leader.addr)
-        for words in (("PUT", CONF, "far", "2"), ("CONFIG", "SET", "a", "1", "CHECKED"), ("CONFIG", "DEL", "a", "b"), ("DETACH",), ("BACKUP",),
+        for arguments in (("PUT", CONF, "far", "2"), ("CONFIG", "SET", "a", "1", "CHECKED"), ("CONFIG", "DEL", "a", "b"), ("DETACH",), ("BACKUP",),
                       ("PROXY", "REGISTER", "p", "h:1", "v", "1", "0"), ("PROXY", "REMOVE", "p"), ("META", "ADD", "7", "127.0.0.1:9"),
                       ("META", "REMOVE", "1"), ("META", "TRANSFER"), ("RESTORE", "x"), ("ATTACH", "x"), ("DELETE", CONF, "far"),
                       ("LINEAR", "GET", CONF, "far"), ("LINEAR", "STATUS"), ("ID", "a" * 32, "PUT", CONF, "far", "2")):
-            self.assertEqual(c("KEYWAY", *words), hint, words)
+            self.assertEqual(c("KEYWAY", *arguments), hint, arguments)
         wait_until(lambda: c("KEYWAY", "GET", CONF, "far") == b"1", 15, "the follower to have it")
         self.assertEqual(pairs(c("KEYWAY", "STATUS"))["consistency"], "local")
         status = pairs(leader.raw()("KEYWAY", "LINEAR", "STATUS"))
@@ -381,7 +380,7 @@ class Failures(MetaTest):
         self.addCleanup(self.meta.heal)
 
     def test_no_leader(self):
-        """One node alone: it does not serve on as leader, answers reads from what it has, and says NOLEADER."""
+        """An isolated leader steps down, serves reads from its local state and rejects writes with NOLEADER."""
         leader = self.meta.leader()
         leader("KEYWAY", "PUT", CONF, "n", "1")
         self.meta.wait_applied()
@@ -397,7 +396,7 @@ class Failures(MetaTest):
         self.assertError(c("KEYWAY", "PUT", CONF, "n", "3"), "NOLEADER")
         self.assertError(c("KEYWAY", "LINEAR", "GET", CONF, "n"), "NOLEADER")
 
-    def test_kill_of_the_leader(self):
+    def test_leader_crash(self):
         old = self.meta.leader()
         old("KEYWAY", "PUT", CONF, "k", "1")
         old.kill()
@@ -408,9 +407,9 @@ class Failures(MetaTest):
         old.restart()
         wait_until(lambda: old.keyway("GET", CONF, "k") == b"2", 10, "the old leader to have caught up")
 
-    def test_orderly_end_hands_on(self):
+    def test_clean_shutdown_transfers_leadership(self):
         old = self.meta.leader()
-        self.assertEqual(old.end(), 0)
+        self.assertEqual(old.terminate(), 0)
         self.assertRegex(old.log(), r"(?s)Shutting down.*Leadership was transferred\.\n.*Shutdown complete")
         new = self.meta.wait_leader(old)
         old.start()
@@ -421,7 +420,7 @@ class Failures(MetaTest):
         with node.raw() as c:
             c.cmd("SHUTDOWN")
             self.assertEqual(c.read_until_close(), b"")
-        self.assertEqual(node.wait_end(), 0)
+        self.assertEqual(node.wait_exit(), 0)
 
     def test_transfer(self):
         old = self.meta.leader()
@@ -449,25 +448,25 @@ class Members(MetaTest):
         wait_until(lambda: new.keyway("GET", CONF, "m") == b"1", 10, "the new node to have it")
         self.assertEqual(leader.keyway("META", "REMOVE", new.id), b"OK")
         self.assertEqual(len(leader.keyway("META", "LIST")), 3)
-        new.wait_end()
+        new.wait_exit()
         self.meta.nodes.remove(new)
 
 
 class Watching(MetaTest):
-    def test_map_and_alive_at_once(self):
+    def test_map_and_heartbeat_are_pushed_immediately(self):
         for node in self.meta.nodes:
             for resp, kind in ((2, list), (3, Push)):
                 c = self.watcher(node, resp=resp)
                 push = c.read()
                 self.assertIs(type(push), kind)
                 self.assertEqual(push[:2] + push[3:4], [b"keyway", b"map", b"full"])
-                self.assertEqual(push[4], c_map(node))
+                self.assertEqual(push[4], fetch_map(node))
                 alive = c.read()
                 leader = self.meta.leader()
                 self.assertEqual(alive[:2] + alive[3:5], [b"keyway", b"alive", leader.id, leader.addr.encode()])
                 self.assertEqual(self.next_push(c, b"alive")[1], b"alive")
 
-    def test_other_commands_beside(self):
+    def test_commands_work_while_watching(self):
         c = self.watcher()
         replies = 0
         for i in range(50):
@@ -485,7 +484,7 @@ class Watching(MetaTest):
         with self.assertRaises(socket.timeout):
             c.read(2.5)
 
-    def test_new_leader_is_told(self):
+    def test_new_leader_is_announced(self):
         node = self.meta.followers()[0]
         c = self.watcher(node)
         old = self.meta.leader()
@@ -495,24 +494,24 @@ class Watching(MetaTest):
             pass
         old.restart()
 
-    def test_a_watcher_that_has_gone(self):
+    def test_disconnected_watchers_are_removed(self):
         for _ in range(30):
             self.watcher().close()
         leader = self.meta.leader()
         wait_until(lambda: leader.info("clients")["watchers"] == "0", 10, "the watchers to be gone")
 
 
-def c_map(node):
+def fetch_map(node):
     with node.raw() as c:
         return c("KEYWAY", "MAP")
 
 
-def c_nodes(meta):
+def fetch_node_ids(meta):
     return sorted(pairs(node)["id"] for node in meta.leader().keyway("NODES"))
 
 
 def cluster_text(tag, nodes):
-    """CLUSTER NODES of a cluster that is nowhere."""
+    """Returns CLUSTER NODES output for a fictitious cluster."""
     lines = []
     for i in range(nodes):
         first, last = 16384 * i // nodes, 16384 * (i + 1) // nodes - 1
@@ -533,12 +532,12 @@ class Proxies(MetaTest):
         self.assertEqual((p["address"], p["version"], p["workers"], p["map_version"]), ("10.0.0.1:7379", "0.1.0", 4, 17))
         self.assertGreaterEqual(p["idle_ms"], 0)
         version = c("KEYWAY", "VERSION", "proxies", "p1")
-        wait_until(lambda: self.proxies()["p1"]["idle_ms"] > 500, 15, "some silence")
-        began = time.monotonic()
+        wait_until(lambda: self.proxies()["p1"]["idle_ms"] > 500, 15, "the idle time to grow")
+        started = time.monotonic()
         self.assertEqual(c("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "17"), b"OK")
-        idle_ms = self.proxies()["p1"]["idle_ms"]  # without the sign of life it would be 500 more than has gone by
-        self.assertLess(idle_ms, (time.monotonic() - began) * 1000 + 100)
-        self.assertEqual(c("KEYWAY", "VERSION", "proxies", "p1"), version, "a sign of life was written to the log")
+        idle_ms = self.proxies()["p1"]["idle_ms"]  # without the heartbeat it would exceed the elapsed time by 500 ms
+        self.assertLess(idle_ms, (time.monotonic() - started) * 1000 + 100)
+        self.assertEqual(c("KEYWAY", "VERSION", "proxies", "p1"), version, "a heartbeat was written to the log")
         c.ok("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "18")
         self.assertGreater(c("KEYWAY", "VERSION", "proxies", "p1"), version)
         follower = self.meta.followers()[0]
@@ -548,8 +547,8 @@ class Proxies(MetaTest):
         self.assertEqual(c("KEYWAY", "PROXY", "REMOVE", "p1"), 0)
         self.assertEqual(leader.status()["proxies"], 0)
 
-    def test_silence_ends_it(self):
-        """Also of those that a new leader has never heard: of them it tells no idle time, but it deletes them as well."""
+    def test_unresponsive_proxies_expire(self):
+        """A new leader also expires proxies that never contacted it, although it reports no idle time for them."""
         c = self.raw()
         for proxy, port in (("unheard", 1), ("silent", 2), ("crashed", 3), ("alive", 3)):
             c.ok("KEYWAY", "PROXY", "REGISTER", proxy, "h:%d" % port, "v", "1", "0")
@@ -569,10 +568,10 @@ class Proxies(MetaTest):
             if "unheard" in proxies:
                 self.assertEqual(proxies["unheard"]["idle_ms"], -1)
             if "silent" in proxies:
-                self.assertTrue(proxies["silent"]["idle_ms"] < 20000 or "crashed" not in proxies, "another has its address now")
+                self.assertTrue(proxies["silent"]["idle_ms"] < 20000 or "crashed" not in proxies, "a proxy whose address was reused should expire sooner")
             return list(proxies) == ["alive"]
 
-        wait_until(only_alive, 45, "the silent proxies to be deleted")
+        wait_until(only_alive, 45, "the unresponsive proxies to expire")
         c.ok("KEYWAY", "PROXY", "REMOVE", "alive")
 
 
@@ -580,7 +579,7 @@ class Backups(MetaTest):
     NODES = 0
 
     def test_backup_and_restore(self):
-        with MetaCluster(3, CALM) as meta:
+        with MetaCluster(3, LONG_TIMEOUTS) as meta:
             with meta.raw() as c:
                 c.pipeline([("KEYWAY", "PUT", "scripts", "s%d" % i, os.urandom(20000)) for i in range(300)])
                 c.ok("KEYWAY", "CONFIG", "SET", "a", "1", "CHECKED")
@@ -589,12 +588,12 @@ class Backups(MetaTest):
                 self.assertEqual(c.pipeline([("PING",), ("KEYWAY", "BACKUP"), ("ECHO", "x")])[::2], [b"PONG", b"x"])
                 self.assertError(c("KEYWAY", "RESTORE", image), "ERR the metadata service already contains data")
                 texts = {i: c("KEYWAY", "GET", "scripts", "s%d" % i) for i in (0, 150, 299)}
-        with MetaCluster(3, CALM) as meta:
+        with MetaCluster(3, LONG_TIMEOUTS) as meta:
             with meta.raw() as c:
                 for bad in (b"", b"junk", image[:-1], image[:1000] + b"x" + image[1001:]):
                     self.assertError(c("KEYWAY", "RESTORE", bad), "ERR the backup is invalid or corrupt")
                 self.assertEqual(meta.leader().status()["recovery_epoch"], 0)
-                # Proxies that lived through it all are there before anybody.
+                # Proxies that survived the loss register before the restore.
                 c.ok("KEYWAY", "PROXY", "REGISTER", "p1", "10.0.0.1:7379", "0.1.0", "4", "17")
                 self.assertEqual(c("KEYWAY", "RESTORE", image), b"OK")
                 self.assertIn(b"p1", c.ok("KEYWAY", "PROXIES")[0])
@@ -607,18 +606,18 @@ class Backups(MetaTest):
             for node in meta.nodes:
                 self.assertEqual(node.status()["recovery_epoch"], 1)
 
-    def test_versions_of_before_are_not_given_again(self):
-        """What the old service wrote after the backup is lost, and so must its versions be: clients and proxies hold them."""
-        with MetaCluster(1, CALM) as meta:
+    def test_versions_are_not_reused_after_restore(self):
+        """Clients and proxies still hold versions issued after the backup, so those versions must not be reused."""
+        with MetaCluster(1, LONG_TIMEOUTS) as meta:
             with meta.raw() as c:
                 c.ok("KEYWAY", "PUT", CONF, "a", "before")
                 c.ok("KEYWAY", "ATTACH", cluster_text("a", 3))
                 image = c.ok("KEYWAY", "BACKUP")
-                kept, nodes = c_map(meta.nodes[0]), c_nodes(meta)
+                kept, nodes = fetch_map(meta.nodes[0]), fetch_node_ids(meta)
                 for i in range(20):
                     version = c.ok("KEYWAY", "PUT", CONF, "a", "after %d" % i)
                     map_version = c.ok("KEYWAY", "ATTACH", cluster_text("ab"[i % 2], 3 + i), "REPLACE")
-        with MetaCluster(1, CALM) as meta:
+        with MetaCluster(1, LONG_TIMEOUTS) as meta:
             with meta.raw() as c:
                 self.assertEqual(c("KEYWAY", "RESTORE", image), b"OK")
                 self.assertError(c("KEYWAY", "PUT", CONF, "a", "x", "EXPECT", version), "CONFLICT")
@@ -626,8 +625,8 @@ class Backups(MetaTest):
                 self.assertEqual(c("KEYWAY", "GET", CONF, "a"), b"before")
                 self.assertGreater(c.ok("KEYWAY", "PUT", CONF, "a", "new"), version)
                 self.assertGreater(c.ok("KEYWAY", "PUT", CONF, "b", "new"), version)
-                now = c_map(meta.nodes[0])
-                self.assertEqual((len(now), c_nodes(meta)), (len(kept), nodes))
+                now = fetch_map(meta.nodes[0])
+                self.assertEqual((len(now), fetch_node_ids(meta)), (len(kept), nodes))
             for old in (map_version, map_version - 1):
                 with meta.raw() as c:
                     c.ok("KEYWAY", "WATCH", "VERSION", old)
@@ -639,7 +638,7 @@ class Backups(MetaTest):
 
 
 class Process(MetaTest):
-    """The program itself: its pages, its refusals, its exit codes."""
+    """The executable: help output, startup errors and exit codes."""
 
     NODES = 0
 
@@ -650,12 +649,12 @@ class Process(MetaTest):
         node = MetaNode(1, os.path.join(self.dir, "n"), secret=directives.pop("secret", None))
         node.directives.update({"peers": "1=" + node.full_addr, "logfile": ""})
         node.directives.update({k.replace("_", "-"): v for k, v in directives.items()})
-        self.addCleanup(lambda: node.proc and harness.end_process(node.proc))
+        self.addCleanup(lambda: node.proc and harness.stop_process(node.proc))
         return node
 
-    def refused(self, node, code, *texts):
+    def assert_start_fails(self, node, code, *texts):
         node.start(wait=False)
-        self.assertEqual(node.wait_end(), code, node.log())
+        self.assertEqual(node.wait_exit(), code, node.log())
         for text in texts:
             self.assertIn(text, node.log())
 
@@ -663,7 +662,7 @@ class Process(MetaTest):
         done = subprocess.run([harness.bin_path("keyway-meta"), *args], stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=20)
         return done.returncode, done.stdout.decode(), done.stderr.decode()
 
-    def test_pages(self):
+    def test_version_help_and_reference(self):
         with open(os.path.join(harness.REPO, "CMakeLists.txt")) as f:
             version = re.search(r"project\(keyway VERSION (\S+)", f.read()).group(1)
         self.assertEqual(self.run_once("--version")[:2], (0, "keyway-meta %s\n" % version))
@@ -674,17 +673,17 @@ class Process(MetaTest):
             self.assertIn(name, text)
         self.assertIn("### `election-timeout`", self.run_once("--reference")[1])
 
-    def test_refused_settings(self):
-        self.refused(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")
-        self.refused(self.node(bind=["127.0.0.1", "::"]), 1, "'secret' is not set")
-        self.refused(self.node(secret="short"), 1, "at least 8 characters")
-        self.refused(self.node(peers="2=127.0.0.1:7000"), 1, "'peers' does not include this node")
-        self.refused(self.node(peers="1=nowhere"), 1, "'peers' value '1=nowhere'")
-        self.refused(self.node(peers=""), 1, "'peers' is not set", "join yes")
-        self.refused(self.node(election_timeout=60), 1, "election-timeout")
-        self.refused(self.node(nosuch="1"), 1, "nosuch")
+    def test_rejects_invalid_settings(self):
+        self.assert_start_fails(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")
+        self.assert_start_fails(self.node(bind=["127.0.0.1", "::"]), 1, "'secret' is not set")
+        self.assert_start_fails(self.node(secret="short"), 1, "at least 8 characters")
+        self.assert_start_fails(self.node(peers="2=127.0.0.1:7000"), 1, "'peers' does not include this node")
+        self.assert_start_fails(self.node(peers="1=nowhere"), 1, "'peers' value '1=nowhere'")
+        self.assert_start_fails(self.node(peers=""), 1, "'peers' is not set", "join yes")
+        self.assert_start_fails(self.node(election_timeout=60), 1, "election-timeout")
+        self.assert_start_fails(self.node(nosuch="1"), 1, "nosuch")
 
-    def test_ready_line_pidfile_and_end(self):
+    def test_ready_message_pidfile_and_shutdown(self):
         node = self.node(pidfile=os.path.join(self.dir, "pid"))
         node.start()
         self.assertIn("Ready to accept connections as node 1 on %s" % node.addr, node.log())
@@ -692,11 +691,11 @@ class Process(MetaTest):
             self.assertEqual(int(f.read()), node.pid)
         wait_until(lambda: node.status()["role"] == "leader", 10, "the only node to lead")
         self.assertIsInstance(node.keyway("PUT", CONF, "a", "1"), int)
-        self.assertEqual(node.end(), 0)
+        self.assertEqual(node.terminate(), 0)
         self.assertFalse(os.path.exists(os.path.join(self.dir, "pid")))
         node.start()
         self.assertEqual(node.keyway("GET", CONF, "a"), b"1")
-        self.assertEqual(node.end(), 0)
+        self.assertEqual(node.terminate(), 0)
 
     def test_port_in_use(self):
         node = self.node()
@@ -704,21 +703,21 @@ class Process(MetaTest):
             s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             s.bind((harness.HOST, node.port))
             s.listen()
-            self.refused(node, 1, "cannot listen on %s" % node.addr)
+            self.assert_start_fails(node, 1, "cannot listen on %s" % node.addr)
 
-    def test_folder_in_use_or_of_another(self):
+    def test_rejects_locked_or_foreign_directory(self):
         node = self.node()
         node.start()
         other = self.node()
         other.data = node.data
-        self.refused(other, 2, "in use")
+        self.assert_start_fails(other, 2, "in use")
         self.assertEqual(self.run_once("--check-dir", node.data)[0], 2)
-        self.assertEqual(node.end(), 0)
+        self.assertEqual(node.terminate(), 0)
         code, text, _ = self.run_once("--check-dir", node.data)
         self.assertEqual((code, "node 1" in text), (0, True), text)
         renamed = self.node(cluster_name="other")
         renamed.data = node.data
-        self.refused(renamed, 2, "belongs to cluster")
+        self.assert_start_fails(renamed, 2, "belongs to cluster")
         self.assertEqual(self.run_once("--check-dir", os.path.join(self.dir, "nothing"))[0], 2)
 
     def test_check_dir_changes_nothing(self):
@@ -726,7 +725,7 @@ class Process(MetaTest):
         node.start()
         wait_until(lambda: node.status()["role"] == "leader", 10, "the only node to lead")
 
-        def looked_at(*texts):
+        def check_dir(*texts):
             before = contents(node.data)
             code, out, err = self.run_once("--check-dir", node.data)
             self.assertEqual(code, 0, err)
@@ -735,29 +734,29 @@ class Process(MetaTest):
             self.assertEqual(contents(node.data), before)
 
         node.keyway("PUT", CONF, "a", "1")
-        self.assertEqual(node.end(), 0)
-        looked_at()
+        self.assertEqual(node.terminate(), 0)
+        check_dir()
         node.start()
         with node.raw() as c:
             c.send(b"".join(encode("KEYWAY", "PUT", CONF, "k%d" % i, b"x" * 5000) for i in range(200)))
             c.read_n(50)
             node.kill()
-        looked_at()
-        # What a crash at other moments leaves: a file whose bytes did not get to the disk, one that was not given its length.
+        check_dir()
+        # Simulate other crash points: a file whose data never reached the disk, and one that was not fully allocated.
         names = os.listdir(node.data)
         self.assertNotIn("metadata2", names)
         unused = "open-%d" % (max(int(name[5:]) for name in names if name.startswith("open-")) + 1)
         for name, text in (("metadata2", bytes(32)), (unused, bytes(5))):
             with open(os.path.join(node.data, name), "wb") as f:
                 f.write(text)
-        looked_at("The next start will repair", "metadata2 without data loss: ", unused + " without data loss: ")
+        check_dir("The next start will repair", "metadata2 without data loss: ", unused + " without data loss: ")
         os.unlink(os.path.join(node.data, "lock"))
-        looked_at("The next start will repair")
+        check_dir("The next start will repair")
         node.start()
         self.assertEqual(node.keyway("GET", CONF, "k49"), b"x" * 5000)
         self.assertIn("Repaired the Raft log after a crash", node.log())
-        self.assertEqual(node.end(), 0)
-        looked_at()
+        self.assertEqual(node.terminate(), 0)
+        check_dir()
 
     def test_config_file(self):
         node = self.node()
@@ -774,14 +773,14 @@ class Process(MetaTest):
         with open(path) as f:
             self.assertIn("maxclients 78", f.read())
         self.assertEqual(node.status()["cluster"], "fromfile")
-        self.assertEqual(node.end(), 0)
+        self.assertEqual(node.terminate(), 0)
 
 
-def contents(folder):
-    """All that a folder and its files say of themselves, but for when they were read."""
+def contents(directory):
+    """Returns the checksum and metadata, except access time, of a directory and each of its files."""
     found = {}
-    for name in (".", *os.listdir(folder)):
-        path = os.path.join(folder, name)
+    for name in (".", *os.listdir(directory)):
+        path = os.path.join(directory, name)
         stat = os.stat(path)
         digest = None
         if os.path.isfile(path):
@@ -792,7 +791,7 @@ def contents(folder):
 
 
 class Attached(MetaTest):
-    """Beside a real Redis Cluster: three primaries with a replica each."""
+    """The service is attached to a real Redis Cluster of three primaries with one replica each."""
 
     cluster = None
 
@@ -810,7 +809,7 @@ class Attached(MetaTest):
         if not self.meta.leader().status()["attached"]:
             version = self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
             self.assertIsInstance(version, int, version)
-        self.meta.wait_applied()  # no node still has the map of the test before
+        self.meta.wait_applied()  # no node may still have the previous test's map
 
     def nodes(self, node=None):
         return {n["id"]: n for n in (pairs(n) for n in (node or self.meta.leader()).keyway("NODES"))}
@@ -824,13 +823,13 @@ class Attached(MetaTest):
         self.assertTrue(all(len(s["replicas"]) == 1 for s in shards.values()), shards)
         expected = sorted([r[0], r[1], r[2][0], r[2][1]] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS"))
         self.assertEqual(sorted([r[0], r[1], r[2][0], r[2][1]] for r in self.keyway("SLOTS")), expected)
-        # The same again is no offence; text of another cluster is.
+        # Attaching the same cluster again succeeds. Attaching another one fails.
         self.assertIsInstance(self.keyway("ATTACH", self.cluster.nodes[1]("CLUSTER", "NODES")), int)
-        with harness.Server(cluster=True) as stranger:
-            wait_until(lambda: b"myself" in stranger("CLUSTER", "NODES"), 15, "the stranger")
-            self.assertError(self.keyway("ATTACH", stranger("CLUSTER", "NODES")), "ERR the cluster has no assigned slots")
-            stranger("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
-            text = stranger("CLUSTER", "NODES")
+        with harness.Server(cluster=True) as other:
+            wait_until(lambda: b"myself" in other("CLUSTER", "NODES"), 15, "the other node")
+            self.assertError(self.keyway("ATTACH", other("CLUSTER", "NODES")), "ERR the cluster has no assigned slots")
+            other("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+            text = other("CLUSTER", "NODES")
             self.assertError(self.keyway("ATTACH", text), "ERR another cluster is attached. Run KEYWAY DETACH first")
             version = self.meta.leader().status()["map_version"]
             replaced = self.keyway("ATTACH", text, "REPLACE")
@@ -855,8 +854,8 @@ class Attached(MetaTest):
         wait_until(lambda: len(self.nodes(follower)) == 6, 15, "the follower's map")
         wait_until(lambda: all(n["reachable"] == 1 and n["offset"] > 0 for n in self.nodes(follower).values()), 15, "its view")
 
-    def test_a_new_watcher_is_told_that_nothing_is_fenced(self):
-        """It may have missed the end of a failover: the node would stay fenced there for ever."""
+    def test_new_watcher_receives_empty_fence(self):
+        """The watcher may have missed the end of a failover and would otherwise keep the node fenced forever."""
         self.assertEqual(self.next_push(self.watcher(), b"fence"), [b"keyway", b"fence", 0, b""])
 
     def test_changes_are_committed_and_pushed(self):
@@ -870,7 +869,7 @@ class Attached(MetaTest):
             self.assertGreater(push[2], first[2])
             self.assertLess(len(push[4]), len(maps[0][4]))
         wait_until(lambda: self.nodes()[new.id]["role"] == "primary" and self.nodes()[old.id]["primary"] == new.id, 15, "the new roles")
-        # Who comes back with a version that is kept gets the difference, who has the newest gets none.
+        # A watcher with a retained version gets a diff. One with the latest version gets no map.
         late = self.watcher(self.meta.leader(), "VERSION", maps[0][2])
         self.assertEqual(late.read()[3], b"diff")
 
@@ -882,7 +881,7 @@ class Attached(MetaTest):
         unknown = self.watcher(self.meta.leader(), "VERSION", 123456789)
         self.assertEqual(unknown.read()[3], b"full")
 
-    def test_slot_move_is_followed(self):
+    def test_slot_migration_is_observed(self):
         slot = self.cluster.shard_slot(1) + 5
         before = self.meta.leader().status()["map_version"]
         dst = self.cluster.primary_of(2)
@@ -898,7 +897,7 @@ class Attached(MetaTest):
         old.restart()
         self.meta.wait_leader()
 
-    def test_another_is_watched_though_the_old_one_never_answered(self):
+    def test_observer_switches_away_from_unreachable_cluster(self):
         old = self.meta.leader()
         with harness.Server(cluster=True) as dead:
             dead("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
@@ -909,7 +908,7 @@ class Attached(MetaTest):
             logged = {node.id: len(node.log()) for node in self.meta.nodes}
             old.kill()
             new = self.meta.wait_leader(old)
-            wait_until(lambda: "observer: Monitoring 1 Redis node." in new.log()[logged[new.id] :], 10, "the new leader to ask")
+            wait_until(lambda: "observer: Monitoring 1 Redis node." in new.log()[logged[new.id] :], 10, "the new leader to poll")
             self.assertNotIn(1, [n["reachable"] for n in self.nodes(new).values()])
             version = self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"), "REPLACE")
             self.assertIsInstance(version, int)
@@ -917,14 +916,14 @@ class Attached(MetaTest):
         old.restart()
         self.meta.wait_leader()
 
-    def test_silence_of_all_nodes_changes_nothing(self):
+    def test_map_is_unchanged_when_all_nodes_are_unreachable(self):
         wait_until(lambda: all(n["reachable"] == 1 for n in self.nodes().values()), 15, "all nodes")
-        before = c_map(self.meta.leader())
+        before = fetch_map(self.meta.leader())
         for node in self.cluster.nodes:
             node.freeze()
         try:
-            wait_until(lambda: all(n["reachable"] == 0 for n in self.nodes().values()), 20, "the silence to be seen")
-            self.assertEqual(c_map(self.meta.leader()), before)
+            wait_until(lambda: all(n["reachable"] == 0 for n in self.nodes().values()), 20, "the nodes to be reported unreachable")
+            self.assertEqual(fetch_map(self.meta.leader()), before)
         finally:
             self.cluster.heal()
 
@@ -934,7 +933,7 @@ class Attached(MetaTest):
         version = self.keyway("DETACH")
         self.assertGreater(version, first[2])
         seen = first[2]
-        while seen < version:  # what the observer noticed meanwhile comes first
+        while seen < version:  # earlier updates from the observer arrive first
             seen = self.next_push(c, b"map")[2]
         self.assertEqual(seen, version)
         status = self.meta.leader().status()
@@ -942,26 +941,25 @@ class Attached(MetaTest):
         self.assertError(self.keyway("DETACH"), "ERR no cluster is attached")
 
     @pytest.mark.timing
-    def test_pushed_at_once_from_every_node(self):
-        """
-        Not with the next heartbeat only: some of many tries, since a busy machine has its own delays. They are counted from
-        the reply to the writer: what the disks take before that is not the subject.
+    def test_every_node_pushes_immediately(self):
+        """Pushes do not wait for the next heartbeat. Only some attempts must be fast, because a busy host adds delays.
+        Timing starts at the writer's reply, which excludes disk latency.
         """
         watchers = [self.watcher(node) for node in self.meta.nodes]
         text = self.cluster.nodes[0]("CLUSTER", "NODES")
         admin = self.raw()
-        took, quick = [], 0.02 * harness.TIME_SCALE
-        while sum(t < quick for t in took) < 5:
-            self.assertLess(len(took), 60, took)
-            i = len(took)
+        latencies, quick = [], 0.02 * harness.TIME_SCALE
+        while sum(t < quick for t in latencies) < 5:
+            self.assertLess(len(latencies), 60, latencies)
+            i = len(latencies)
             version = admin("KEYWAY", "DETACH") if i % 2 == 0 else admin("KEYWAY", "ATTACH", text)
-            began = time.monotonic()
+            started = time.monotonic()
             for c in watchers:
                 seen = 0
                 while seen < version:
                     seen = self.next_push(c, b"map")[2]
-            took.append(time.monotonic() - began)
-        if len(took) % 2:
+            latencies.append(time.monotonic() - started)
+        if len(latencies) % 2:
             admin.ok("KEYWAY", "ATTACH", text)
 
     def test_many_watchers(self):
@@ -981,7 +979,7 @@ class Attached(MetaTest):
 
 class SlowWatcher(MetaTest):
     NODES = 1
-    DIRECTIVES = CALM
+    DIRECTIVES = LONG_TIMEOUTS
     TEST_TIMEOUT = 300  # hundreds of large maps, each written to disk
 
     @staticmethod
@@ -990,7 +988,7 @@ class SlowWatcher(MetaTest):
         lines = cluster_text(tag, 2).split("\n")
         return "\n".join(" ".join(line.split()[:-1] + list(map(str, range(i, 16384, 2)))) for i, line in enumerate(lines))
 
-    def test_it_is_closed_and_the_others_are_served(self):
+    def test_slow_watcher_is_disconnected_without_affecting_others(self):
         node = self.meta.nodes[0]
         slow, quick = self.watcher(node, rcvbuf=4096), self.watcher(node)
         texts = [self.fragmented("a"), self.fragmented("b")]
@@ -1004,20 +1002,20 @@ class SlowWatcher(MetaTest):
                 push = self.next_push(quick, b"map")
             pushed += len(push[4])
             rounds += 1
-            self.assertLess(pushed, 256 * 1024 * 1024, "it is not closed")
+            self.assertLess(pushed, 256 * 1024 * 1024, "the slow watcher was not disconnected")
         self.assertGreater(pushed, 64 * 1024 * 1024)
         self.assertIn("it is not reading its replies", node.log())
-        wait_until(lambda: node.info("clients")["watchers"] == "1", 15, "only the quick one")
+        wait_until(lambda: node.info("clients")["watchers"] == "1", 15, "only the fast watcher to remain")
         slow.close()
 
 
-class AnotherSecret(MetaTest):
-    def test_nodes_change_it_one_by_one(self):
+class SecretRotation(MetaTest):
+    def test_rolling_secret_change(self):
         new = "the next secret"
         for secret, also in ((SECRET, new), (new, SECRET), (new, "")):
             for node in self.meta.nodes:
                 node.secret, node.directives["secret-also"] = secret, also
                 node.restart()
-                self.meta.followers()  # all three hear each other
+                self.meta.followers()  # waits until all three are connected
                 with Client(node.port) as c:
-                    self.assertEqual([c("AUTH", word) == b"OK" for word in (new, SECRET, "")], [True, bool(also), False])
+                    self.assertEqual([c("AUTH", arg) == b"OK" for arg in (new, SECRET, "")], [True, bool(also), False])

@@ -1,6 +1,5 @@
-"""
-The metadata service while its nodes die, freeze, are cut off, and lose their disks: a bounded run of `./dev chaos meta`
-with every acknowledged write judged, and the cases whose outcome is known beforehand.
+"""The metadata service under crashes, freezes, partitions and disk failures: a bounded `./dev chaos meta` that verifies
+every acknowledged write, and deterministic scenarios.
 """
 
 import os
@@ -16,12 +15,12 @@ import meta as chaos
 
 pytestmark = pytest.mark.release_only
 
-DISK_FAILED, FOLDER_REFUSED = 70, 2  # exit codes
+DISK_FAILED, DIRECTORY_REJECTED = 70, 2  # exit codes
 
 
 class Chaos(harness.unittest.TestCase):
     def test_nothing_acknowledged_is_lost(self):
-        """Every kind of fault once at least, in an order that the seed says."""
+        """Injects each fault at least once, in an order that depends on the seed."""
         disks, clocks = chaos.Disks(), chaos.Clocks()
         self.assertTrue(disks.usable() and clocks.usable())
         run = chaos.Run(harness.SEED, list(chaos.NAMES), disks, clocks)
@@ -30,18 +29,18 @@ class Chaos(harness.unittest.TestCase):
             order = list(chaos.NAMES) + random.Random(harness.SEED).choices(chaos.NAMES, k=4)
             random.Random(harness.SEED).shuffle(order)
             for name in order:
-                run.one_fault(name)
-            run.end_load()
-            self.assertTrue(run.verdict(), run.judge.failures)
+                run.inject_fault(name)
+            run.stop_load()
+            self.assertTrue(run.final_check(), run.checker.failures)
         finally:
             run.close()
-        self.assertEqual(run.judge.failures, [])  # close() records unplanned exits here
-        self.assertGreater(run.judge.writes, 100)
-        self.assertGreater(run.judge.reads, 50)
+        self.assertEqual(run.checker.failures, [])  # close() records unplanned exits here
+        self.assertGreater(run.checker.writes, 100)
+        self.assertGreater(run.checker.reads, 50)
 
 
 class Service(harness.unittest.TestCase):
-    """Three nodes behind the relay, made anew for each test."""
+    """Each test starts three nodes that communicate through the relay."""
 
     def setUp(self):
         self.disks, self.clocks = chaos.Disks(), chaos.Clocks()
@@ -49,52 +48,52 @@ class Service(harness.unittest.TestCase):
         self.addCleanup(self.relay.close)
         self.addCleanup(self.cluster.close, check=False)
         self.stop = threading.Event()
-        self.link = chaos.Follower(self.cluster, chaos.Judge(), random.Random(1), self.stop)
+        self.link = chaos.LeaderClient(self.cluster, chaos.Checker(), random.Random(1), self.stop)
         self.addCleanup(self.link.close)
 
     def put(self, value):
-        reply = self.link.ask("PUT", "config", "key", value)
+        reply = self.link.request("PUT", "config", "key", value)
         self.assertIsInstance(reply, int, reply)
         return reply
 
     def get(self):
-        return self.link.ask("GET", "config", "key", read=True)
+        return self.link.request("GET", "config", "key", read=True)
 
     def voters(self):
         return [m["id"] for m in self.cluster.leader().status()["members"] if m["voter"]]
 
-    def change_members(self, done, *words):
-        """KEYWAY META words, until done(voters). An election that comes between leaves it open, and the reply says so."""
+    def change_members(self, done, *args):
+        """Retries a KEYWAY META command until done(voters). An election can leave the outcome in doubt."""
 
         def changed():
             with self.cluster.leader().raw(timeout=60) as c:
-                reply = c("KEYWAY", "META", *words)
+                reply = c("KEYWAY", "META", *args)
             if isinstance(reply, harness.ReplyError) and not done(self.voters()):
                 self.assertIn(reply.code, ("INDOUBT", "NOTLEADER", "NOLEADER", "BUSY"), reply)
             return done(self.voters())
 
         self.assertFalse(done(self.voters()))
-        harness.wait_until(changed, 60, "META %s %s" % words[:2])
+        harness.wait_until(changed, 60, "META %s %s" % args[:2])
 
     def replace(self, lost, fresh):
         self.change_members(lambda voters: lost.id not in voters, "REMOVE", lost.id)
         self.change_members(lambda voters: fresh.id in voters, "ADD", fresh.id, fresh.full_addr)
 
-    def test_a_failed_disk_ends_the_node_loudly(self):
-        for order in ("fail EIO", "stall 60000"):
-            with self.subTest(order):
+    def test_node_exits_on_disk_failure(self):
+        for fault in ("fail EIO", "stall 60000"):
+            with self.subTest(fault):
                 leader = self.cluster.leader()
-                self.disks.control(leader, order)
-                self.put(order)
-                self.put(order)
-                self.assertEqual(leader.wait_end(30), DISK_FAILED)
-                self.assertEqual(self.get(), order.encode())
+                self.disks.control(leader, fault)
+                self.put(fault)
+                self.put(fault)
+                self.assertEqual(leader.wait_exit(30), DISK_FAILED)
+                self.assertEqual(self.get(), fault.encode())
                 self.disks.control(leader, None)
                 self.cluster.heal()
                 self.cluster.wait_applied()
 
     def test_without_a_majority_nothing_is_acknowledged(self):
-        """The one that is left neither writes nor answers a linearizable read, and says so; then all goes on."""
+        """The remaining node rejects writes and linearizable reads. Service resumes when the others return."""
         self.put("before")
         leader = self.cluster.leader()
         for node in self.cluster.nodes:
@@ -109,7 +108,7 @@ class Service(harness.unittest.TestCase):
         self.put("after")
         self.assertEqual(self.get(), b"after")
 
-    def test_a_leader_that_is_cut_off_reads_nothing_stale(self):
+    def test_partitioned_leader_serves_no_stale_reads(self):
         self.put("old")
         leader = self.cluster.leader()
         self.relay.isolate(leader.id)
@@ -120,11 +119,11 @@ class Service(harness.unittest.TestCase):
             reply = c("KEYWAY", "LINEAR", "GET", "config", "key")
             self.assertNotEqual(reply, b"old")
         self.relay.cut()
-        harness.wait_until(lambda: self.cluster.leader_seen() is not None, 20, "a leader that all follow")
+        harness.wait_until(lambda: self.cluster.current_leader() is not None, 20, "a leader that all follow")
         self.assertEqual(self.get(), b"new")
 
-    def test_a_leader_that_was_frozen_reads_nothing_stale(self):
-        """When it thaws, the first thing that it finds is a read, and it does not know yet that another one leads."""
+    def test_resumed_leader_serves_no_stale_reads(self):
+        """The resumed leader receives the read before it learns that it has been replaced."""
         self.put("old")
         leader = self.cluster.leader()
         with leader.raw(timeout=10) as c:
@@ -136,25 +135,25 @@ class Service(harness.unittest.TestCase):
             self.put("new")
             leader.cont()
             self.assertNotEqual(c.read(), b"old")
-        harness.wait_until(lambda: self.cluster.leader_seen() is not None, 20, "a leader that all follow")
+        harness.wait_until(lambda: self.cluster.current_leader() is not None, 20, "a leader that all follow")
         self.assertEqual(self.get(), b"new")
 
     def test_a_retried_request_is_applied_once(self):
-        words = ("KEYWAY", "ID", "%032x" % 7, "PUT", "config", "once", "1")
+        args = ("KEYWAY", "ID", "%032x" % 7, "PUT", "config", "once", "1")
 
-        def ask():
-            """The reply of whoever leads: an election that comes between costs a try, which is what ids are for."""
+        def send_request():
+            """Sends the request to the current leader. The request ID makes a retry after an election safe."""
             with self.cluster.leader().raw() as c:
-                return c.ok(*words)
+                return c.ok(*args)
 
-        first = harness.wait_until(ask, 20, "the first answer")
-        self.assertIsInstance(self.link.ask("PUT", "config", "once", "2"), int)
+        first = harness.wait_until(send_request, 20, "the first reply")
+        self.assertIsInstance(self.link.request("PUT", "config", "once", "2"), int)
         self.cluster.leader().kill()
-        self.assertEqual(harness.wait_until(ask, 20, "the second answer"), first)
-        self.assertEqual(self.link.ask("GET", "config", "once", read=True), b"2")
+        self.assertEqual(harness.wait_until(send_request, 20, "the second reply"), first)
+        self.assertEqual(self.link.request("GET", "config", "once", read=True), b"2")
 
-    def test_a_new_node_takes_the_place_of_a_wiped_one(self):
-        for i in range(600):  # more than a snapshot ago
+    def test_new_node_replaces_wiped_node(self):
+        for i in range(600):  # enough entries to trigger a snapshot
             self.put(i)
         lost = self.cluster.followers()[0]
         lost.kill()
@@ -167,8 +166,8 @@ class Service(harness.unittest.TestCase):
         with fresh.raw() as c:
             self.assertEqual(c.ok("KEYWAY", "GET", "config", "key"), b"599")
 
-    def test_a_wiped_node_is_refused_under_its_old_id(self):
-        """Its votes and entries are forgotten: as a first member it would vote anew, and filled up by the leader as well."""
+    def test_wiped_node_is_rejected_under_its_old_id(self):
+        """The node has lost its votes and log, so it could vote twice, whether it bootstraps or joins."""
         self.put("before")
         lost = self.cluster.followers()[0]
         others = [node for node in self.cluster.nodes if node is not lost]
@@ -182,39 +181,39 @@ class Service(harness.unittest.TestCase):
                 lost.directives.update(directives)
                 seen = len(lost.log())
                 lost.start(wait=False)
-                self.assertEqual(lost.wait_end(), FOLDER_REFUSED)
-                said = lost.log()[seen:]
-                self.assertIn("Node %d previously used a different data directory" % lost.id, said)
-                self.assertIn("keyway-cli meta remove %d" % lost.id, said)
-                self.assertRegex(said, "Rejected by .*it reports that this node previously used its ID with a different data directory")
-                refusal = r"Rejected (?!by).*\bnode %d .*a different data directory" % lost.id
-                self.assertTrue(any(re.search(refusal, node.log()) for node in others))
-                self.put("the others go on")
+                self.assertEqual(lost.wait_exit(), DIRECTORY_REJECTED)
+                log = lost.log()[seen:]
+                self.assertIn("Node %d previously used a different data directory" % lost.id, log)
+                self.assertIn("keyway-cli meta remove %d" % lost.id, log)
+                self.assertRegex(log, "Rejected by .*it reports that this node previously used its ID with a different data directory")
+                rejection = r"Rejected (?!by).*\bnode %d .*a different data directory" % lost.id
+                self.assertTrue(any(re.search(rejection, node.log()) for node in others))
+                self.put("still available")
                 self.assertEqual([node.alive() for node in others], [True, True])
         fresh = self.cluster.add_node()
         self.replace(lost, fresh)
         self.cluster.nodes.remove(lost)
         self.cluster.wait_applied()
-        for node in (*others, fresh):  # each still knows the others after a new start
+        for node in (*others, fresh):  # membership survives a restart
             node.restart()
             self.cluster.wait_leader()
         self.put("with the new one")
         self.assertEqual(self.get(), b"with the new one")
 
-    def test_an_id_is_not_used_twice(self):
-        """A folder of another node, and a folder that was damaged, are refused with a text that says what to do."""
+    def test_rejects_directory_of_another_id(self):
+        """A node does not start on a data directory that belongs to another ID."""
         node = self.cluster.followers()[0]
-        node.end()
+        node.terminate()
         node.directives["id"] = 9
         node.directives["peers"] = node.directives["peers"].replace("%d=" % node.id, "9=")
         node.start(wait=False)
-        self.assertEqual(node.wait_end(), 2)
+        self.assertEqual(node.wait_exit(), 2)
         self.assertIn("id", node.log().splitlines()[-1])
 
-    def test_a_damaged_log_is_refused(self):
+    def test_rejects_corrupt_log(self):
         for i in range(50):
             self.put("x" * 1000 + str(i))
-        self.cluster.wait_applied()  # the follower has them as well
+        self.cluster.wait_applied()  # the follower must have the entries too
         node = self.cluster.followers()[0]
         node.kill()
         segments = [name for name in os.listdir(node.data) if name.startswith("open-")]
@@ -230,7 +229,7 @@ class Service(harness.unittest.TestCase):
             f.seek(-1, os.SEEK_CUR)
             f.write(bytes([byte[0] ^ 1]))
         node.start(wait=False)
-        self.assertEqual(node.wait_end(), 2)
+        self.assertEqual(node.wait_exit(), 2)
         self.assertIn(name, node.log())
         self.assertIn("meta add", node.log().lower())
-        self.put("the others go on")
+        self.put("still available")

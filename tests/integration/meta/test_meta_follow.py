@@ -1,6 +1,5 @@
-"""
-The proxy follows the metadata service: real Redis nodes, real keyway-meta processes (one, three), a real proxy that is
-told of nothing but `meta-nodes`, unless the test is about `cluster-nodes` beside it.
+"""The proxy follows the metadata service, with real Redis nodes and one or three metadata nodes. The proxy is
+configured with only `meta-nodes`, except in tests of `cluster-nodes`.
 """
 
 import re
@@ -10,7 +9,7 @@ import pytest
 
 import harness
 import meta_harness
-from harness import HOST, Proxy, ReplyError, SlotMove, free_port, wait_until
+from harness import HOST, Proxy, ReplyError, SlotMigration, free_port, wait_until
 from meta_harness import MetaCluster, pairs
 
 # Hang guard for topology changes, which the Redis nodes first have to agree on.
@@ -22,7 +21,7 @@ def nodes_text(cluster):
 
 
 class FollowTest(harness.ProxyTest):
-    """A cluster, attached to a metadata service of METAS nodes, and a proxy that knows of the latter only."""
+    """A cluster attached to METAS metadata nodes, and a proxy that is configured with only their addresses."""
 
     METAS = 3
     PRIMARIES = 2
@@ -58,9 +57,9 @@ class FollowTest(harness.ProxyTest):
     def setUp(self):
         self.meta.heal()
         if self.proxy is not None:
-            wait_until(lambda: self.fact("meta_link") == "up", 10, "the proxy to follow")
+            wait_until(lambda: self.meta_field("meta_link") == "up", 10, "the proxy to follow")
 
-    def fact(self, name, proxy=None):
+    def meta_field(self, name, proxy=None):
         return (proxy or self.proxy).info("metadata").get(name)
 
     def start(self, directives=None, nodes=None, wait=True):
@@ -69,18 +68,18 @@ class FollowTest(harness.ProxyTest):
         return proxy
 
     def followed(self, proxy=None):
-        addr = self.fact("meta_node", proxy)
+        addr = self.meta_field("meta_node", proxy)
         return next(node for node in self.meta.nodes if node.addr == addr)
 
-    def up_at_another(self, old):
-        info = self.proxy.info("metadata")  # in one look: the address may be that of an attempt
+    def connected_to_other(self, old):
+        info = self.proxy.info("metadata")  # read both at once: the address may belong to a connection attempt
         return info["meta_link"] == "up" and info["meta_node"] != old.addr
 
     def map_version(self):
         return self.meta.leader().status()["map_version"]
 
-    def serves(self, c, mark):
-        """Every shard is written and read through the proxy."""
+    def assert_serves(self, c, mark):
+        """Writes and reads a key on every shard through the proxy."""
         for shard in range(self.PRIMARIES):
             key = self.cluster.key(shard, "%s-%d" % (mark, shard))
             self.assertEqual(c("SET", key, mark), b"OK")
@@ -98,47 +97,48 @@ class OneNode(FollowTest):
 
     def test_the_cluster_is_found_by_the_map_alone(self):
         c = self.client()
-        self.serves(c, "one")
+        self.assert_serves(c, "one")
         self.assertEqual(c.ok("CONFIG", "GET", "meta-nodes"), [b"meta-nodes", self.meta.nodes[0].addr.encode()])
         info = self.proxy.info("metadata")
         self.assertEqual(info["meta_configured"], "1")
         self.assertEqual(info["meta_link"], "up")
         self.assertEqual(info["meta_node"], self.meta.nodes[0].addr)
-        wait_until(lambda: self.fact("meta_leader") == self.meta.nodes[0].addr, 15, "the leader to be known")
-        wait_until(lambda: int(self.fact("meta_map_version")) == self.map_version(), 15, "the newest map")
-        seen_ms = wait_until(lambda: int(self.fact("meta_last_seen_ms")), 15, "the last heartbeat to age")
-        wait_until(lambda: int(self.fact("meta_last_seen_ms")) < max(seen_ms, 100), 15, "a heartbeat to reset the age")
+        wait_until(lambda: self.meta_field("meta_leader") == self.meta.nodes[0].addr, 15, "the leader to be known")
+        wait_until(lambda: int(self.meta_field("meta_map_version")) == self.map_version(), 15, "the newest map")
+        seen_ms = wait_until(lambda: int(self.meta_field("meta_last_seen_ms")), 15, "the last heartbeat to age")
+        wait_until(lambda: int(self.meta_field("meta_last_seen_ms")) < max(seen_ms, 100), 15, "a heartbeat to reset the age")
         self.assertEqual(info["meta_reconnects"], "0")
 
-    def test_traffic_goes_on_without_it(self):
+    def test_traffic_continues_without_service(self):
         meta = self.meta.nodes[0]
         meta.kill()
-        wait_until(lambda: self.fact("meta_link") == "down", 15, "the loss to be seen")
-        self.assertNotEqual(self.fact("meta_last_error"), "")
+        wait_until(lambda: self.meta_field("meta_link") == "down", 15, "the loss to be seen")
+        self.assertNotEqual(self.meta_field("meta_last_error"), "")
         c = self.client()
-        self.serves(c, "alone")
-        wait_until(lambda: isinstance(c("KEYWAY", "STATUS"), ReplyError), 15, "the loss to be said")
+        self.assert_serves(c, "alone")
+        wait_until(lambda: isinstance(c("KEYWAY", "STATUS"), ReplyError), 15, "the outage to be reported")
         self.assertError(c("KEYWAY", "STATUS"), "ERR No metadata node is reachable")
         meta.start()
-        wait_until(lambda: self.fact("meta_link") == "up", 15, "it to be followed again")
-        self.serves(c, "again")
-        wait_until(lambda: "Reconnected to metadata node" in self.proxy.log(), 15, "it to be said")  # behind the fact, by its thread
+        wait_until(lambda: self.meta_field("meta_link") == "up", 15, "the proxy to reconnect")
+        self.assert_serves(c, "again")
+        # logged asynchronously
+        wait_until(lambda: "Reconnected to metadata node" in self.proxy.log(), 15, "the reconnect to be logged")
 
-    def test_the_map_routes_while_no_node_says_who_serves_what(self):
+    def test_map_routes_requests_when_cluster_command_is_denied(self):
         for node in self.cluster.nodes:
             node("ACL", "SETUSER", "default", "-cluster")
             self.addCleanup(node, "ACL", "SETUSER", "default", "+cluster")
         proxy = self.start()
         with proxy.client() as c:
-            self.serves(c, "by-the-map")
-        shards = self.with_shards(proxy)
+            self.assert_serves(c, "by-the-map")
+        shards = self.shard_lines(proxy)
         self.assertEqual([line.split("state=")[1] for line in shards], ["unreachable"] * self.PRIMARIES)
-        wait_until(lambda: proxy.log().count("CLUSTER NODES failed") == len(self.cluster.nodes), 10, "the refusals")
+        wait_until(lambda: proxy.log().count("CLUSTER NODES failed") == len(self.cluster.nodes), 10, "the errors to be logged")
         with proxy.client() as c:
-            self.serves(c, "still")
+            self.assert_serves(c, "still")
 
     @staticmethod
-    def with_shards(proxy):
+    def shard_lines(proxy):
         with proxy.client() as c:
             text = c.ok("INFO", "keyway").decode()
         return [line for line in text.split("\r\n") if line.startswith("shard") and "primary=" in line]
@@ -149,13 +149,13 @@ class NoService(harness.ProxyTest):
 
     def test_without_meta_nodes(self):
         c = self.client()
-        for words in (["STATUS"], ["LINEAR", "STATUS"], ["CONFIG", "SET", "a", "b"], ["nonsense"]):
-            self.assertError(c("KEYWAY", *words), "ERR No metadata service is configured. Set 'meta-nodes'")
+        for args in (["STATUS"], ["LINEAR", "STATUS"], ["CONFIG", "SET", "a", "b"], ["nonsense"]):
+            self.assertError(c("KEYWAY", *args), "ERR No metadata service is configured. Set 'meta-nodes'")
         self.assertError(c("KEYWAY"), "ERR wrong number of arguments for 'keyway' command")
         info = self.proxy.info("metadata")
         self.assertEqual((set(info), info["meta_configured"]), ({"proxy_id", "meta_configured"}, "0"))
 
-    def test_command_tells_of_it_by_name_only(self):
+    def test_command_reports_keyway_only_by_name(self):
         c = self.client()
         self.assertEqual(c.ok("COMMAND", "INFO", "keyway")[0][:2], [b"keyway", -2])
         self.assertNotIn(b"keyway", c.ok("COMMAND", "LIST"))
@@ -164,33 +164,33 @@ class NoService(harness.ProxyTest):
         self.assertEqual(c.ok("COMMAND", "COUNT"), node("COMMAND", "COUNT") - len(hidden))
 
     def test_bad_settings(self):
-        for words, word in ((["--meta-nodes", "nocolon"], "meta-nodes"), (["--meta-nodes", "a:1 b:x"], "meta-nodes")):
-            proxy = Proxy(argv=["--port", str(free_port())] + words, wait=False)
+        for args, arg in ((["--meta-nodes", "nocolon"], "meta-nodes"), (["--meta-nodes", "a:1 b:x"], "meta-nodes")):
+            proxy = Proxy(argv=["--port", str(free_port())] + args, wait=False)
             self.assertEqual(proxy.wait(), 2)
-            self.assertIn(word, proxy.log())
+            self.assertIn(arg, proxy.log())
 
 
 @pytest.mark.tsan
 class ThreeNodes(FollowTest):
     REPLICAS = 1
-    # A failover that was not voted for at first makes a primary keep its clients waiting for five seconds.
+    # If a failover's first election fails, the primary pauses its clients for five seconds.
     PROXY_DIRECTIVES = {"request-timeout": 15000}
 
-    def slots_at_proxy(self):
-        return {line.split(",")[0]: line for line in OneNode.with_shards(self.proxy)}
+    def proxy_shards(self):
+        return {line.split(",")[0]: line for line in OneNode.shard_lines(self.proxy)}
 
-    def test_a_moved_slot_reaches_the_proxy_as_a_map(self):
+    def test_slot_migration_reaches_proxy_as_map_update(self):
         slot = 100
         before = self.map_version()
-        move = SlotMove(self.cluster, slot, self.cluster.primary_of(1)).begin()
+        move = SlotMigration(self.cluster, slot, self.cluster.primary_of(1)).begin()
         move.move_all()
         move.finish()
         wait_until(lambda: self.map_version() > before, MAP_S, "the service to see it")
         version = self.map_version()
-        wait_until(lambda: int(self.fact("meta_map_version")) >= version, 15, "the map at the proxy")
+        wait_until(lambda: int(self.meta_field("meta_map_version")) >= version, 15, "the map at the proxy")
         logged = lambda: [int(v) for v in re.findall(r"slot map version (\d+)", self.proxy.log())]
         wait_until(lambda: max(logged(), default=0) >= version, 15, "the log")
-        SlotMove(self.cluster, slot, self.cluster.primary_of(0)).begin().move_all().finish()
+        SlotMigration(self.cluster, slot, self.cluster.primary_of(0)).begin().move_all().finish()
         wait_until(lambda: self.map_version() > version, MAP_S, "the service to see it")
 
     def test_a_failover_reaches_the_proxy_as_a_map(self):
@@ -204,37 +204,37 @@ class ThreeNodes(FollowTest):
         wait_until(in_map, MAP_S, "the service to see it")
         version = self.map_version()
         self.assertGreater(version, before)
-        wait_until(lambda: int(self.fact("meta_map_version")) >= version, 15, "the map at the proxy")
-        wait_until(lambda: any(new.addr in line for line in OneNode.with_shards(self.proxy)), 15, "the proxy to use it")
-        self.serves(self.client(), "failed-over")
+        wait_until(lambda: int(self.meta_field("meta_map_version")) >= version, 15, "the map at the proxy")
+        wait_until(lambda: any(new.addr in line for line in OneNode.shard_lines(self.proxy)), 15, "the proxy to use it")
+        self.assert_serves(self.client(), "failed-over")
 
     def test_the_leader_is_followed(self):
         leader = self.meta.leader()
-        wait_until(lambda: self.fact("meta_node") == leader.addr, 10, "the proxy to go to the leader")
-        wait_until(lambda: self.fact("meta_leader") == leader.addr, 15, "the leader to be known")
+        wait_until(lambda: self.meta_field("meta_node") == leader.addr, 10, "the proxy to go to the leader")
+        wait_until(lambda: self.meta_field("meta_leader") == leader.addr, 15, "the leader to be known")
 
-    def test_a_killed_node_is_left_for_another(self):
-        wait_until(lambda: self.fact("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
+    def test_reconnects_when_node_is_killed(self):
+        wait_until(lambda: self.meta_field("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
         for _ in range(2):
             old = self.followed()
-            reconnects = int(self.fact("meta_reconnects"))
+            reconnects = int(self.meta_field("meta_reconnects"))
             old.kill()
-            wait_until(lambda: self.up_at_another(old), 15, "another node")
-            self.assertGreater(int(self.fact("meta_reconnects")), reconnects)
+            wait_until(lambda: self.connected_to_other(old), 15, "another node")
+            self.assertGreater(int(self.meta_field("meta_reconnects")), reconnects)
             leader = self.meta.wait_leader(other_than=old)
-            wait_until(lambda: self.fact("meta_node") == leader.addr, 15, "the new leader to be followed")
+            wait_until(lambda: self.meta_field("meta_node") == leader.addr, 15, "the new leader to be followed")
             old.restart()
 
-    def test_a_frozen_node_is_left_for_another(self):
-        wait_until(lambda: self.fact("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
+    def test_reconnects_when_node_is_frozen(self):
+        wait_until(lambda: self.meta_field("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
         old = self.followed()
         old.stop()
         try:
-            wait_until(lambda: self.up_at_another(old), 15, "another node")
+            wait_until(lambda: self.connected_to_other(old), 15, "another node")
         finally:
             old.cont()
 
-    def test_all_gone_and_back(self):
+    def test_service_outage_and_recovery(self):
         log_before = len(self.proxy.log())
         stop, failed = threading.Event(), []
 
@@ -251,13 +251,13 @@ class ThreeNodes(FollowTest):
             for node in self.meta.nodes:
                 node.kill()
             wait_until(lambda: "Using the topology that the Redis nodes report" in self.proxy.log()[log_before:], 10, "the log")
-            self.assertEqual(self.fact("meta_link"), "down")
-            # What the nodes do is followed without the service, too.
+            self.assertEqual(self.meta_field("meta_link"), "down")
+            # The proxy follows topology changes without the service too.
             old, new = self.cluster.failover(0)
-            wait_until(lambda: any(new.addr in line for line in OneNode.with_shards(self.proxy)), 10, "the failover")
+            wait_until(lambda: any(new.addr in line for line in OneNode.shard_lines(self.proxy)), 10, "the failover")
             self.meta.start()
-            wait_until(lambda: self.fact("meta_link") == "up", 15, "the service to be followed again")
-            wait_until(lambda: "Reconnected to metadata node" in self.proxy.log()[log_before:], 15, "it to be said")
+            wait_until(lambda: self.meta_field("meta_link") == "up", 15, "the service to be followed again")
+            wait_until(lambda: "Reconnected to metadata node" in self.proxy.log()[log_before:], 15, "the reconnect to be logged")
         finally:
             stop.set()
         worker.finish()
@@ -266,20 +266,20 @@ class ThreeNodes(FollowTest):
         self.assertEqual(log.count("Using the topology that the Redis nodes report"), 1)
         self.assertEqual(log.count("Reconnected to metadata node"), 1)
         version = wait_until(self.map_version, 10, "a map")
-        wait_until(lambda: int(self.fact("meta_map_version")) >= version, 15, "the map at the proxy")
-        self.serves(self.client(), "back")
+        wait_until(lambda: int(self.meta_field("meta_map_version")) >= version, 15, "the map at the proxy")
+        self.assert_serves(self.client(), "back")
 
     def test_members_are_learned(self):
-        """A proxy that was told of one node only follows the others when that one is gone."""
+        """A proxy that is configured with one metadata node falls back to the others."""
         first = self.meta.followers()[0]
         proxy = self.start({"meta-nodes": first.addr})
-        wait_until(lambda: self.fact("meta_leader", proxy) == self.meta.leader().addr, 10, "the leader to be known")
-        wait_until(lambda: self.fact("meta_node", proxy) == self.meta.leader().addr, 10, "it to be followed")
+        wait_until(lambda: self.meta_field("meta_leader", proxy) == self.meta.leader().addr, 10, "the leader to be known")
+        wait_until(lambda: self.meta_field("meta_node", proxy) == self.meta.leader().addr, 10, "it to be followed")
         first.kill()
         leader = self.followed(proxy)
         leader.stop()
         try:
-            wait_until(lambda: self.fact("meta_node", proxy) not in (first.addr, leader.addr), 20, "the third")
+            wait_until(lambda: self.meta_field("meta_node", proxy) not in (first.addr, leader.addr), 20, "the third")
         finally:
             leader.cont()
 
@@ -292,41 +292,41 @@ class ThreeNodes(FollowTest):
         self.assertEqual(info["meta_link"], "down")
         self.assertIn("WRONGPASS", info["meta_last_error"])
         with proxy.client() as c:
-            self.serves(c, "by-seeds")
+            self.assert_serves(c, "by-seeds")
             self.assertError(c("KEYWAY", "STATUS"), "ERR No metadata node is reachable")
 
     def test_no_secret(self):
         proxy = self.start({"meta-secret": None}, nodes=self.cluster)
         wait_until(lambda: "a secret is required" in proxy.log(), 10, "the reason in the log")
 
-    def test_cluster_nodes_beside_a_service_that_is_not_there(self):
+    def test_cluster_nodes_is_used_when_service_is_unreachable(self):
         proxy = self.start({"meta-nodes": "%s:%d" % (HOST, free_port())}, nodes=self.cluster)
         with proxy.client() as c:
-            self.serves(c, "seeds-only")
+            self.assert_serves(c, "seeds-only")
 
     def test_the_default_of_cluster_nodes_is_not_used(self):
         proxy = self.start()
         self.assertNotIn("127.0.0.1:7000", proxy.log())
 
 
-class Asking(FollowTest):
-    def compare(self, c, *words):
-        """The same bytes as the node gives that the proxy follows."""
+class Forwarding(FollowTest):
+    def compare(self, c, *args):
+        """Checks that the proxy's reply is byte for byte that of the metadata node it follows."""
         node = self.followed()
         with node.raw() as direct:
             direct.ok("HELLO", c.resp)
-            c.cmd("KEYWAY", *words)
+            c.cmd("KEYWAY", *args)
             c.read()
-            direct.cmd("KEYWAY", *words)
+            direct.cmd("KEYWAY", *args)
             direct.read()
-        self.assertEqual(self.masked(c.raw), self.masked(direct.raw), words)
+        self.assertEqual(self.masked(c.raw), self.masked(direct.raw), args)
 
     @staticmethod
     def masked(raw):
-        """A linearizable read is itself an entry of the members' logs: their indexes are never the same twice."""
+        """Masks log indexes, which change because each linearizable read appends an entry."""
         return re.sub(rb"(match_index|applied_index)\r\n:\d+", rb"\1\r\n:", raw)
 
-    def both(self):
+    def resp_clients(self):
         for resp in (2, 3):
             c = self.client()
             c.ok("HELLO", resp)
@@ -335,30 +335,30 @@ class Asking(FollowTest):
 
     def setUp(self):
         super().setUp()
-        wait_until(lambda: self.fact("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
-        # Registration has happened, and nothing else is written from here on.
+        wait_until(lambda: self.meta_field("meta_node") == self.meta.leader().addr, 10, "the proxy to go to the leader")
+        # Wait for the registration, after which there are no more writes.
         wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) == 1, 10, "the proxy to be registered")
         self.meta.wait_applied()
 
-    def test_answers_are_those_of_the_service(self):
-        for c in self.both():
-            for words in (["STATUS"], ["SHARDS"], ["SLOTS"], ["OPS"], ["CONFIG", "GET", "*"], ["linear", "slots"]):
-                with self.subTest(words=words, resp=c.resp):
-                    self.compare(c, *words)
+    def test_replies_match_service(self):
+        for c in self.resp_clients():
+            for args in (["STATUS"], ["SHARDS"], ["SLOTS"], ["OPS"], ["CONFIG", "GET", "*"], ["linear", "slots"]):
+                with self.subTest(args=args, resp=c.resp):
+                    self.compare(c, *args)
             status = c.ok("KEYWAY", "STATUS")
             self.assertEqual(pairs(status)["role"], "leader")
             self.assertEqual(pairs(status)["shards"], self.PRIMARIES)
             nodes = [pairs(node) for node in c.ok("KEYWAY", "NODES")]
             self.assertEqual({node["id"] for node in nodes}, {node.id for node in self.cluster.nodes})
 
-    def test_errors_are_those_of_the_service(self):
-        for c in self.both():
-            for words in (["STATUS", "x"], ["CONFIG"], ["CONFIG", "GET"], ["CONFIG", "SET", "a"]):
-                with self.subTest(words=words):
-                    reply = c("KEYWAY", *words)
+    def test_errors_match_service(self):
+        for c in self.resp_clients():
+            for args in (["STATUS", "x"], ["CONFIG"], ["CONFIG", "GET"], ["CONFIG", "SET", "a"]):
+                with self.subTest(args=args):
+                    reply = c("KEYWAY", *args)
                     self.assertIsInstance(reply, ReplyError)
                     with self.followed().raw() as direct:
-                        self.assertEqual(direct("KEYWAY", *words), reply)
+                        self.assertEqual(direct("KEYWAY", *args), reply)
 
     def test_settings_are_changed(self):
         c = self.client()
@@ -368,14 +368,14 @@ class Asking(FollowTest):
         self.assertEqual(c("KEYWAY", "config", "del", "timeout", "nosuch"), 1)
         self.assertEqual(c("KEYWAY", "CONFIG", "GET", "timeout"), [])
 
-    def test_the_rest_does_not_pass(self):
+    def test_other_subcommands_are_rejected(self):
         c = self.client()
-        for words in (["PUT", "config", "a", "b"], ["DELETE", "config", "a"], ["ATTACH", "x"], ["DETACH"], ["BACKUP"],
+        for args in (["PUT", "config", "a", "b"], ["DELETE", "config", "a"], ["ATTACH", "x"], ["DETACH"], ["BACKUP"],
                       ["META", "REMOVE", "1"], ["PROXY", "REMOVE", "x"], ["WATCH"], ["nonsense"], ["CONFIG", "nonsense"],
                       ["LINEAR", "CONFIG", "SET", "a", "b"], ["ID", "0" * 32, "CONFIG", "SET", "a", "b"]):
-            with self.subTest(words=words):
-                reply = c("KEYWAY", *words)
-                self.assertError(reply, "ERR KEYWAY %s is not available through the proxy" % (words[1] if words[0] == "LINEAR" else words[0]))
+            with self.subTest(args=args):
+                reply = c("KEYWAY", *args)
+                self.assertError(reply, "ERR KEYWAY %s is not available through the proxy" % (args[1] if args[0] == "LINEAR" else args[0]))
                 self.assertIn("keyway-cli", reply.text)
 
     def test_in_multi(self):
@@ -393,22 +393,22 @@ class Asking(FollowTest):
         for i, reply in enumerate(c.pipeline(many)):
             self.assertEqual(reply, [] if i % 3 else b"%d" % i)
 
-    def test_a_client_that_does_not_wait(self):
+    def test_client_disconnects_before_reply(self):
         for _ in range(20):
             c = self.proxy.client()
             c.cmd("KEYWAY", "STATUS")
             c.close()
-        self.serves(self.client(), "unhurt")
+        self.assert_serves(self.client(), "unhurt")
 
-    def test_asking_while_the_leader_is_killed(self):
-        """Nothing is lost and nothing is made twice; without a leader the client is told so."""
+    def test_request_during_leader_failure(self):
+        """A request is neither lost nor applied twice. Without a leader, the client gets an error."""
         c = self.client()
         c.ok("KEYWAY", "CONFIG", "SET", "timeout", "700")
         old = self.followed()
         old.kill()
         reply = c("KEYWAY", "CONFIG", "SET", "timeout", "701")
         if reply != b"OK":
-            # It may take longer than a command waits to find a leader; then it says so.
+            # The election may outlast the request's timeout.
             self.assertIn(reply.code, ("ERR", "INDOUBT", "NOLEADER", "NOTLEADER"))
         self.meta.wait_leader(other_than=old)
         wait_until(lambda: c("KEYWAY", "CONFIG", "SET", "timeout", "702") == b"OK", 10, "the next leader")
@@ -417,7 +417,7 @@ class Asking(FollowTest):
         c.ok("KEYWAY", "CONFIG", "DEL", "timeout")
 
 
-class Listed(FollowTest):
+class Registration(FollowTest):
     META_PROXY = False
 
     def listed(self):
@@ -432,20 +432,20 @@ class Listed(FollowTest):
             self.assertEqual(found[address]["workers"], workers)
             self.assertEqual(found[address]["id"], proxy.info("server")["run_id"])
             self.assertEqual(found[address]["version"], proxy.info("keyway")["keyway_version"])
-        # The version of the map is told with the next sign of life.
+        # The next heartbeat reports the map version.
         version = self.map_version()
         wait_until(lambda: all(entry["map_version"] == version for entry in self.listed().values()), 10, "their versions")
         with one.client() as c:
             self.assertEqual({pairs(entry)["address"] for entry in c.ok("KEYWAY", "PROXIES")}, set(addresses))
         two.terminate()
         two.wait()
-        wait_until(lambda: list(self.listed()) == [addresses[0]], 15, "the one that ended to be gone")
-        harness.end_process(one.proc)
+        wait_until(lambda: list(self.listed()) == [addresses[0]], 15, "the stopped proxy to be removed")
+        harness.stop_process(one.proc)
         one.proc = None
         self.assertEqual(list(self.listed()), [addresses[0]])
-        wait_until(lambda: self.listed() == {}, 45, "the one that was killed to be given up")
+        wait_until(lambda: self.listed() == {}, 45, "the killed proxy to expire")
         two.start(wait=True)
 
-    def test_a_wildcard_is_not_an_address(self):
+    def test_wildcard_bind_registers_concrete_address(self):
         proxy = self.start({"bind": "0.0.0.0"})
-        wait_until(lambda: "%s:%d" % (HOST, proxy.port) in self.listed(), 10, "the end of its own link")
+        wait_until(lambda: "%s:%d" % (HOST, proxy.port) in self.listed(), 10, "the local address of its connection to be listed")

@@ -1,6 +1,5 @@
-"""
-Metadata nodes that come and go: one that is added before it runs and then once more, what a removed one ends with, and one
-that was away while the members changed.
+"""Membership changes: retrying the addition of a node that started late, how a removed node exits, and a node that was
+down during a change.
 """
 
 import os
@@ -8,35 +7,35 @@ import subprocess
 
 import harness
 from harness import Worker, bin_path, wait_until
-from meta_harness import CALM, SECRET, MetaCluster, MetaNode, MetaTest, pairs
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, MetaNode, MetaTest, pairs
 
-REMOVED = 2  # exit code, as for every folder that must not be used
+REMOVED = 2  # exit code for any unusable data directory
 
 
 class MembersTest(MetaTest):
-    DIRECTIVES = CALM
+    DIRECTIVES = LONG_TIMEOUTS
 
     def members(self):
         return {m["id"]: m for m in (pairs(m) for m in self.meta.leader().keyway("META", "LIST"))}
 
     def cli(self, *args):
-        """`keyway-cli meta ...` with its own timeout; the exit code and what it said."""
+        """Runs `keyway-cli meta` and returns its exit code and output."""
         argv = [bin_path("keyway-cli"), "meta", *map(str, args), "--meta", ",".join(n.addr for n in self.meta.running())]
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
         done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env, timeout=90 * harness.TIME_SCALE)
         return done.returncode, done.stdout
 
     def puts(self, name, count):
-        """Writes one after another, each an entry of its own in the log."""
+        """Writes sequentially, so that each write is a separate log entry."""
         with self.meta.raw() as c:
             for i in range(count):
                 c.ok("KEYWAY", "PUT", "config", name, i)
 
 
 class AddedTwice(MembersTest):
-    def test_a_node_that_came_too_late_is_added_again(self):
-        """Its log then holds its own removal, which is not the present one."""
-        late = MetaNode(4, os.path.join(self.meta.dir, "4"), SECRET, {**CALM, "join": "yes"})
+    def test_late_node_can_be_added_again(self):
+        """The node's log then contains an earlier removal of itself, which it must ignore."""
+        late = MetaNode(4, os.path.join(self.meta.dir, "4"), SECRET, {**LONG_TIMEOUTS, "join": "yes"})
         self.puts("before", 130)
         adding = Worker(self.cli, "add", late.id, late.full_addr)
         wait_until(lambda: late.id in self.members(), 10, "the node to be listed")
@@ -59,42 +58,42 @@ class AddedTwice(MembersTest):
         self.assertTrue(late.alive())
         with open(os.path.join(late.data, "identity")) as f:
             self.assertIn("retired no\n", f.read())
-        self.assertEqual(late.end(), 0)  # it is not a member on its way out: the same folder serves on
+        self.assertEqual(late.terminate(), 0)  # it is not retired, so its data directory stays usable
         late.start()
         wait_until(lambda: late.status()["leader"] == self.meta.leader().id, 10, "the node to follow")
 
 
 class Removed(MembersTest):
-    def ends(self, node):
-        """Of a node that was removed: its process, and each later one on its folder."""
-        self.assertEqual(node.wait_end(), REMOVED, node.log())
+    def assert_retired(self, node):
+        """Checks that a removed node exits and cannot restart from its data directory."""
+        self.assertEqual(node.wait_exit(), REMOVED, node.log())
         self.assertIn("Node %d was removed from the metadata service" % node.id, node.log())
         seen = len(node.log())
         node.start(wait=False)
-        self.assertEqual(node.wait_end(), REMOVED, node.log())
+        self.assertEqual(node.wait_exit(), REMOVED, node.log())
         self.assertIn("cannot rejoin", node.log()[seen:])
         self.meta.nodes.remove(node)
 
-    def test_a_removed_node_ends_with_2(self):
+    def test_removed_node_exits_with_code_2(self):
         fresh = self.meta.add_node()
         self.assertEqual(self.meta.leader().keyway("META", "ADD", fresh.id, fresh.full_addr), b"OK")
         follower = self.meta.followers()[0]
         self.assertEqual(self.meta.leader().keyway("META", "REMOVE", follower.id), b"OK")
-        self.ends(follower)
+        self.assert_retired(follower)
         leader = self.meta.leader()
         self.assertEqual(leader.keyway("META", "REMOVE", leader.id), b"OK")
-        self.ends(leader)
+        self.assert_retired(leader)
         self.meta.wait_leader(leader)
-        self.puts("the others go on", 3)
+        self.puts("after removal", 3)
         self.assertEqual(sorted(self.members()), sorted(node.id for node in self.meta.nodes))
 
 
-class AwayDuringAChange(MembersTest):
+class DownDuringChange(MembersTest):
     NODES = 0
-    DIRECTIVES = {**CALM, "snapshot-entries": 16}
+    DIRECTIVES = {**LONG_TIMEOUTS, "snapshot-entries": 16}
 
-    def away(self):
-        """A follower that was dead while a node was added, and caught up with that among other entries; and the node."""
+    def add_node_while_follower_is_down(self):
+        """Adds a node while a follower is down, then lets the follower catch up. Returns both."""
         self.meta = MetaCluster(3, self.DIRECTIVES)
         self.addCleanup(self.meta.close, check=False)
         follower = self.meta.followers()[0]
@@ -107,18 +106,18 @@ class AwayDuringAChange(MembersTest):
         self.meta.wait_applied()
         return follower, fresh
 
-    def test_it_can_lead_the_next_change(self):
-        follower, fresh = self.away()
+    def test_follower_can_lead_next_change(self):
+        follower, fresh = self.add_node_while_follower_is_down()
         self.puts("again", 2)
         leader = self.meta.leader()
-        wait_until(lambda: leader.keyway("META", "TRANSFER", follower.id) == b"OK", 20, "the leadership to be handed on")
+        wait_until(lambda: leader.keyway("META", "TRANSFER", follower.id) == b"OK", 20, "leadership to be transferred")
         self.assertIs(self.meta.wait_leader(leader), follower)
         self.assertEqual(follower.keyway("META", "REMOVE", fresh.id), b"OK")
-        self.assertEqual(fresh.wait_end(), REMOVED)
+        self.assertEqual(fresh.wait_exit(), REMOVED)
 
-    def test_its_snapshot_knows_the_members(self):
-        follower, fresh = self.away()
-        for i in range(6):  # until its log does not reach back to the change
+    def test_follower_snapshot_contains_new_member(self):
+        follower, fresh = self.add_node_while_follower_is_down()
+        for i in range(6):  # until the change has been compacted out of the log
             self.puts("round %d" % i, 100)
             self.meta.wait_applied()
         follower.restart()

@@ -1,7 +1,7 @@
-"""
-Metadata nodes of an older version beside new ones: what only the new ones can read is not written before all are new,
-and an old one that comes later is told what to run. The old version is the program itself, which pretends, or with
-KEYWAY_OLD_META=/path/of/keyway-meta a real one.
+"""Mixed-version metadata services. Newer formats are not written until every node is upgraded, and an old node that
+starts later reports that it needs an upgrade.
+
+The current build simulates the old version, unless KEYWAY_OLD_META is the path of a real one.
 """
 
 import os
@@ -10,7 +10,7 @@ import threading
 
 import harness
 from harness import ReplyError, Worker, wait_until
-from meta_harness import CALM, MetaCluster
+from meta_harness import LONG_TIMEOUTS, MetaCluster
 
 import meta as chaos
 
@@ -21,7 +21,7 @@ GROUP = ("GROUP", 6, "PUT", "config", "a", "1", "EXPECT", "ABSENT", 4, "PUT", "f
 
 
 def make_old(node):
-    """From its next start on."""
+    """Makes the node run the old version from its next start."""
     node.env = dict(os.environ, KEYWAY_META_FORMATS="1")
     node.program = OLD_PROGRAM or harness.bin_path("keyway-meta")
 
@@ -31,41 +31,41 @@ def make_new(node):
 
 
 class Load:
-    """Writers and counters that repeat what was not answered, each write with its request id."""
+    """Writers and counters that retry unanswered writes with the same request ID."""
 
     def __init__(self, cluster):
-        self.cluster, self.judge, self.stop = cluster, chaos.Judge(), threading.Event()
-        self.links = [chaos.Follower(cluster, self.judge, random.Random(i), self.stop) for i in range(WRITERS + COUNTERS)]
-        self.workers = [Worker(chaos.writer, i, self.links[i], self.judge, self.stop) for i in range(WRITERS)]
-        self.workers += [Worker(chaos.counter, link, self.judge, self.stop) for link in self.links[WRITERS:]]
+        self.cluster, self.checker, self.stop = cluster, chaos.Checker(), threading.Event()
+        self.links = [chaos.LeaderClient(cluster, self.checker, random.Random(i), self.stop) for i in range(WRITERS + COUNTERS)]
+        self.workers = [Worker(chaos.writer, i, self.links[i], self.checker, self.stop) for i in range(WRITERS)]
+        self.workers += [Worker(chaos.counter, link, self.checker, self.stop) for link in self.links[WRITERS:]]
 
-    def goes_on(self):
-        """Waits until some more was acknowledged."""
-        more = self.judge.writes + 50
-        wait_until(lambda: self.judge.writes >= more or self.judge.failures, 30, "writes to be acknowledged")
+    def wait_progress(self):
+        """Waits for more writes to be acknowledged."""
+        more = self.checker.writes + 50
+        wait_until(lambda: self.checker.writes >= more or self.checker.failures, 30, "writes to be acknowledged")
 
     def end(self):
-        """Every acknowledged write must be there."""
+        """Stops the load, verifies every acknowledged write and returns the failures."""
         self.stop.set()
         for worker in self.workers:
             worker.finish()
         for link in self.links:
             link.close()
         leader = self.cluster.leader()
-        for key, acked in self.judge.acked.items():
+        for key, acked in self.checker.acked.items():
             value = int(leader.keyway("LINEAR", "GET", "config", key))
-            if not acked <= value <= self.judge.tried[key]:
-                self.judge.fail("%s is %d, acknowledged was %d" % (key, value, acked))
+            if not acked <= value <= self.checker.tried[key]:
+                self.checker.fail("%s is %d, acknowledged was %d" % (key, value, acked))
         count = int(leader.keyway("LINEAR", "GET", "config", "counter"))
-        if not self.judge.increments <= count <= self.judge.increments + COUNTERS:  # the last ones got no answer
-            self.judge.fail("the counter is %d after %d increments" % (count, self.judge.increments))
-        return self.judge.failures
+        if not self.checker.increments <= count <= self.checker.increments + COUNTERS:  # the last may have had no reply
+            self.checker.fail("the counter is %d after %d increments" % (count, self.checker.increments))
+        return self.checker.failures
 
 
 class UpgradeTest(harness.unittest.TestCase):
     def cluster(self, n, old=(), **directives):
-        """Started, the nodes with these ids in their old version."""
-        cluster = MetaCluster(n, {**CALM, **directives}, start=False)
+        """Starts a service in which the nodes with the IDs in `old` run the old version."""
+        cluster = MetaCluster(n, {**LONG_TIMEOUTS, **directives}, start=False)
         self.addCleanup(cluster.close, check=False)
         for node in cluster.nodes:
             if node.id in old:
@@ -73,21 +73,21 @@ class UpgradeTest(harness.unittest.TestCase):
         return cluster.start()
 
     def level(self, cluster):
-        """The format level in force, as the leader says; an old one does not know levels."""
+        """Returns the leader's active format level. An old leader reports none, which means 1."""
         return cluster.leader().status().get("format_level", 1)
 
-    def keyway(self, node, *words):
+    def keyway(self, node, *args):
         with node.raw() as c:
-            return c("KEYWAY", *words)
+            return c("KEYWAY", *args)
 
-    def hand_over(self, cluster, node):
-        """Has that node lead."""
+    def transfer_leadership(self, cluster, node):
+        """Transfers leadership to the node."""
         if cluster.leader() is not node:
             wait_until(lambda: self.keyway(cluster.leader(), "META", "TRANSFER", node.id) == b"OK", 20, "a transfer")
             wait_until(lambda: cluster.leader() is node, 20, "node %d to lead" % node.id)
 
-    def refused(self, node, *words):
-        reply = self.keyway(node, *words)
+    def expect_error(self, node, *args):
+        reply = self.keyway(node, *args)
         self.assertIsInstance(reply, ReplyError)
         return str(reply)
 
@@ -98,33 +98,33 @@ class UpgradeTest(harness.unittest.TestCase):
 
 class Upgrade(UpgradeTest):
     def replace(self, cluster, node, load):
-        """One step of a rolling upgrade."""
-        self.assertEqual(node.end(), 0)
-        load.goes_on()  # the others go on, and so far that it needs a snapshot
+        """Performs one step of a rolling upgrade."""
+        self.assertEqual(node.terminate(), 0)
+        load.wait_progress()  # the others advance far enough that the node needs a snapshot
         make_new(node)
         node.start()
-        wait_until(lambda: cluster.node(node.id) in cluster.followers() + [cluster.leader()], 20, "it to take part")
-        load.goes_on()
+        wait_until(lambda: cluster.node(node.id) in cluster.followers() + [cluster.leader()], 20, "the node to rejoin")
+        load.wait_progress()
 
     def test_node_by_node_under_load(self):
         cluster = self.cluster(3, old=(1, 2, 3), **{"snapshot-entries": 16})
         load = Load(cluster)
-        load.goes_on()
+        load.wait_progress()
         first, second = cluster.followers()
         last = cluster.leader()
         for node in (first, second):
-            self.refused(cluster.leader(), *GROUP)
+            self.expect_error(cluster.leader(), *GROUP)
             self.replace(cluster, node, load)
             self.assertEqual(self.level(cluster), 1)
 
-        self.hand_over(cluster, first)  # a new leader serves an old follower, also with snapshots
-        self.assertIn("requires a newer version on all metadata nodes", self.refused(first, *GROUP))
+        self.transfer_leadership(cluster, first)  # a new leader replicates to an old follower, including snapshots
+        self.assertIn("requires a newer version on all metadata nodes", self.expect_error(first, *GROUP))
         before = first.info("raft")["snapshots"]
         last.kill()
         wait_until(lambda: int(first.info("raft")["snapshots"]) >= int(before) + 2, 30, "two snapshots")
         last.start()
         wait_until(lambda: last.status()["leader"] == first.id and last.status()["applied_index"] > 0, 20, "it to follow")
-        load.goes_on()
+        load.wait_progress()
         self.assertTrue(last.alive(), last.log())
         levels = {m["id"]: m["format_level"] for m in first.status()["members"]}
         self.assertEqual(levels, {first.id: LEVEL, second.id: LEVEL, last.id: 1})
@@ -133,8 +133,8 @@ class Upgrade(UpgradeTest):
         self.replace(cluster, last, load)
         wait_until(lambda: self.level(cluster) == LEVEL, 10, "the level to rise")
         self.assertIsInstance(self.keyway(cluster.leader(), *GROUP), int)
-        self.assertIn("CONFLICT write 1 ", self.refused(cluster.leader(), *GROUP))
-        load.goes_on()
+        self.assertIn("CONFLICT write 1 ", self.expect_error(cluster.leader(), *GROUP))
+        load.wait_progress()
         self.assertEqual(load.end(), [])
         cluster.wait_applied()
         for node in cluster.nodes:
@@ -143,43 +143,43 @@ class Upgrade(UpgradeTest):
 
 
 class Downgrade(UpgradeTest):
-    def ends(self, node):
-        """Started in its old version it ends by itself, and says why."""
+    def assert_old_version_exits(self, node):
+        """Checks that the old version exits on startup and logs the reason."""
         seen = len(node.log())
         make_old(node)
         node.start(wait=False)
-        self.assertNotEqual(node.wait_end(), 0)
+        self.assertNotEqual(node.wait_exit(), 0)
         self.assertRegex(node.log()[seen:], "it was written by a newer version( and requires .* on this node|, so this node must be upgraded)")
 
-    def test_an_old_version_cannot_come_back(self):
+    def test_old_version_rejects_newer_log(self):
         cluster = self.cluster(3)
         wait_until(lambda: self.level(cluster) == LEVEL, 10, "the level to rise")
         node = cluster.followers()[0]
-        self.assertEqual(node.end(), 0)
-        self.ends(node)  # its log
+        self.assertEqual(node.terminate(), 0)
+        self.assert_old_version_exits(node)  # the log has the newer format
         make_new(node)
         node.start()
         cluster.wait_applied()
 
-    def test_nor_on_a_snapshot(self):
+    def test_old_version_rejects_newer_snapshot(self):
         cluster = self.cluster(1, **{"snapshot-entries": 16})
         node = cluster.leader()
         self.puts(node, 60)
         wait_until(lambda: int(node.info("raft")["snapshots"]) > 0, 10, "a snapshot")
-        self.assertEqual(node.end(), 0)
-        self.ends(node)
+        self.assertEqual(node.terminate(), 0)
+        self.assert_old_version_exits(node)
 
-    def test_a_backup_wants_nodes_that_can_read_it(self):
+    def test_restore_requires_nodes_that_can_read_backup(self):
         source = self.cluster(1)
         self.puts(source.leader(), 1)
         backup = source.leader().keyway("BACKUP")
         target = self.cluster(3, old=(3,))
-        self.hand_over(target, target.node(3))
-        self.assertIn("written by a newer version", self.refused(target.node(3), "RESTORE", backup))
-        self.hand_over(target, target.node(1))
+        self.transfer_leadership(target, target.node(3))
+        self.assertIn("written by a newer version", self.expect_error(target.node(3), "RESTORE", backup))
+        self.transfer_leadership(target, target.node(1))
         too_old = "requires a newer version on all metadata nodes"  # reported once the old member has connected
-        wait_until(lambda: too_old in self.refused(target.node(1), "RESTORE", backup), what="the restore to be rejected")
-        self.assertEqual(target.node(3).end(), 0)
+        wait_until(lambda: too_old in self.expect_error(target.node(1), "RESTORE", backup), what="the restore to be rejected")
+        self.assertEqual(target.node(3).terminate(), 0)
         make_new(target.node(3))
         target.node(3).start()
         wait_until(lambda: self.level(target) == LEVEL, 10, "the level to rise")

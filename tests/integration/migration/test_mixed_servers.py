@@ -52,7 +52,7 @@ class RollingUpgrade(MixedTest):
 
     def test_copies_work_or_change_nothing(self):
         c = self.c
-        for add, member, words in [
+        for add, member, argv in [
             ("SADD", (), "RENAME from to"),
             ("SADD", (), "COPY from to REPLACE"),
             ("SADD", (), "SUNIONSTORE to from to"),
@@ -61,12 +61,12 @@ class RollingUpgrade(MixedTest):
             ("PFADD", (), "PFMERGE to from"),
         ]:
             for source, target in ((self.on_old, self.on_new), (self.on_new, self.on_old)):
-                with self.subTest(words, source=source):
+                with self.subTest(argv, source=source):
                     c.ok("DEL", source, target)
                     c.ok(add, source, *member, "a")
                     c.ok(add, target, *member, "b")
                     before = c.ok("DUMP", source), c.ok("DUMP", target)
-                    reply = c(*[{"from": source, "to": target}.get(word, word) for word in words.split()])
+                    reply = c(*[{"from": source, "to": target}.get(arg, arg) for arg in argv.split()])
                     if source == self.on_old:
                         self.assertNotIsInstance(reply, ReplyError)
                         continue
@@ -113,17 +113,17 @@ class RollingUpgrade(MixedTest):
         key = self.cluster.key(0, n=1)
         self.c.ok("SET", key, "value")
         self.healthy()
-        self.good(self.cli("reshard", "--only", slot_of(key), "--from", self.old.addr, "--to", self.new.addr, "--yes"))
+        self.assertSuccess(self.cli("reshard", "--only", slot_of(key), "--from", self.old.addr, "--to", self.new.addr, "--yes"))
         back = self.cli("reshard", "--only", slot_of(key), "--from", self.new.addr, "--to", self.old.addr, "--yes")
-        self.gives(back, FAILED, "DUMP format")
-        self.gives(self.cli("shard", "remove", self.new.addr, "--yes"), FAILED, "DUMP format")
+        self.assertExit(back, FAILED, "DUMP format")
+        self.assertExit(self.cli("shard", "remove", self.new.addr, "--yes"), FAILED, "DUMP format")
         self.assertEqual(self.new("GET", key), b"value")
         for node in self.cluster.nodes:
             self.assertNotIn(b"[", node("CLUSTER", "NODES"))
 
     def test_an_older_shard_is_not_added(self):
         with Server(cluster=True) as node:
-            self.gives(self.cli("shard", "add", node.addr, "--yes"), FAILED, "DUMP format")
+            self.assertExit(self.cli("shard", "add", node.addr, "--yes"), FAILED, "DUMP format")
             self.assertEqual(len(node("CLUSTER", "NODES").splitlines()), 1)
 
     def test_doctor(self):
@@ -160,7 +160,7 @@ class RedisAndValkey(MixedTest):
     def test_attach_through_valkey(self):
         with self.assertRaisesRegex(ReplyError, "mixes Valkey and Redis"):
             self.meta.leader().keyway("ATTACH", self.valkey("CLUSTER", "NODES"))
-        self.good(self.cli("attach", self.valkey.addr), "4 shards", self.redis.addr)
+        self.assertSuccess(self.cli("attach", self.valkey.addr), "4 shards", self.redis.addr)
         self.healthy()
         self.assert_serves_every_shard(self.connect_through_service())
         self.assertNotIn("name not resolved", self.meta.leader().log())

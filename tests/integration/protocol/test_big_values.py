@@ -1,6 +1,6 @@
-"""
-Values of 64 MB (and of 512 MB in `./dev test all`) through the proxy, which must pass them on without holding them:
-its memory grows by a few megabytes only. Clients that leave in the middle of a value harm nobody.
+"""Large values (64 MB, or 512 MB in `./dev test all`) are streamed, so proxy memory grows by only a few megabytes.
+
+A client that disconnects in the middle of a value does not affect other clients.
 """
 
 import hashlib
@@ -16,13 +16,13 @@ GROWTH_KB = 8 * 1024
 
 
 def pattern(size):
-    """A value with no short period, made quickly."""
+    """Quickly builds a value whose pattern repeats only every megabyte."""
     block = b"".join(hashlib.sha256(b"%d" % i).digest() for i in range(1 << 15))
     return (block * (size // len(block) + 1))[:size]
 
 
 def send_set(client, key, value):
-    """SET without a copy of the value."""
+    """Sends SET without copying the value."""
     key = harness.to_bytes(key)
     client.send(b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n" % (len(key), key, len(value)))
     client.send(value)
@@ -30,7 +30,7 @@ def send_set(client, key, value):
 
 
 def read_digest(client, size):
-    """Reads one bulk reply of a known size, holding nothing of it; answers its digest."""
+    """Reads a bulk reply of known size without buffering it, and returns its digest."""
     header = b"$%d\r\n" % size
     head = client.sock.recv(len(header), socket.MSG_WAITALL)
     assert head == header, head
@@ -95,10 +95,10 @@ class BigValues(harness.ProxyTest):
             )
             self.assertEqual(replies[0], b"OK", size)
             self.assertEqual(replies[1], b"s", size)
-            self.assertTrue(replies[2] == value[:size], "size %d: other bytes came back" % size)
+            self.assertTrue(replies[2] == value[:size], "size %d: the value differs" % size)
             self.assertEqual(replies[3], size)
 
-    def test_big_parts_of_split_commands(self):
+    def test_large_values_in_split_commands(self):
         c = self.client()
         values = {self.cluster.key(i % 2, "part%d" % i, n=i): pattern(8 * MB + i) for i in range(4)}
         keys = list(values)
@@ -106,7 +106,7 @@ class BigValues(harness.ProxyTest):
         self.assertTrue(c.ok("MGET", *keys) == [values[k] for k in keys])
         self.assertEqual(c.ok("DEL", *keys), 4)
 
-    def test_interleaved_with_small_requests_of_others(self):
+    def test_interleaved_with_small_requests(self):
         value = pattern(32 * MB)
         big, other = self.client(), self.client()
         sender = harness.Worker(send_set, big, self.key, value)
@@ -119,7 +119,7 @@ class BigValues(harness.ProxyTest):
         self.assertTrue(big.ok("GET", self.key) == value)
         other.ok("DEL", self.small + "n")
 
-    def test_client_leaves_in_the_middle_of_sending(self):
+    def test_disconnect_while_sending(self):
         value = pattern(8 * MB)
         other = self.client()
         self.client().ok("SET", self.key, "before")
@@ -133,28 +133,28 @@ class BigValues(harness.ProxyTest):
         self.assertEqual(other.ok("GET", self.key), b"before")
 
     def begin_set(self, client, size, sent):
-        """SET of so many bytes, of which `sent` are sent."""
+        """Starts a SET of `size` bytes and sends only the first `sent`."""
         client.send(b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n" % (len(self.key), self.key.encode(), size))
         client.send(pattern(sent))
 
-    def test_client_leaves_after_an_early_answer(self):
-        """The node's links are lost while a value comes: that is the reply, and the rest of the value is dropped."""
+    def test_disconnect_after_early_error(self):
+        """If the backend connection drops mid-value, the client gets an error and the rest is discarded."""
         other = self.client()
         node = self.cluster.nodes[0]
         for _ in range(3):
             c = self.client()
             self.begin_set(c, 8 * MB, MB)
 
-            def answered():
+            def has_reply():
                 node("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
                 return select.select([c.sock], [], [], 0.1)[0]
 
-            harness.wait_until(answered, 10, "a reply")
+            harness.wait_until(has_reply, 10, "a reply")
             self.assertIsInstance(c.read(), harness.ReplyError)
             c.close()
             self.assertEqual(other.ok("GET", self.small), b"s")
 
-    def test_client_leaves_in_the_middle_of_sending_during_a_pause(self):
+    def test_disconnect_while_sending_during_pause(self):
         other = self.client()
         other.ok("CLIENT", "PAUSE", 60000, "WRITE")
         self.addCleanup(lambda: self.client().ok("CLIENT", "UNPAUSE"))
@@ -163,10 +163,10 @@ class BigValues(harness.ProxyTest):
         self.begin_set(c, 8 * MB, MB)
         harness.wait_until(lambda: b"cmd=set" in self.line_of(other, b"leaver"), 10, "the command")
         c.close()
-        harness.wait_until(lambda: not self.line_of(other, b"leaver"), 10, "the client's end")
+        harness.wait_until(lambda: not self.line_of(other, b"leaver"), 10, "the client to disconnect")
 
-    def test_client_has_left_before_its_value_is_looked_at(self):
-        """The value waits behind a WATCH at a silent node; when that answers, the rest of the value will never come."""
+    def test_disconnect_before_value_is_processed(self):
+        """The value is queued after a WATCH on a frozen node, and is truncated by the time the node replies."""
         other = self.client()
         node = self.cluster.nodes[0]
         c = self.client()
@@ -176,13 +176,13 @@ class BigValues(harness.ProxyTest):
             c.cmd("WATCH", self.key)
             self.begin_set(c, 8 * MB, MB)
             c.close()
-            harness.wait_until(lambda: b"c" in self.flags_of(other, b"leaver"), 10, "the end of what it sends")
+            harness.wait_until(lambda: b"c" in self.flags_of(other, b"leaver"), 10, "the proxy to see EOF")
         finally:
             node.thaw()
-        harness.wait_until(lambda: not self.line_of(other, b"leaver"), 10, "the client's end")
+        harness.wait_until(lambda: not self.line_of(other, b"leaver"), 10, "the client to disconnect")
 
-    def test_whole_value_is_stored_after_the_clients_end(self):
-        """All has been received before its node answers: the half-closed client gets its reply."""
+    def test_complete_value_is_stored_after_half_close(self):
+        """A half-closed client gets its reply if the complete value arrived before the node responded."""
         other = self.client()
         node = self.cluster.nodes[0]
         c = self.client()
@@ -191,7 +191,7 @@ class BigValues(harness.ProxyTest):
         try:
             send_set(c, self.key, pattern(2 * MB))
             c.sock.shutdown(socket.SHUT_WR)
-            harness.wait_until(lambda: b"c" in self.flags_of(other, b"half-closed"), 10, "the end of what it sends")
+            harness.wait_until(lambda: b"c" in self.flags_of(other, b"half-closed"), 10, "the proxy to see EOF")
         finally:
             node.thaw()
         self.assertEqual(c.read(), b"OK")
@@ -204,7 +204,7 @@ class BigValues(harness.ProxyTest):
     def line_of(client, name):
         return next((line for line in client("CLIENT", "LIST").splitlines() if b"name=%s " % name in line), b"")
 
-    def test_client_leaves_in_the_middle_of_reading(self):
+    def test_disconnect_while_reading(self):
         other = self.client()
         other.ok("SET", self.key, pattern(16 * MB))
         for keep in (1, 20000, 3 * MB):
@@ -224,7 +224,7 @@ class BigValues(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"-ERR Protocol error: invalid bulk length\r\n")
 
     def test_query_buffer_limit(self):
-        """A command of many arguments that no limit of its own stops is stopped by client-query-buffer-limit."""
+        """client-query-buffer-limit stops a command whose many arguments are each within the other limits."""
         proxy = self.start_proxy({"client-query-buffer-limit": "1mb"})
         with proxy.client() as c, proxy.client() as other:
             try:

@@ -1,6 +1,7 @@
-"""
-Blocking commands through the proxy: as one Redis answers them; thousands of blocked clients beside others; clients that
-leave swallow nothing; a primary that dies, fails over or loses the slot while clients wait is followed silently.
+"""Blocking commands through the proxy.
+
+Replies match a standalone Redis, thousands of blocked clients do not slow others, and disconnects lose no elements.
+Blocked clients transparently follow a failover or slot migration.
 """
 
 import itertools
@@ -15,21 +16,21 @@ from harness import encode, parse_info, wait_until
 
 
 class Base(harness.ProxyTest):
-    def blocked(self, count):
+    def wait_blocked(self, count):
         wait_until(lambda: int(self.proxy.info("clients")["blocked_clients"]) == count, what="%d blocked clients" % count)
 
-    def waiting_at_node(self, key, count):
-        """The node itself has so many blocked clients."""
+    def wait_blocked_on_node(self, key, count):
+        """Waits until the key's node has `count` blocked clients."""
         node = self.cluster.owner(harness.slot_of(key))
-        wait_until(lambda: int(parse_info(node("INFO", "clients"))["blocked_clients"]) == count, what="%d at the node" % count)
+        wait_until(lambda: int(parse_info(node("INFO", "clients"))["blocked_clients"]) == count, what="%d blocked clients on the node" % count)
 
 
 @pytest.mark.core
-class Judged(harness.JudgedTest, Base):
+class MatchesRedis(harness.ReferenceTest, Base):
     DIRECTIVES = {"workers": 2}
 
-    def test_as_one_redis(self):
-        """(command that blocks, what wakes it): the bytes of the reply, served at once, woken, and timed out."""
+    def test_replies_match_redis(self):
+        """Compares raw replies when each command is woken, times out, and is served immediately."""
         cases = [
             (("BLPOP", "{b}l", "30"), ("RPUSH", "{b}l", "x")),
             (("BRPOP", "{b}l", "{b}m", "30"), ("RPUSH", "{b}m", "x", "y")),
@@ -46,7 +47,7 @@ class Judged(harness.JudgedTest, Base):
             for command, wake in cases:
                 with self.subTest(command=command, resp=resp):
                     sides = []
-                    for port in (self.proxy.port, self.judge.port):
+                    for port in (self.proxy.port, self.reference.port):
                         with harness.Client(port) as c, harness.Client(port) as other:
                             other.ok("FLUSHALL")
                             other.ok("XGROUP", "CREATE", "{b}s", "g", "$", "MKSTREAM")
@@ -55,7 +56,7 @@ class Judged(harness.JudgedTest, Base):
                             c.cmd(*command)
                             wait_until(lambda: b"flags=b" in other.ok("CLIENT", "LIST"), what="the client to block")
                             if port == self.proxy.port:
-                                self.waiting_at_node("{b}s", 1)
+                                self.wait_blocked_on_node("{b}s", 1)
                             other.ok(*wake)
                             c.read(10)
                             seen.append(c.raw)
@@ -71,34 +72,34 @@ class Judged(harness.JudgedTest, Base):
                             sides.append(seen)
                     self.assertEqual(sides[0], sides[1])
 
-    def test_several_waiters_are_served_in_their_order(self):
-        for port in (self.proxy.port, self.judge.port):
+    def test_waiters_are_served_in_order(self):
+        for port in (self.proxy.port, self.reference.port):
             waiters = []
             with harness.Client(port) as p:
                 for i in range(5):
                     c = harness.Client(port)
                     c.cmd("BLPOP", "{fair}l", "20")
                     wait_until(lambda: p.ok("CLIENT", "LIST").count(b"flags=b") == i + 1, what="the client to block")
-                    # By links of their own: the order is that in which the node has heard of them.
-                    self.waiting_at_node("{fair}l", i + 1) if port == self.proxy.port else None
+                    # Each waiter has a dedicated connection, so the order is the order of arrival at the node.
+                    self.wait_blocked_on_node("{fair}l", i + 1) if port == self.proxy.port else None
                     waiters.append(c)
                 p.ok("RPUSH", "{fair}l", *range(5))
                 self.assertEqual([c.read(10) for c in waiters], [[b"{fair}l", b"%d" % i] for i in range(5)])
             for c in waiters:
                 c.close()
 
-    def test_pipelined_around_it(self):
+    def test_blocking_commands_in_pipeline(self):
         commands = [("SET", "{p}k", "1"), ("BLPOP", "{p}l", "0.01"), ("INCR", "{p}k"), ("RPUSH", "{p}l", "a"),
                     ("BLPOP", "{p}l", "1"), ("INCR", "{p}k"), ("BLPOP", "{p}l", "x"), ("BLPOP", "{p}l", "-1"), ("GET", "{p}k")]
-        sides = [harness.Client(port).pipeline(commands) for port in (self.proxy.port, self.judge.port)]
+        sides = [harness.Client(port).pipeline(commands) for port in (self.proxy.port, self.reference.port)]
         self.assertEqual(sides[0], sides[1])
 
 
-class Leaving(Base):
+class Disconnects(Base):
     DIRECTIVES = {"workers": 2}
 
-    def test_who_leaves_swallows_nothing(self):
-        """A client leaves in the very moment in which an element comes, by every way to take one."""
+    def test_disconnect_loses_no_element(self):
+        """For each kind of blocking pop, the client disconnects just as an element arrives."""
         p = self.client()
         kinds = [
             ("BLPOP", "{left}%d", "0"), ("BRPOP", "{left}%d", "0"), ("BLMPOP", "0", "1", "{left}%d", "RIGHT", "COUNT", "2"),
@@ -111,7 +112,7 @@ class Leaving(Base):
             if i % 2:
                 c.ok("HELLO", "3")
             c.cmd(*[w % i if "%d" in w else w for w in kind])
-            self.blocked(1)
+            self.wait_blocked(1)
             zset = kind[0].startswith("BZ")
             c.close()
             if zset:
@@ -120,30 +121,30 @@ class Leaving(Base):
             else:
                 p.ok("RPUSH", key, "a", "b", "c")
                 want, read = [b"a", b"b", b"c"], lambda: p("LRANGE", key, 0, -1)
-            wait_until(lambda: read() == want, what="%r to be whole again: %r" % (kind, read()))
+            wait_until(lambda: read() == want, what="%r to be restored: %r" % (kind, read()))
 
-    def test_who_waited_for_long_swallows_nothing_either(self):
-        """Longer than the proxy waits for a node's silence; and then the node is busy when the client leaves."""
+    def test_disconnect_after_long_wait_loses_no_element(self):
+        """The client blocks for longer than request-timeout, and the node is busy when it disconnects."""
         proxy = self.start_proxy({"request-timeout": 3000})  # must outlast the DEBUG SLEEP below on a busy host
         node = self.cluster.primary_of(0)
         key = self.cluster.key(0, "long")
         leaver, pusher = proxy.client(), proxy.client()
         self.addCleanup(pusher.close)
-        pusher.ok("EXISTS", key)  # its link is there: what it pushes is read before the node sees who has left
-        began = time.monotonic()
+        pusher.ok("EXISTS", key)  # connect first, so that the node sees the push before the disconnect
+        start = time.monotonic()
         leaver.cmd("BLPOP", key, 0)
-        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", 10, "it to block")
-        wait_until(lambda: time.monotonic() > began + 6.5, 10 + 6.5, "more than twice request-timeout to go by")
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", 10, "the client to block")
+        wait_until(lambda: time.monotonic() > start + 6.5, 10 + 6.5, "more than twice request-timeout to pass")
         with node.client() as sleeper:
             sleeper.cmd("DEBUG", "SLEEP", "0.6")
             pusher.cmd("RPUSH", key, "kept")
             leaver.close()
             self.assertEqual(sleeper.read(), b"OK")
         self.assertEqual(pusher.read(), 1)
-        wait_until(lambda: node("LRANGE", key, 0, -1) == [b"kept"], 10, "the element to be where it was pushed")
+        wait_until(lambda: node("LRANGE", key, 0, -1) == [b"kept"], 10, "the element to be requeued")
 
     def half_closed(self, data, count):
-        """The replies that come for it, as `printf ... | nc` shows them, and nothing else."""
+        """Sends data and half-closes, like `printf ... | nc`. Returns exactly `count` replies."""
         with self.proxy.client() as c:
             c.send(data)
             c.sock.shutdown(socket.SHUT_WR)
@@ -151,8 +152,8 @@ class Leaving(Base):
             self.assertEqual(c.read_until_close(20), b"")
             return replies
 
-    def test_half_close_gets_what_is_there(self):
-        """`printf ... | nc`: what one Redis answers to it. An element that is there is delivered and gone."""
+    def test_half_close_receives_available_element(self):
+        """As in Redis, a half-closed client still pops an element that is already available."""
         p, key = self.client(), "{half}q"
         big = b"x" * 1000000
         p.ok("XADD", "{half}x", "1-1", "f", "v")
@@ -174,12 +175,13 @@ class Leaving(Base):
         self.half_closed(encode("BLPOP", key, 0) + encode("SET", key, "behind"), 0)
         self.assertEqual(p("EXISTS", key), 0)
 
-    def test_gone_for_good_swallows_nothing(self):
-        """It closes with its command: one Redis would take the element all the same."""
+    def test_immediate_close_loses_no_element(self):
+        """The client closes right after sending its command. Standalone Redis would lose the element."""
         p = self.client()
         for i in range(60):
             p.ok("RPUSH", "{gone}%d" % i, "a", "b")
-        # Both are there when the proxy looks: otherwise the client may have had the element, and not read it.
+        # Stop the proxy so that it sees the command and the close together. Otherwise it could deliver the element
+        # first.
         self.proxy.proc.send_signal(signal.SIGSTOP)
         try:
             for i in range(60):
@@ -188,11 +190,11 @@ class Leaving(Base):
                     c.send(encode("BLMPOP", 0, 1, key, "RIGHT", "COUNT", 2) if i % 2 else encode("BLPOP", key, 0))
         finally:
             self.proxy.proc.send_signal(signal.SIGCONT)
-        wait_until(lambda: parse_info(p("INFO", "clients"))["connected_clients"] == "1", 10, "them to have gone")
+        wait_until(lambda: parse_info(p("INFO", "clients"))["connected_clients"] == "1", 10, "the clients to disconnect")
         wait_until(lambda: all(p("LRANGE", "{gone}%d" % i, 0, -1) == [b"a", b"b"] for i in range(60)), what="all elements")
 
-    def test_elements_while_many_leave(self):
-        """Takers come and go at random; at the end every element was taken once or is still there."""
+    def test_no_element_lost_under_client_churn(self):
+        """While consumers connect and disconnect, every element is either popped once or still in the list."""
         p = self.client()
         taken = []
         for i in range(200):
@@ -204,41 +206,41 @@ class Leaving(Base):
             p.ok("RPUSH", "{many}l", i)
             taken.append(int(c.read(20)[1]))
             c.close()
-        self.blocked(0)
+        self.wait_blocked(0)
         left = wait_until(lambda: p("LLEN", "{many}l") + len(taken) == sum(i % 3 != 0 for i in range(200)) or None)
         self.assertTrue(left)
         self.assertEqual(len(set(taken)), len(taken))
 
     def test_thousands_of_blocked_clients(self):
-        """They hold a connection each, and nobody else notices."""
+        """Each blocked client holds a connection without slowing other clients."""
         count = 300 if harness.SANITIZER else 2000
         p = self.client()
 
         keys = itertools.cycle("{fast}%d" % i for i in range(500))
 
-        def best():
+        def cpu_per_set():
             return self.proxy.cpu_per_call(lambda: p.ok("SET", next(keys), "v"), 500)
 
-        before = best()
+        before = cpu_per_set()
         clients = [self.proxy.client() for _ in range(count)]
         for i, c in enumerate(clients):
             c.cmd("BLPOP", "{w%d}l" % (i % 100), "0")
-        self.blocked(count)
-        after = best()
+        self.wait_blocked(count)
+        after = cpu_per_set()
         self.assertLess(after, before * 4 + 0.001)
         for i in range(100):
             p.ok("RPUSH", "{w%d}l" % i, *range(count // 100))
         for c in clients:
             c.read(30)
             c.close()
-        self.blocked(0)
+        self.wait_blocked(0)
 
 
 @pytest.mark.asan
-class Followed(Base):
+class TopologyChanges(Base):
     NODE_TIMEOUT = 1000
     REPLICAS = 1
-    DIRECTIVES = {"workers": 2, "request-timeout": 30000}  # so long they wait for a new primary
+    DIRECTIVES = {"workers": 2, "request-timeout": 30000}  # long enough to wait for a new primary
 
     def wait_on(self, *commands):
         clients = []
@@ -246,7 +248,7 @@ class Followed(Base):
             c = self.client()
             c.cmd(*command)
             clients.append(c)
-        self.blocked(len(commands))
+        self.wait_blocked(len(commands))
         return clients
 
     def commands(self, shard, timeout="100"):
@@ -257,15 +259,15 @@ class Followed(Base):
     def wake(self, shard, clients):
         p = self.client()
         key = lambda name: self.cluster.key(shard, name)
-        # They wait at the new place before they are woken: the node says so.
+        # Wait until the clients are blocked on the new owner before waking them.
         node = self.cluster.owner(harness.slot_of(key("l")))
-        wait_until(lambda: int(parse_info(node("INFO", "clients"))["blocked_clients"]) == len(clients), 30, "all to wait there")
+        wait_until(lambda: int(parse_info(node("INFO", "clients"))["blocked_clients"]) == len(clients), 30, "all clients to block on the new owner")
         p.ok("RPUSH", key("l"), "a"), p.ok("RPUSH", key("m"), "b"), p.ok("ZADD", key("z"), 1, "c"), p.ok("XADD", key("s"), "*", "f", "d")
         replies = [c.read(20) for c in clients]
         self.assertEqual(replies[:3], [[key("l").encode(), b"a"], b"b", [key("z").encode(), b"c", b"1"]])
         self.assertEqual(replies[3][0][1][0][1], [b"f", b"d"])
 
-    def test_the_primary_dies(self):
+    def test_primary_crash(self):
         clients = self.wait_on(*self.commands(0))
         old = self.cluster.primary_of(0)
         old.kill()
@@ -275,7 +277,7 @@ class Followed(Base):
         finally:
             self.cluster.heal()
 
-    def test_the_primary_freezes(self):
+    def test_primary_freeze(self):
         clients = self.wait_on(*self.commands(2))
         old = self.cluster.primary_of(2)
         old.freeze()
@@ -285,19 +287,19 @@ class Followed(Base):
         finally:
             self.cluster.heal()
 
-    def test_a_planned_failover(self):
+    def test_planned_failover(self):
         clients = self.wait_on(*self.commands(1))
         self.cluster.failover(1)
         self.wake(1, clients)
 
-    def test_the_slot_moves(self):
+    def test_slot_migration(self):
         clients = self.wait_on(*self.commands(1))
         self.cluster.migrate_slot(harness.slot_of(self.cluster.key(1)), self.cluster.primary_of(2))
         self.wake(1, clients)
         self.cluster.migrate_slot(harness.slot_of(self.cluster.key(1)), self.cluster.primary_of(1))
 
-    def test_the_timeout_goes_on_over_a_failover(self):
-        """What is left of it, not all of it again."""
+    def test_timeout_continues_across_failover(self):
+        """The command is resent with the remaining timeout, not the original one."""
         timeout = 600
         clients = self.wait_on(*self.commands(0, str(timeout)))
         time.sleep(1)  # uses up at least this much of the timeout

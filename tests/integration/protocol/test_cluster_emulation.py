@@ -1,9 +1,9 @@
-"""
-The proxies as a cluster: what the cluster port answers, and that cluster clients work with it.
+"""Cluster emulation: replies on the cluster port, and compatibility with cluster clients.
 
-A real node of the cluster behind is the judge of shapes and errors: it has as many primaries as there are proxies here,
-so that replies must agree in everything but names and numbers. The clients are redis-py (4.3 looks for cluster_enabled
-in INFO before it asks for the slots), redis-cli and redis-benchmark; none of them is told more than one port.
+A real node is the reference for reply structure and errors. The cluster has as many primaries as there are proxies, so
+replies may differ only in names and numbers.
+The clients are redis-py (4.3 checks cluster_enabled in INFO before it requests the slots), redis-cli and
+redis-benchmark. Each is given a single port.
 """
 
 import logging
@@ -26,10 +26,8 @@ logging.getLogger("redis").setLevel(logging.CRITICAL + 1)
 DISABLED = "ERR This instance has cluster support disabled"
 
 
-def kinds(raw):
-    """
-    The shape of a reply: a nested list of type characters, each with what must agree: counts, names in maps, errors.
-    """
+def reply_structure(raw):
+    """Returns a reply's structure as nested lists of RESP type characters, keeping map keys and error texts."""
 
     def take(pos, keep):
         end = raw.index(b"\r\n", pos)
@@ -52,7 +50,7 @@ def kinds(raw):
 
 
 class Emulation(ProxyTest):
-    """Three proxies in front of three shards, each of which knows of all."""
+    """Three proxies that announce each other, in front of three shards."""
 
     @classmethod
     def setUpClass(cls):
@@ -72,15 +70,15 @@ class Emulation(ProxyTest):
         finally:
             super().tearDownClass()
 
-    def ask(self, server, resp, *words):
-        """Reply and raw bytes, on a connection of its own, as a cluster client."""
+    def query(self, server, resp, *args):
+        """Runs a command as a cluster client on a new connection. Returns the reply and its raw bytes."""
         with server.cluster_client() if isinstance(server, Proxy) else server.client() as c:
             if resp == 3:
                 c.ok("HELLO", 3)
-            return c(*words), c.raw
+            return c(*args), c.raw
 
-    def sums(self, command):
-        """Calls of a command at each of the three proxies."""
+    def call_counts(self, command):
+        """Returns the command's call count on each proxy."""
         counts = []
         for proxy in self.proxies:
             text = proxy.info("commandstats").get("cmdstat_" + command, "calls=0,")
@@ -91,14 +89,14 @@ class Emulation(ProxyTest):
 class Replies(Emulation):
     NODE_TIMEOUT = 1000
 
-    def test_shapes_are_those_of_a_node(self):
+    def test_reply_structure_matches_real_node(self):
         node = self.cluster.nodes[0]
         key = self.cluster.key(0)
         slot = slot_of(key)
         node("SET", key, "v")
         self.addCleanup(node, "DEL", key)
         for resp in (2, 3):
-            for words in (
+            for args in (
                 ["SLOTS"],
                 ["SHARDS"],
                 ["NODES"],
@@ -109,24 +107,24 @@ class Replies(Emulation):
                 ["GETKEYSINSLOT", slot, 10],
                 ["GETKEYSINSLOT", slot + 1, 10],
             ):
-                with self.subTest(words=words, resp=resp):
-                    real = self.ask(node, resp, "CLUSTER", *words)[1]
-                    ours = self.ask(self.proxies[0], resp, "CLUSTER", *words)[1]
-                    self.assertEqual(kinds(ours), kinds(real))
-            for words in (["REPLICAS"], ["SLAVES"], ["COUNT-FAILURE-REPORTS"]):
-                with self.subTest(words=words, resp=resp):
-                    real = self.ask(node, resp, "CLUSTER", *words, node.id)[1]
+                with self.subTest(args=args, resp=resp):
+                    real = self.query(node, resp, "CLUSTER", *args)[1]
+                    ours = self.query(self.proxies[0], resp, "CLUSTER", *args)[1]
+                    self.assertEqual(reply_structure(ours), reply_structure(real))
+            for args in (["REPLICAS"], ["SLAVES"], ["COUNT-FAILURE-REPORTS"]):
+                with self.subTest(args=args, resp=resp):
+                    real = self.query(node, resp, "CLUSTER", *args, node.id)[1]
                     me = self.proxies[0].cluster_client()("CLUSTER", "MYID")
-                    self.assertEqual(self.ask(self.proxies[0], resp, "CLUSTER", *words, me)[1], real)
-            for words in (["READONLY"], ["READWRITE"], ["ASKING"]):
-                self.assertEqual(self.ask(self.proxies[0], resp, *words)[1], self.ask(node, resp, *words)[1])
-            self.assertEqual(self.ask(self.proxies[0], resp, "CLUSTER", "LINKS")[1], b"*0\r\n")
-            lines, raw = self.ask(self.proxies[0], resp, "CLUSTER", "HELP")
-            self.assertEqual(set(kinds(raw)[1:]), {"+"})
-            self.assertEqual(lines[0], self.ask(node, resp, "CLUSTER", "HELP")[0][0])
+                    self.assertEqual(self.query(self.proxies[0], resp, "CLUSTER", *args, me)[1], real)
+            for args in (["READONLY"], ["READWRITE"], ["ASKING"]):
+                self.assertEqual(self.query(self.proxies[0], resp, *args)[1], self.query(node, resp, *args)[1])
+            self.assertEqual(self.query(self.proxies[0], resp, "CLUSTER", "LINKS")[1], b"*0\r\n")
+            lines, raw = self.query(self.proxies[0], resp, "CLUSTER", "HELP")
+            self.assertEqual(set(reply_structure(raw)[1:]), {"+"})
+            self.assertEqual(lines[0], self.query(node, resp, "CLUSTER", "HELP")[0][0])
 
-    def test_errors_are_those_of_a_node(self):
-        for words in (
+    def test_errors_match_real_node(self):
+        for args in (
             ["CLUSTER"],
             ["CLUSTER", "NOSUCH"],
             ["CLUSTER", "SLOTS", "x"],
@@ -153,20 +151,20 @@ class Replies(Emulation):
             ["READWRITE", "x"],
             ["ASKING", "x"],
         ):
-            with self.subTest(words=words):
-                real = self.ask(self.cluster.nodes[0], 2, *words)[1]
+            with self.subTest(args=args):
+                real = self.query(self.cluster.nodes[0], 2, *args)[1]
                 self.assertEqual(real[:1], b"-")
-                self.assertEqual(self.ask(self.proxies[0], 2, *words)[1], real)
+                self.assertEqual(self.query(self.proxies[0], 2, *args)[1], real)
 
-    def test_slots_are_shared_evenly_and_all_proxies_agree(self):
+    def test_slots_are_split_evenly_and_consistently(self):
         ranges = [(0, 5460), (5461, 10921), (10922, 16383)]
-        replies = [self.ask(proxy, 2, "CLUSTER", "SLOTS")[1] for proxy in self.proxies]
+        replies = [self.query(proxy, 2, "CLUSTER", "SLOTS")[1] for proxy in self.proxies]
         self.assertEqual(replies[0], replies[1])
         self.assertEqual(replies[0], replies[2])
-        shards = [self.ask(proxy, 2, "CLUSTER", "SHARDS")[1] for proxy in self.proxies]
+        shards = [self.query(proxy, 2, "CLUSTER", "SHARDS")[1] for proxy in self.proxies]
         self.assertEqual(shards[0], shards[1])
         self.assertEqual(shards[0], shards[2])
-        slots = self.ask(self.proxies[0], 2, "CLUSTER", "SLOTS")[0]
+        slots = self.query(self.proxies[0], 2, "CLUSTER", "SLOTS")[0]
         ids = [proxy.cluster_client()("CLUSTER", "MYID") for proxy in self.proxies]
         self.assertEqual(len(set(ids)), 3)
         for row, (low, high), proxy, node_id in zip(slots, ranges, self.proxies, ids):
@@ -180,21 +178,21 @@ class Replies(Emulation):
                 self.assertTrue(line.endswith(" connected %d-%d" % (low, high)), line)
             self.assertEqual(len(lines), 3)
 
-    def test_nodes_lines_are_those_of_a_node(self):
+    def test_nodes_format_matches_real_node(self):
         line = re.compile(
             r"[0-9a-f]{40} 127\.0\.0\.1:\d+@\d+ (myself,)?master - \d+ \d+ \d+ connected \d+-\d+\n"
         )
         for server in (self.cluster.nodes[0], self.proxies[0]):
-            text = self.ask(server, 2, "CLUSTER", "NODES")[0].decode()
+            text = self.query(server, 2, "CLUSTER", "NODES")[0].decode()
             self.assertEqual(len(line.findall(text)), 3, text)
             self.assertEqual(line.sub("", text), "")
             self.assertEqual(text.count("myself"), 1)
 
-    def test_info_has_the_fields_of_a_node(self):
-        real = self.ask(self.cluster.nodes[0], 2, "CLUSTER", "INFO")[0].decode()
-        ours = self.ask(self.proxies[1], 2, "CLUSTER", "INFO")[0].decode()
-        of_bus = re.compile(r"cluster_stats_messages_\w+_(sent|received):\d+\r\n")
-        names = [re.findall(r"^(\w+):", text, re.M) for text in (of_bus.sub("", real), ours)]
+    def test_info_fields_match_real_node(self):
+        real = self.query(self.cluster.nodes[0], 2, "CLUSTER", "INFO")[0].decode()
+        ours = self.query(self.proxies[1], 2, "CLUSTER", "INFO")[0].decode()
+        bus_stats = re.compile(r"cluster_stats_messages_\w+_(sent|received):\d+\r\n")
+        names = [re.findall(r"^(\w+):", text, re.M) for text in (bus_stats.sub("", real), ours)]
         self.assertEqual(names[1], names[0])
         wanted = {
             "cluster_state": "ok",
@@ -209,17 +207,17 @@ class Replies(Emulation):
         }
 
         def settled():
-            fields = parse_info(self.ask(self.proxies[1], 2, "CLUSTER", "INFO")[0])
+            fields = parse_info(self.query(self.proxies[1], 2, "CLUSTER", "INFO")[0])
             return fields if fields["cluster_slots_ok"] == "16384" else None
 
-        # Clients are let in before the last node has answered, where that takes long.
-        fields = wait_until(settled, 20, "every node to have answered")
+        # On a slow host, the proxy accepts clients before every node has replied.
+        fields = wait_until(settled, 20, "every node to reply")
         self.assertEqual({name: fields[name] for name in wanted}, wanted)
 
-    def test_what_changes_a_cluster_is_refused(self):
+    def test_rejects_topology_changes(self):
         node_id = self.cluster.nodes[0].id
         c = self.proxies[0].cluster_client()
-        for words in (
+        for args in (
             ["ADDSLOTS", 1],
             ["ADDSLOTSRANGE", 1, 2],
             ["BUMPEPOCH"],
@@ -235,13 +233,13 @@ class Replies(Emulation):
             ["SET-CONFIG-EPOCH", 1],
             ["SETSLOT", 1, "STABLE"],
         ):
-            with self.subTest(words=words):
-                reply = c("CLUSTER", *words)
-                self.assertError(reply, "ERR 'cluster|%s' is not supported through Keyway: " % words[0].lower())
+            with self.subTest(args=args):
+                reply = c("CLUSTER", *args)
+                self.assertError(reply, "ERR 'cluster|%s' is not supported through Keyway: " % args[0].lower())
                 self.assertIn("run it directly on a Redis node", reply.text)
         self.cluster.wait_ok()
 
-    def test_keys_are_counted_where_the_slot_lives(self):
+    def test_keys_are_counted_on_slot_owner(self):
         c = self.proxies[0].cluster_client()
         for shard in range(3):
             slot = slot_of(self.cluster.key(shard))
@@ -254,7 +252,7 @@ class Replies(Emulation):
             replies = c.pipeline([("MULTI",), ("CLUSTER", "COUNTKEYSINSLOT", slot), ("GET", keys[0]), ("EXEC",)])
             self.assertEqual(replies[3], [5, b"1"])
 
-    def test_keys_are_counted_after_a_slot_moved(self):
+    def test_keys_are_counted_after_migration(self):
         slot = slot_of(self.cluster.key(0, n=3))
         source, target = self.cluster.owner(slot), self.cluster.nodes[1]
         c = self.proxies[0].cluster_client()
@@ -262,12 +260,12 @@ class Replies(Emulation):
         self.addCleanup(self.cluster.flush)
         self.cluster.migrate_slot(slot, target)
         self.addCleanup(self.cluster.migrate_slot, slot, source)
-        # A GET follows the redirect at once and teaches the worker where the slot is. A map that was being put together
-        # just then is of a moment before and can undo that; the next one is right.
+        # GET follows the redirect and updates the worker's slot map. A topology refresh that was already in flight can
+        # revert the update until the next refresh.
         self.assertEqual(c("GET", self.cluster.key(0, n=3)), b"1")
-        wait_until(lambda: c("CLUSTER", "COUNTKEYSINSLOT", slot) == 1, 10, "the slot to be asked for at its new place")
+        wait_until(lambda: c("CLUSTER", "COUNTKEYSINSLOT", slot) == 1, 10, "the new owner to be queried")
 
-    def test_state_is_that_of_the_shards(self):
+    def test_state_reflects_shards(self):
         slot = slot_of(self.cluster.key(2, n=5))
         owner = self.cluster.owner(slot)
 
@@ -290,9 +288,9 @@ class Replies(Emulation):
             self.assertEqual(fields()["cluster_slots_ok"], str(16384 - 5462))
         finally:
             self.cluster.heal()
-        wait_until(lambda: fields()["cluster_slots_ok"] == "16384", 30, "all slots to be well")
+        wait_until(lambda: fields()["cluster_slots_ok"] == "16384", 30, "all slots to be ok")
 
-    def test_replies_keep_their_order(self):
+    def test_preserves_reply_order(self):
         c = self.proxies[0].cluster_client()
         key = self.cluster.key(0)
         slot = slot_of(key)
@@ -309,60 +307,60 @@ class Replies(Emulation):
         self.assertEqual(replies, [b"OK", slot, 1, b"OK", 1, 0])
 
 
-class WhoIsTold(Emulation):
-    """Who is told of the cluster, and under which addresses."""
+class Announcement(Emulation):
+    """Which clients see a cluster, and which addresses are announced."""
 
     DIRECTIVES = {"cluster-port": free_port()}
 
-    def told(self, c):
-        """(cluster_enabled, redis_mode, the mode of HELLO) as one client sees them; CONFIG GET must agree."""
+    def reported_mode(self, c):
+        """Returns (cluster_enabled, redis_mode, HELLO mode) for a client, and checks that CONFIG GET agrees."""
         info = parse_info(c.ok("INFO"))
         hello = c.ok("HELLO")
         enabled = b"yes" if info["cluster_enabled"] == "1" else b"no"
         self.assertEqual(c("CONFIG", "GET", "cluster-enabled"), [b"cluster-enabled", enabled])
-        some = c.ok("CONFIG", "GET", "cluster-e*", "maxmemory")  # a shard is asked, too
+        some = c.ok("CONFIG", "GET", "cluster-e*", "maxmemory")  # also queries a shard
         self.assertEqual(dict(zip(some[::2], some[1::2]))[b"cluster-enabled"], enabled)
         return info["cluster_enabled"], info["redis_mode"], hello[hello.index(b"mode") + 1]
 
-    def test_the_port_decides(self):
-        """Whatever others and the client itself have asked before."""
+    def test_port_determines_mode(self):
+        """The mode does not depend on earlier commands from this or any other client."""
         for _ in range(2):
             with self.proxy.cluster_client() as c:
-                self.assertEqual(self.told(c), ("1", "cluster", b"cluster"))
+                self.assertEqual(self.reported_mode(c), ("1", "cluster", b"cluster"))
                 self.assertEqual(c("READONLY"), b"OK")
                 self.assertEqual(c("RESET"), b"RESET")
-                self.assertEqual(self.told(c), ("1", "cluster", b"cluster"))
+                self.assertEqual(self.reported_mode(c), ("1", "cluster", b"cluster"))
             with self.proxy.client() as c:
-                self.assertEqual(self.told(c), ("0", "standalone", b"standalone"))
+                self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
                 self.assertEqual(c("CLUSTER", "SLOTS"), ReplyError(DISABLED))
-                self.assertEqual(self.told(c), ("0", "standalone", b"standalone"))
+                self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
 
-    def test_the_ordinary_port_may_speak_cluster(self):
+    def test_emulation_on_main_port(self):
         proxy = self.start_proxy({"cluster-emulation": "yes"})
         with proxy.client() as c:
-            self.assertEqual(self.told(c), ("1", "cluster", b"cluster"))
+            self.assertEqual(self.reported_mode(c), ("1", "cluster", b"cluster"))
             self.assertEqual(c.ok("CLUSTER", "SLOTS")[0][2][:2], [b"127.0.0.1", proxy.port])
             c.ok("CONFIG", "SET", "cluster-emulation", "no")
-            self.assertEqual(self.told(c), ("0", "standalone", b"standalone"))
+            self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
             self.assertEqual(c("CLUSTER", "SLOTS"), ReplyError(DISABLED))
 
-    def test_the_old_word_auto_is_no(self):
+    def test_legacy_auto_means_no(self):
         proxy = self.start_proxy({"cluster-emulation": "auto"})
         self.assertIn("'cluster-emulation auto' is treated as 'no'", proxy.log())
         with proxy.client() as c:
             self.assertEqual(c.ok("CONFIG", "GET", "cluster-emulation"), [b"cluster-emulation", b"no"])
-            self.assertEqual(self.told(c), ("0", "standalone", b"standalone"))
+            self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
 
-    def test_one_port_cannot_be_both(self):
+    def test_cluster_port_must_differ_from_port(self):
         port = free_port()
         proxy = Proxy(self.cluster, {"cluster-port": port}, port=port, wait=False)
         self.assertEqual(proxy.wait(), 1)
         self.assertIn("'cluster-port' %d is also used by 'port'" % port, proxy.log())
 
-    def test_maxclients_counts_both(self):
+    def test_maxclients_counts_both_ports(self):
         proxy = self.start_proxy({"cluster-port": free_port(), "maxclients": 2, "workers": 1})
         with proxy.cluster_client() as one:
-            self.alone(one)
+            self.wait_only_client(one)
             two = proxy.client()
             self.addCleanup(two.close)
             self.assertEqual(two("PING"), b"PONG")
@@ -389,7 +387,7 @@ class WhoIsTold(Emulation):
             c.ok("CONFIG", "SET", "cluster-announce-proxies", "")
             self.assertEqual(len(c.ok("CLUSTER", "SLOTS")), 1)
 
-    def test_alone_it_is_announced_as_the_client_came(self):
+    def test_single_proxy_announces_connection_address(self):
         proxy = self.start_proxy({"bind": "0.0.0.0", "cluster-port": free_port()})
         seen = []
         for host in ("127.0.0.1", "127.0.0.2"):
@@ -402,13 +400,13 @@ class WhoIsTold(Emulation):
                 self.assertEqual(c.ok("CLUSTER", "MYID"), seen[-1])
         self.assertNotEqual(seen[0], seen[1])
 
-    def test_myself_among_many(self):
+    def test_identifies_itself_among_announced_proxies(self):
         port = free_port()
         for names, wanted in (
-            (["kw-1:%d" % port, "127.0.0.1:%d" % port], 1),  # the address by which the client came
-            (["kw-1:%d" % port, "localhost:%d" % port], 1),  # what is bound
-            (["kw-1:1", "kw-2:%d" % port], 1),  # the only one with this port
-            (["kw-1:%d" % port, "kw-2:%d" % port], 0),  # no telling: the first
+            (["kw-1:%d" % port, "127.0.0.1:%d" % port], 1),  # the address that the client connected to
+            (["kw-1:%d" % port, "localhost:%d" % port], 1),  # the bind address
+            (["kw-1:1", "kw-2:%d" % port], 1),  # the only entry with this port
+            (["kw-1:%d" % port, "kw-2:%d" % port], 0),  # ambiguous, so the first entry
             (["kw-1:1", "kw-2:2"], 0),
         ):
             with self.subTest(names=names):
@@ -420,46 +418,46 @@ class WhoIsTold(Emulation):
                 proxy.stop()
 
 
-class AbsentProxies(Emulation):
-    """A proxy that does not answer is not shown, by any of the others, until it answers again."""
+class UnreachableProxies(Emulation):
+    """Proxies omit an unresponsive proxy from the slot map until it recovers."""
 
-    def shown(self, proxy):
-        """The ports that a proxy's map has, when it covers every slot once."""
+    def announced_ports(self, proxy):
+        """Returns the ports in a proxy's slot map, and checks that the map covers each slot once."""
         rows = proxy.cluster_client().ok("CLUSTER", "SLOTS")
         self.assertEqual([slot for low, high, _ in rows for slot in range(low, high + 1)], list(range(harness.SLOTS)))
         return [row[2][1] for row in rows]
 
-    def wait_shown(self, proxies, at):
+    def wait_announced(self, proxies, at):
         ports = [proxy.cluster_port for proxy in proxies]
-        wait_until(lambda: all(self.shown(p) == ports for p in at), 15, "the map of %r" % ports)
+        wait_until(lambda: all(self.announced_ports(p) == ports for p in at), 15, "the map of %r" % ports)
 
-    def test_killed_frozen_and_back(self):
+    def test_killed_or_frozen_proxy_leaves_and_rejoins(self):
         one, two, three = self.proxies
-        self.wait_shown(self.proxies, self.proxies)
+        self.wait_announced(self.proxies, self.proxies)
         client = RedisCluster(host=harness.HOST, port=one.cluster_port)
         self.addCleanup(client.close)
-        harness.end_process(two.proc)
-        self.wait_shown([one, three], [one, three])
+        harness.stop_process(two.proc)
+        self.wait_announced([one, three], [one, three])
         nodes = one.cluster_client().ok("CLUSTER", "NODES").decode()
         self.assertEqual((nodes.count("\n"), nodes.count("myself")), (2, 1))
         self.assertIn("Announced proxy 127.0.0.1:%d is unreachable" % two.cluster_port, one.log())
         self.assertEqual([client.set("k%d" % i, i) for i in range(100)], [True] * 100)
         two.start()
-        self.wait_shown(self.proxies, self.proxies)
+        self.wait_announced(self.proxies, self.proxies)
         three.proc.send_signal(signal.SIGSTOP)
         try:
-            self.wait_shown([one, two], [one, two])
+            self.wait_announced([one, two], [one, two])
         finally:
             three.proc.send_signal(signal.SIGCONT)
-        self.wait_shown(self.proxies, self.proxies)
+        self.wait_announced(self.proxies, self.proxies)
         self.assertEqual([client.get("k%d" % i) for i in range(100)], [b"%d" % i for i in range(100)])
 
-    def test_addresses_that_lead_here_from_elsewhere_only(self):
-        """None can be reached from here, not even this one's own: nothing can be told, and all are shown."""
+    def test_announces_all_if_none_is_reachable(self):
+        """If no announced address is reachable, not even the proxy's own, all of them stay in the map."""
         ports = [free_port(), free_port()]
         proxy = self.start_proxy({"cluster-port": free_port(), "cluster-announce-proxies": ["127.0.0.1:%d" % p for p in ports]})
         with proxy.cluster_client() as c:
-            deadline = time.monotonic() + 5  # longer than it takes to miss one
+            deadline = time.monotonic() + 5  # longer than the failure detection time
             while time.monotonic() < deadline:
                 self.assertEqual([row[2][1] for row in c.ok("CLUSTER", "SLOTS")], ports)
                 time.sleep(0.1)
@@ -470,17 +468,17 @@ def proxy_name(proxy):
 
 
 class Clients(Emulation):
-    """Real cluster clients, each given one proxy of three."""
+    """Real cluster clients, each seeded with one of the three proxies."""
 
     def setUp(self):
         self.addCleanup(self.cluster.flush)
 
-    def use(self, rc):
-        """What applications do with a RedisCluster."""
-        before = self.sums("set")
+    def exercise(self, rc):
+        """Runs typical application commands through a RedisCluster client."""
+        before = self.call_counts("set")
         for i in range(300):
             self.assertTrue(rc.set("k%d" % i, i))
-        spread = [now - then for now, then in zip(self.sums("set"), before)]
+        spread = [now - then for now, then in zip(self.call_counts("set"), before)]
         self.assertEqual(sum(spread), 300)
         self.assertGreater(min(spread), 50, "each proxy has its share: %r" % spread)
         self.assertEqual([rc.get("k%d" % i) for i in range(300)], [b"%d" % i for i in range(300)])
@@ -516,11 +514,11 @@ class Clients(Emulation):
         with RedisCluster(host=harness.HOST, port=self.proxies[1].cluster_port) as rc:
             self.assertEqual({node.name for node in rc.get_primaries()}, set(self.names))
             self.assertEqual(rc.get_replicas(), [])
-            self.use(rc)
+            self.exercise(rc)
 
-    def test_redis_py_that_reads_from_replicas(self):
+    def test_redis_py_with_replica_reads(self):
         with RedisCluster(host=harness.HOST, port=self.proxies[1].cluster_port, read_from_replicas=True) as rc:
-            self.use(rc)
+            self.exercise(rc)
 
     def test_redis_py_with_one_proxy(self):
         proxy = self.start_proxy({"cluster-port": free_port()})
@@ -534,7 +532,7 @@ class Clients(Emulation):
             self.assertEqual(rc.dbsize(), 100)
             self.assertEqual(len(rc.keys("k*")), 100)
 
-    def test_redis_py_with_a_password(self):
+    def test_redis_py_with_password(self):
         proxy = self.start_proxy({"cluster-port": free_port(), "requirepass": "s3cret"})
         with proxy.cluster_client(password=None) as c:
             self.assertError(c("CLUSTER", "SLOTS"), "NOAUTH")
@@ -545,8 +543,8 @@ class Clients(Emulation):
         with self.assertRaises((RedisClusterException, redis.exceptions.AuthenticationError)):
             RedisCluster(host=harness.HOST, port=proxy.cluster_port, password="wrong")
 
-    def test_a_slot_that_moves_is_not_noticed(self):
-        """The proxies keep their shares whatever the shards do: no redirect reaches the client, and it may not retry."""
+    def test_slot_migration_is_transparent(self):
+        """Migration does not change the proxies' slot ranges, so the client sees no redirect and needs no retry."""
         slot = slot_of("k1")
         source = self.cluster.owner(slot)
         target = next(node for node in self.cluster.nodes if node is not source)
@@ -575,12 +573,12 @@ class Clients(Emulation):
         self.assertEqual(re.findall(r"^(\S+): bar$", called, re.M), self.names)
 
     def test_redis_benchmark(self):
-        before = self.sums("set")
+        before = self.call_counts("set")
         argv = ["redis-benchmark", "--cluster", "-p", str(self.proxies[2].cluster_port), "-t", "set,get", "-n", "3000"]
-        # Each of its connections sends a command before any sends a second one; what comes then is taken by whoever is quick.
+        # Only the first command of each connection is spread evenly. The rest go to the fastest connections.
         text = self.run_tool(*argv, "-c", "300", "-r", "100000", "-q")
         self.assertIn("Cluster has 3 master nodes", text)
         self.assertNotIn("rror", text)
-        spread = [now - then for now, then in zip(self.sums("set"), before)]
+        spread = [now - then for now, then in zip(self.call_counts("set"), before)]
         self.assertGreaterEqual(sum(spread), 3000)
         self.assertGreaterEqual(min(spread), 100, "%r" % spread)

@@ -1,10 +1,12 @@
-"""
-The command table against live servers: the stored table is what the generator writes today; COMMAND, COMMAND DOCS and
-the other subcommands answer as redis-server does, element by element, in RESP2 and RESP3; COMMAND GETKEYS and
-GETKEYSANDFLAGS agree over generated and hand-picked requests of every command; learned commands behave as their models.
+"""Compares the command table with live servers.
 
-The local side is tests/tools/command_probe.c, compiled here with the compiler in CC (default cc). Nothing is shared
-with other tests; servers are KEYWAY_REDIS_SERVER and KEYWAY_VALKEY_SERVER. KEYWAY_TEST_SEED repeats a run.
+- The checked-in table matches the generator's output.
+- COMMAND and its subcommands match redis-server element by element, in RESP2 and RESP3.
+- COMMAND GETKEYS and GETKEYSANDFLAGS agree on generated and hand-picked requests for every command.
+- Commands learned at run time behave like their built-in equivalents.
+
+Keyway's side is tests/tools/command_probe.c, compiled with CC (default cc). KEYWAY_REDIS_SERVER and
+KEYWAY_VALKEY_SERVER select the servers. KEYWAY_TEST_SEED reproduces a run.
 """
 
 import os
@@ -23,7 +25,7 @@ import harness
 REDIS = os.environ.get("KEYWAY_REDIS_SERVER", "redis-server")
 VALKEY = os.environ.get("KEYWAY_VALKEY_SERVER", "valkey-server")
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
-SAMPLES = 60  # generated requests a command
+SAMPLES = 60  # generated requests per command
 
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_docs.c", "cluster/catalog/command_keys.c",
            "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/declared.c",
@@ -31,7 +33,7 @@ SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/
            "base/glob.c", "base/resp/json.c", "base/log.c", "base/log_format.c", "base/resp/cursor.c", "base/str.c"]
 
 
-class Failure(str):
+class ErrorReply(str):
     """An error reply."""
 
 
@@ -44,27 +46,27 @@ class Set(list):
 
 
 class Peer:
-    """One side of a comparison: requests out, typed replies in, pipelined so that thousands of questions are quick."""
+    """One side of a comparison. Pipelines requests and returns replies that keep their RESP types."""
 
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer
 
     @staticmethod
-    def encode(words):
-        parts = [b"*%d\r\n" % len(words)]
-        for word in words:
-            data = word if isinstance(word, bytes) else str(word).encode()
+    def encode(args):
+        parts = [b"*%d\r\n" % len(args)]
+        for arg in args:
+            data = arg if isinstance(arg, bytes) else str(arg).encode()
             parts.append(b"$%d\r\n%s\r\n" % (len(data), data))
         return b"".join(parts)
 
-    def __call__(self, *words):
-        return self.many([words])[0]
+    def __call__(self, *args):
+        return self.pipeline([args])[0]
 
-    def many(self, requests):
+    def pipeline(self, requests):
         replies = []
         for start in range(0, len(requests), 100):
             part = requests[start:start + 100]
-            self.writer.write(b"".join(self.encode(words) for words in part))
+            self.writer.write(b"".join(self.encode(args) for args in part))
             self.writer.flush()
             replies += [self.read() for _ in part]
         return replies
@@ -77,7 +79,7 @@ class Peer:
         if kind == b"+":
             return "+" + rest.decode("latin-1")
         if kind == b"-":
-            return Failure(rest.decode("latin-1"))
+            return ErrorReply(rest.decode("latin-1"))
         if kind == b":":
             return int(rest)
         if kind == b"_":
@@ -93,7 +95,7 @@ class Peer:
 
 
 def resp_text(value):
-    """The RESP2 bytes of a parsed reply."""
+    """Encodes a parsed reply as RESP2."""
     if value is None:
         return b"*-1\r\n"
     if isinstance(value, int):
@@ -104,8 +106,8 @@ def resp_text(value):
     return b"*%d\r\n" % len(value) + b"".join(resp_text(v) for v in value)
 
 
-def compile_probe(folder):
-    program = os.path.join(folder, "command_probe")
+def compile_probe(directory):
+    program = os.path.join(directory, "command_probe")
     hiredis = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis"], text=True)
     command = shlex.split(os.environ.get("CC", "cc"))
     command += ["-std=gnu11", "-D_GNU_SOURCE", '-DKW_VERSION="probe"', "-O1", "-g", "-I", harness.REPO, "-o", program]
@@ -122,8 +124,8 @@ class Table(unittest.TestCase):
         self.assertEqual(check.returncode, 0, check.stdout + check.stderr)
 
 
-class Compared(unittest.TestCase):
-    """Redis, Valkey and the probe side by side."""
+class ComparisonBase(unittest.TestCase):
+    """Starts Redis, Valkey and the probe."""
 
     @classmethod
     def setUpClass(cls):
@@ -133,7 +135,7 @@ class Compared(unittest.TestCase):
         cls.redis = cls.start_server(REDIS)
         cls.valkey = cls.start_server(VALKEY)
         cls.probe_proc = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        cls.addClassCleanup(cls.end_probe)
+        cls.addClassCleanup(cls.stop_probe)
         cls.ours = Peer(cls.probe_proc.stdout, cls.probe_proc.stdin)
 
     @classmethod
@@ -147,83 +149,83 @@ class Compared(unittest.TestCase):
         return Peer(file, file)
 
     @classmethod
-    def end_probe(cls):
+    def stop_probe(cls):
         cls.probe_proc.stdin.close()
         status = cls.probe_proc.wait(timeout=20)
         cls.probe_proc.stdout.close()
         assert status == 0, "the probe ended with %d" % status
 
-    def same(self, ours, theirs, what):
-        """Recursive comparison that names the place of the first difference."""
+    def assert_same(self, ours, theirs, what):
+        """Compares recursively and reports the path to the first difference."""
         self.assertIs(type(ours), type(theirs), "%s: %.200r / %.200r" % (what, ours, theirs))
         if isinstance(theirs, list):
             self.assertEqual(len(ours), len(theirs), "%s: %.300r / %.300r" % (what, ours, theirs))
             for i, (a, b) in enumerate(zip(ours, theirs)):
-                self.same(a, b, "%s[%d]" % (what, i))
+                self.assert_same(a, b, "%s[%d]" % (what, i))
         else:
             self.assertEqual(ours, theirs, what)
 
 
-class Replies(Compared):
+class Replies(ComparisonBase):
     def setUp(self):
-        self.speak(2)
+        self.use_protocol(2)
 
-    def speak(self, version):
+    def use_protocol(self, version):
         for peer in (self.ours, self.redis):
             peer("HELLO", str(version))
 
-    def info_by_name(self, peer, *words):
-        """COMMAND's entries, their subcommands in one order."""
+    def info_by_name(self, peer, *args):
+        """Returns COMMAND entries by name, with subcommands sorted."""
         entries = {}
-        for entry in peer(*words):
+        for entry in peer(*args):
             entry[9].sort(key=lambda sub: sub[0])
             entries[entry[0]] = entry
         return entries
 
-    def docs_by_name(self, peer, *words):
+    def docs_by_name(self, peer, *args):
         def sort_subcommands(doc):
             for i in range(0, len(doc), 2):
                 if doc[i] == "subcommands":
                     pairs = sorted(zip(doc[i + 1][::2], doc[i + 1][1::2]), key=lambda pair: pair[0])
                     doc[i + 1] = type(doc[i + 1])(x for pair in pairs for x in pair)
 
-        reply = peer(*words)
+        reply = peer(*args)
         for doc in reply[1::2]:
             sort_subcommands(doc)
         return dict(zip(reply[::2], reply[1::2]))
 
     def test_command_and_info(self):
         for version in (2, 3):
-            self.speak(version)
-            for words in (("COMMAND",), ("COMMAND", "INFO")):
-                ours, theirs = self.info_by_name(self.ours, *words), self.info_by_name(self.redis, *words)
+            self.use_protocol(version)
+            for args in (("COMMAND",), ("COMMAND", "INFO")):
+                ours, theirs = self.info_by_name(self.ours, *args), self.info_by_name(self.redis, *args)
                 self.assertEqual(sorted(ours), sorted(theirs))
                 self.assertGreater(len(theirs), 230)
                 for name in theirs:
-                    self.same(ours[name], theirs[name], "RESP%d %s" % (version, name))
+                    self.assert_same(ours[name], theirs[name], "RESP%d %s" % (version, name))
 
     def test_docs(self):
         for version in (2, 3):
-            self.speak(version)
+            self.use_protocol(version)
             ours = self.docs_by_name(self.ours, "COMMAND", "DOCS")
             theirs = self.docs_by_name(self.redis, "COMMAND", "DOCS")
             self.assertEqual(sorted(ours), sorted(theirs))
             for name in theirs:
-                self.same(ours[name], theirs[name], "RESP%d %s" % (version, name))
+                self.assert_same(ours[name], theirs[name], "RESP%d %s" % (version, name))
 
     def test_list(self):
-        def listed(peer, *words):
-            reply = peer("COMMAND", "LIST", *words)
+        def listed(peer, *args):
+            reply = peer("COMMAND", "LIST", *args)
             return sorted(reply) if isinstance(reply, list) else reply
 
         for line in ["", "FILTERBY PATTERN x*", "filterby pattern *|G[e-f]T*", "FILTERBY ACLCAT Hash",
                      "FILTERBY ACLCAT nothing", "FILTERBY MODULE nothing", "FILTERBY SIZE 1", "FILTERBY ACLCAT",
                      "SORTBY", "FILTERBY PATTERN a b"]:
-            words = line.split()
-            self.assertEqual(listed(self.ours, *words), listed(self.redis, *words), words)
+            args = line.split()
+            self.assertEqual(listed(self.ours, *args), listed(self.redis, *args), args)
         for category in gen_commands.CATEGORIES:
-            words = ("FILTERBY", "ACLCAT", category)
-            self.assertEqual(listed(self.ours, *words), listed(self.redis, *words), words)
+            args = ("FILTERBY", "ACLCAT", category)
+            self.assertEqual(listed(self.ours, *args), listed(self.redis, *args), args)
 
     def test_subcommands_and_errors(self):
         for line in ["COMMAND COUNT", "COMMAND COUNT x", "COMMAND HELP", "COMMAND help x", "COMMAND FOO",
@@ -233,17 +235,17 @@ class Replies(Compared):
                      "COMMAND GETKEYS get", "COMMAND GETKEYSANDFLAGS x", "COMMAND GETKEYS nothing a b",
                      "COMMAND GETKEYS object nothing a"]:
             for version in (2, 3):
-                self.speak(version)
-                self.same(self.ours(*line.split()), self.redis(*line.split()), "RESP%d %s" % (version, line))
+                self.use_protocol(version)
+                self.assert_same(self.ours(*line.split()), self.redis(*line.split()), "RESP%d %s" % (version, line))
 
-    def test_valkey_commands_when_asked_for(self):
+    def test_valkey_commands_when_enabled(self):
         self.ours("VALKEY", "1")
         self.addCleanup(self.ours, "VALKEY", "0")
         self.assertEqual(sorted(self.ours("COMMAND", "LIST")), sorted(self.valkey("COMMAND", "LIST")))
         redis = set(self.redis("COMMAND", "LIST"))
         newer = [name for name in self.valkey("COMMAND", "LIST") if name not in redis]
         self.assertIn("waitaof", newer)
-        self.same(self.ours("COMMAND", "INFO", *newer), self.valkey("COMMAND", "INFO", *newer), "COMMAND INFO")
+        self.assert_same(self.ours("COMMAND", "INFO", *newer), self.valkey("COMMAND", "INFO", *newer), "COMMAND INFO")
 
 
 WORDS = [
@@ -278,17 +280,19 @@ CLUSTER KEYSLOT a
 
 
 def has_ambiguous_options(request):
-    """Whether a keyword may be out of place. The proxy then follows the command's syntax (see unit/cluster/test_command.c)."""
-    name, *words = [word.lower() for word in request]
-    if name in ("xread", "xreadgroup") and "streams" in words:
-        at = words.index("streams")
-        return "group" in words[max(at - 2, 0) : at] or (name == "xreadgroup" and at < 3)
-    keywords = sum(word in ("store", "storedist", "by", "get", "limit") for word in words)
+    """Returns true if a keyword may be misplaced. The proxy then follows the command's syntax (see
+    unit/cluster/test_command.c).
+    """
+    name, *args = [arg.lower() for arg in request]
+    if name in ("xread", "xreadgroup") and "streams" in args:
+        at = args.index("streams")
+        return "group" in args[max(at - 2, 0) : at] or (name == "xreadgroup" and at < 3)
+    keywords = sum(arg in ("store", "storedist", "by", "get", "limit") for arg in args)
     return name in ("sort", "georadius", "georadiusbymember") and keywords > 1
 
 
-class Keys(Compared):
-    """COMMAND GETKEYS of both servers against ours."""
+class Keys(ComparisonBase):
+    """Compares COMMAND GETKEYS with both servers."""
 
     @classmethod
     def setUpClass(cls):
@@ -296,29 +300,31 @@ class Keys(Compared):
         cls.random = random.Random(SEED)
 
     def requests_of(self, name, arity):
-        """Requests of one command: its name(s), then words that mean something to some extractor."""
-        words = name.split("|")
+        """Yields random requests for a command, with arguments that are significant to the key extractors."""
+        args = name.split("|")
         for n in range(SAMPLES):
-            fewest = abs(arity)
-            argc = fewest if arity > 0 else fewest + self.random.choice((0, 0, 1, 1, 2, 3, 4, 5, 7, 9))
-            request = list(words)
+            min_argc = abs(arity)
+            argc = min_argc if arity > 0 else min_argc + self.random.choice((0, 0, 1, 1, 2, 3, 4, 5, 7, 9))
+            request = list(args)
             while len(request) < argc:
                 request.append("k%d" % len(request) if self.random.random() < 0.45 else self.random.choice(WORDS))
-            if n == 0 and argc > len(words):
+            if n == 0 and argc > len(args):
                 request.pop()  # wrong arity
             yield request
 
     def compare(self, server, requests, note):
-        for question in ("GETKEYS", "GETKEYSANDFLAGS"):
-            asked = [["COMMAND", question] + request for request in requests]
-            ours, theirs = self.ours.many(asked), server.many(asked)
-            for request, a, b in zip(asked, ours, theirs):
-                self.same(a, b, "%s, seed %d: %r" % (note, SEED, request))
-        return list(zip(requests, server.many([["COMMAND", "GETKEYS"] + request for request in requests])))
+        for subcommand in ("GETKEYS", "GETKEYSANDFLAGS"):
+            queries = [["COMMAND", subcommand] + request for request in requests]
+            ours, theirs = self.ours.pipeline(queries), server.pipeline(queries)
+            for request, a, b in zip(queries, ours, theirs):
+                self.assert_same(a, b, "%s, seed %d: %r" % (note, SEED, request))
+        return list(zip(requests, server.pipeline([["COMMAND", "GETKEYS"] + request for request in requests])))
 
-    def positions_agree(self, compared):
-        """kw_command_keys() names the same keys, ascending; where the server has none or an error, none or an error."""
-        ours = self.ours.many([["KEYS"] + request for request, _ in compared])
+    def check_key_positions(self, compared):
+        """Checks that kw_command_keys() finds the server's keys in ascending order, and none where the server finds
+        none.
+        """
+        ours = self.ours.pipeline([["KEYS"] + request for request, _ in compared])
         for (request, theirs), positions in zip(compared, ours):
             if has_ambiguous_options(request):
                 continue
@@ -327,29 +333,29 @@ class Keys(Compared):
                 self.assertEqual(positions, sorted(positions), request)
                 self.assertEqual(sorted(request[p] for p in positions), sorted(theirs), request)
             elif request[0].lower() == "pfmerge" and len(request) == 2:
-                self.assertEqual(positions, [1])  # GETKEYS refuses what the command accepts
+                self.assertEqual(positions, [1])  # GETKEYS rejects a call that the command accepts
             else:
-                self.assertTrue(isinstance(positions, Failure) or positions == [], (request, positions, theirs))
+                self.assertTrue(isinstance(positions, ErrorReply) or positions == [], (request, positions, theirs))
 
     def test_picked_requests(self):
         requests = []
         for request in PICKED.replace("\n", "|").split("|"):
-            if len(request.split()) > 1:  # GETKEYS itself wants two words in Redis 7.0
-                requests.append(["" if word == "()" else word for word in request.split()])
-        self.positions_agree(self.compare(self.redis, requests, "redis"))
+            if len(request.split()) > 1:  # Redis 7.0 GETKEYS needs at least two arguments
+                requests.append(["" if arg == "()" else arg for arg in request.split()])
+        self.check_key_positions(self.compare(self.redis, requests, "redis"))
 
-    def test_every_command_of_redis(self):
+    def test_every_redis_command(self):
         self.every_command(self.redis, "redis")
 
-    def test_every_command_of_valkey(self):
-        """Where the two servers do not agree on the arity, ours takes both, and only the keys are compared."""
+    def test_every_valkey_command(self):
+        """Skips commands whose arity or key specs differ between Redis and Valkey."""
         ours = {entry[0]: entry for entry in self.flat(self.ours("COMMAND"))}
 
-        def same(entry):
+        def matches_our_entry(entry):
             model = ours.get(entry[0])
             return model is None or (model[1] == entry[1] and model[8] == entry[8])
 
-        self.every_command(self.valkey, "valkey", same)
+        self.every_command(self.valkey, "valkey", matches_our_entry)
 
     def flat(self, entries):
         for entry in entries:
@@ -361,17 +367,17 @@ class Keys(Compared):
         for entry in sorted(self.flat(server("COMMAND")), key=lambda entry: entry[0]):
             if wanted(entry):
                 requests += [r for r in self.requests_of(entry[0], entry[1]) if len(r) > 1]
-        self.positions_agree(self.compare(server, requests, note))
+        self.check_key_positions(self.compare(server, requests, note))
 
-    def test_second_arity(self):
-        """What only the newer server takes: the keys are told where such servers are behind."""
+    def test_alternate_arity(self):
+        """Finds the keys of a call that only the newer server accepts, if the nodes run that server."""
         self.ours("VALKEY", "1")
         self.addCleanup(self.ours, "VALKEY", "0")
-        self.same(self.ours("COMMAND", "GETKEYS", "ZRANK", "z", "m", "WITHSCORE"), ["z"], "ZRANK WITHSCORE")
+        self.assert_same(self.ours("COMMAND", "GETKEYS", "ZRANK", "z", "m", "WITHSCORE"), ["z"], "ZRANK WITHSCORE")
 
 
-class Learned(Compared):
-    """A server's whole COMMAND reply under other names is learned, and then behaves as its model."""
+class Learned(ComparisonBase):
+    """Learns a server's entire COMMAND reply under new names. Each copy must behave like its original."""
 
     PREFIX = "m."
 
@@ -384,7 +390,7 @@ class Learned(Compared):
     def lowered(self, entry):
         return [entry[0].lower()] + entry[1:9] + [[self.lowered(sub) for sub in entry[9]]]
 
-    def test_learn_whole_table(self):
+    def test_learn_full_table(self):
         commands = self.redis("COMMAND")
         self.assertEqual(self.ours("LEARN", resp_text(commands)), 0)
         copies = [self.renamed(entry) for entry in commands]
@@ -398,11 +404,11 @@ class Learned(Compared):
         infos = self.ours("COMMAND", "INFO", *names)
         for info, copy in zip(infos, copies):
             info[9].sort(key=lambda sub: sub[0])
-            self.same(info, self.lowered(copy), copy[0])
-        self.keys_as_model(commands)
+            self.assert_same(info, self.lowered(copy), copy[0])
+        self.check_learned_keys(commands)
 
-    def keys_as_model(self, commands):
-        """By key specs alone: equal to the model where the model needs no extractor."""
+    def check_learned_keys(self, commands):
+        """Checks that key specs alone find the same keys as the original, unless it needs a custom extractor."""
         compared = 0
         for entry in commands:
             if entry[0] in gen_commands.EXTRACTOR_OF or entry[9]:
@@ -410,19 +416,19 @@ class Learned(Compared):
             request = ["k%d" % i for i in range(abs(entry[1]) + (entry[1] < 0))]
             model = self.ours("COMMAND", "GETKEYS", entry[0], *request[1:])
             copy = self.ours("COMMAND", "GETKEYS", self.PREFIX + entry[0], *request[1:])
-            self.same(copy, model, entry[0])
+            self.assert_same(copy, model, entry[0])
             compared += isinstance(model, list)
         self.assertGreater(compared, 100)
-        self.same(self.ours("COMMAND", "GETKEYS", "M.EVAL", "s", "2", "a", "b", "c"), ["a", "b"], "m.eval")
-        self.same(self.ours("COMMAND", "GETKEYS", "m.xread", "STREAMS", "a", "b", "0", "0"), ["a", "b"], "m.xread")
+        self.assert_same(self.ours("COMMAND", "GETKEYS", "M.EVAL", "s", "2", "a", "b", "c"), ["a", "b"], "m.eval")
+        self.assert_same(self.ours("COMMAND", "GETKEYS", "m.xread", "STREAMS", "a", "b", "0", "0"), ["a", "b"], "m.xread")
 
-    def test_old_form_and_nonsense(self):
-        seven = [["old.cmd", -3, ["+write", "+fast", "+unheard-of"], 1, -1, 2, ["+@write", "+@unheard-of"]],
+    def test_legacy_and_malformed_entries(self):
+        legacy_entries = [["old.cmd", -3, ["+write", "+fast", "+unheard-of"], 1, -1, 2, ["+@write", "+@unheard-of"]],
                  ["old.keyless", 1, [], 0, 0, 0, []], None, 7, [], ["short", 2], ["bad name", 1, [], 0, 0, 0, []],
                  ["zero.arity", 0, [], 0, 0, 0, []], ["bad.step", 2, [], 1, 1, 0, []]]
-        self.assertEqual(self.ours("LEARN", resp_text(seven)), 2)
-        self.same(self.ours("COMMAND", "INFO", "OLD.CMD"),
+        self.assertEqual(self.ours("LEARN", resp_text(legacy_entries)), 2)
+        self.assert_same(self.ours("COMMAND", "INFO", "OLD.CMD"),
                   [["old.cmd", -3, ["+write", "+fast"], 1, -1, 2, ["+@write", "+@unheard-of"], [], [], []]], "INFO")
-        self.same(self.ours("COMMAND", "GETKEYS", "old.cmd", "a", "1", "b", "2"), ["a", "b"], "GETKEYS")
-        self.same(self.ours("COMMAND", "DOCS", "old.cmd"), ["old.cmd", ["group", "module"]], "DOCS")
+        self.assert_same(self.ours("COMMAND", "GETKEYS", "old.cmd", "a", "1", "b", "2"), ["a", "b"], "GETKEYS")
+        self.assert_same(self.ours("COMMAND", "DOCS", "old.cmd"), ["old.cmd", ["group", "module"]], "DOCS")
         self.assertLess(self.ours("LEARN", b":1\r\n"), 0)

@@ -1,7 +1,7 @@
-"""
-docs/reference/redis-commands.md: it is what `keyway-proxy --commands` prints, and what it says is so. Every row is tried at a running
-proxy: a refused command is refused with the reason that stands there, any other is served, in front of Redis and of
-Valkey. What is said to be different for all is looked at one by one.
+"""docs/reference/redis-commands.md matches both `keyway-proxy --commands` and the behavior of a running proxy.
+
+Every row is tried against Redis and Valkey. An unsupported command must fail with the documented reason, and any other
+must be accepted. The general limitations have individual tests.
 """
 
 import os
@@ -22,67 +22,67 @@ class Page(harness.unittest.TestCase):
 
 
 class Rows:
-    """Each row of the page at the proxy, as a cluster client. `newer`: the servers have what is marked as Valkey's."""
+    """Tries each row as a cluster client. `newer` is true if the servers have the Valkey-only commands."""
 
     newer = False
 
-    def try_row(self, words):
+    def try_row(self, args):
         with self.proxy.client() as c:
-            arity = abs(c.ok("COMMAND", "INFO", "|".join(words).lower())[0][1])
+            arity = abs(c.ok("COMMAND", "INFO", "|".join(args).lower())[0][1])
         with self.proxy.cluster_client() as c:
-            return c(*(words + ["x"] * (arity - len(words))))
+            return c(*(args + ["x"] * (arity - len(args))))
 
     def test_every_row(self):
         rows = ROW.findall(printed())
         self.assertGreater(len(rows), 300)
         tried = 0
         for name, valkey, served, text in rows:
-            words = name.split()
+            args = name.split()
             if valkey and not self.newer:
                 continue
             tried += 1
             with self.subTest(name):
-                reply = self.try_row(words)
+                reply = self.try_row(args)
                 error = reply.text if isinstance(reply, harness.ReplyError) else ""
                 self.assertFalse(error.startswith("ERR unknown"), error)
                 if served == "Unsupported":
                     self.assertTrue(text)
-                    self.assertEqual(error, "ERR '%s' %s: %s" % ("|".join(words).lower(), NOT_SUPPORTED, text))
+                    self.assertEqual(error, "ERR '%s' %s: %s" % ("|".join(args).lower(), NOT_SUPPORTED, text))
                 else:
                     self.assertNotIn(NOT_SUPPORTED, error)
         self.assertGreater(tried, 300)
 
 
-class RowsBeforeRedis(Rows, harness.ProxyTest):
+class RowsOnRedis(Rows, harness.ProxyTest):
     PRIMARIES = 2
     DIRECTIVES = {"cluster-port": harness.free_port()}
 
-    def test_what_only_valkey_has_is_unknown(self):
+    def test_valkey_only_commands_are_unknown(self):
         marked = [name.split() for name, valkey, _, _ in ROW.findall(printed()) if valkey]
         self.assertGreater(len(marked), 3)
         c = self.client()
-        for words in marked:
-            with self.subTest(words):
-                self.assertError(c(*words), "ERR unknown %s '%s'" % ("subcommand" if len(words) > 1 else "command", words[-1]))
+        for args in marked:
+            with self.subTest(args):
+                self.assertError(c(*args), "ERR unknown %s '%s'" % ("subcommand" if len(args) > 1 else "command", args[-1]))
 
 
 @harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
-class RowsBeforeValkey(Rows, harness.ProxyTest):
+class RowsOnValkey(Rows, harness.ProxyTest):
     newer = True
 
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 0, program=VALKEY)
         cls.proxy = harness.Proxy(cls.cluster, {"cluster-port": harness.free_port()})
-        # Clients are let in before the nodes have said what they are, where that takes long.
+        # On a slow host, the proxy accepts clients before it has detected the server type.
         newest = next(name for name, valkey, _, _ in ROW.findall(printed()) if valkey)
-        asked = ("COMMAND", "INFO", newest.replace(" ", "|"))
+        query = ("COMMAND", "INFO", newest.replace(" ", "|"))
 
         def known():
             with cls.proxy.client() as c:
-                return c.ok(*asked)[0] is not None
+                return c.ok(*query)[0] is not None
 
-        harness.wait_until(known, 20, "the proxy to know of Valkey's commands")
+        harness.wait_until(known, 20, "the proxy to learn Valkey's commands")
 
 
 class Differences(harness.ProxyTest):
@@ -91,7 +91,7 @@ class Differences(harness.ProxyTest):
     DIRECTIVES = {"workers": 2, "cross-slot": "no"}
 
     def test_databases(self):
-        """The rest is in test_databases.py."""
+        """test_databases.py covers the rest."""
         c = self.client()
         self.assertError(c("SWAPDB", 0, 1), "ERR")
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])
@@ -109,9 +109,9 @@ class Differences(harness.ProxyTest):
             self.assertEqual(c(name, "{t}l", "BY", "nosort"), [b"2", b"1"])
 
     def test_inside_multi(self):
-        refused = ["SUBSCRIBE x", "AUTH x", "HELLO 2", "CLIENT ID", "CONFIG GET port", "COMMAND COUNT", "INFO"]
-        refused += ["SCAN 0", "DBSIZE", "FLUSHALL", "SCRIPT LOAD x", "WAIT 0 0"]
-        for command in refused:
+        unsupported = ["SUBSCRIBE x", "AUTH x", "HELLO 2", "CLIENT ID", "CONFIG GET port", "COMMAND COUNT", "INFO"]
+        unsupported += ["SCAN 0", "DBSIZE", "FLUSHALL", "SCRIPT LOAD x", "WAIT 0 0"]
+        for command in unsupported:
             with self.subTest(command):
                 c = self.client()
                 c.ok("MULTI")
@@ -129,21 +129,21 @@ class Differences(harness.ProxyTest):
         self.assertError(c("EVAL", "return redis.call('get', ARGV[1])", 1, keys[0], keys[1]), "ERR Script attempted to access a non local key")
         self.assertError(c("EVAL", "return redis.call('select', 1)", 0), "ERR SELECT is not allowed in cluster mode")
 
-    def test_receivers(self):
-        # Those that are leaving still count when a worker is chosen: only among all new ones has each worker some.
+    def test_publish_receiver_count(self):
+        # Closing clients still count when a worker is chosen. Wait for them, so that each worker gets subscribers.
         c = self.client()
-        self.alone(c)
+        self.wait_only_client(c)
         subscribers = [self.client() for _ in range(4)]
         for s in subscribers:
             s.ok("SUBSCRIBE", "ch")
         self.assertEqual(c("PUBLISH", "ch", "1"), 4)
-        # From a script each worker counts once, at the home; none elsewhere.
+        # PUBLISH in a script counts each worker once on the channel's shard, and 0 on the other shards.
         counts = [c("EVAL", "return redis.call('publish', 'ch', '2')", 1, self.cluster.key(i)) for i in range(3)]
         self.assertEqual(sorted(counts), [0, 0, 2])
         for s in subscribers:
             self.assertEqual([s.read()[2] for _ in range(4)], [b"1", b"2", b"2", b"2"])
 
-    def test_receivers_at_another_process(self):
+    def test_publish_receiver_count_across_proxies(self):
         other = self.start_proxy({"workers": 1})
         with other.client() as one, other.client() as two:
             one.ok("SUBSCRIBE", "far")
@@ -153,21 +153,21 @@ class Differences(harness.ProxyTest):
                 self.assertEqual(c("PUBLISH", "far", "2"), 2)
 
     def test_fixed_settings(self):
-        """As a client of the ordinary port sees them; the cluster port: test_cluster_emulation.py."""
+        """Checks the main port. test_cluster_emulation.py covers the cluster port."""
         c = self.client()
         self.assertEqual(c("CONFIG", "GET", "databases"), [b"databases", b"16"])
         self.assertEqual(c("CONFIG", "GET", "cluster-enabled"), [b"cluster-enabled", b"no"])
 
-    def test_a_cursor_names_a_shard(self):
-        """Each shard has more than a page: the walk comes by all three, one after the other."""
+    def test_scan_cursor_encodes_shard(self):
+        """Each shard holds more than one page, and the scan visits the shards in order."""
         self.cluster.flush()
         c = self.client()
         for i in range(3):
-            c.ok("MSET", *[word for n in range(50) for word in (self.cluster.key(i, "k%d" % n), "v")])
+            c.ok("MSET", *[arg for n in range(50) for arg in (self.cluster.key(i, "k%d" % n), "v")])
         cursor, shards = b"0", []
         while True:
             cursor, _ = c.ok("SCAN", cursor, "COUNT", 10)
-            shards.append(int(cursor) >> 3 & 15)  # as proxy/keyspace/scan_cursor.c has it for up to 16 shards
+            shards.append(int(cursor) >> 3 & 15)  # the layout in proxy/keyspace/scan_cursor.c for up to 16 shards
             if cursor == b"0":
                 break
         self.assertEqual(sorted(shards[:-1]), shards[:-1])

@@ -1,6 +1,4 @@
-"""
-Connections: limits and their texts, idle timeout, clients that leave at the wrong moment, an orderly end (in-flight
-requests answered, new connections refused, exit code 0), and a start before any node is up.
+"""Client connections: limits, idle timeout, abrupt disconnects, graceful shutdown, and startup before any node is up.
 """
 
 import os
@@ -13,7 +11,7 @@ import pytest
 import harness
 
 
-# Makes requests so long that what lies unread at a frozen node is them, and not what else the proxy asks the nodes.
+# Makes requests long enough to stand out from the proxy's own traffic in a frozen node's receive queue.
 LONG_NAME = "x" * 2000
 
 
@@ -33,7 +31,7 @@ class Connections(harness.ProxyTest):
         first = proxy.client()
         self.addCleanup(first.close)
         self.assertEqual(first("PING"), b"PONG")
-        self.alone(first)  # the client of the start's own PING may not be gone yet
+        self.wait_only_client(first)  # the harness's readiness check may still be connected
         clients = [first] + [proxy.client() for _ in range(4)]
         for c in clients:
             self.addCleanup(c.close)
@@ -48,18 +46,18 @@ class Connections(harness.ProxyTest):
             with harness.Client(proxy.port) as c:
                 return c("PING") == b"PONG"
 
-        harness.wait_until(accepted, 10, "a place to be free again")
+        harness.wait_until(accepted, 10, "a free client slot")
         for c in clients:
             self.assertEqual(c("PING"), b"PONG")
 
-    def test_maxclients_in_a_storm(self):
-        """Who comes while others are still on their way to a worker, or leaving it, is counted all the same."""
-        most, came = 40, 120
-        proxy = self.start_proxy({"maxclients": most, "workers": 4})
-        everyone = 0
+    def test_maxclients_during_connection_storm(self):
+        """The limit also counts connections that are being handed to a worker or are closing."""
+        max_clients, attempts = 40, 120
+        proxy = self.start_proxy({"maxclients": max_clients, "workers": 4})
+        total_served = 0
         for _ in range(40):
             clients = []
-            for _ in range(came):
+            for _ in range(attempts):
                 clients.append(socket.socket())
                 clients[-1].setblocking(False)
                 clients[-1].connect_ex((harness.HOST, proxy.port))
@@ -70,15 +68,15 @@ class Connections(harness.ProxyTest):
                     c.sendall(b"PING\r\n")
                     served += c.recv(100) == b"+PONG\r\n"
                 except ConnectionError:
-                    pass  # refused, and closed before we wrote
+                    pass  # rejected and closed before the write
             for c in clients:
                 c.close()
-            self.assertLessEqual(served, most)
-            everyone += served
-        self.assertGreater(everyone, most)
+            self.assertLessEqual(served, max_clients)
+            total_served += served
+        self.assertGreater(total_served, max_clients)
 
-    def test_who_waits_to_be_told_is_not_idle(self):
-        """Subscribers, monitors and blocked clients, as in Redis; also right after what they waited for has come."""
+    def test_waiting_clients_are_not_idle(self):
+        """As in Redis, subscribers, monitors and blocked clients never time out, even right after they are served."""
         proxy = self.start_proxy({"timeout": max(4, int(2 * harness.TIME_SCALE))})
         subscriber, monitor, blocked, idle = [proxy.client() for _ in range(4)]
         for c in (subscriber, monitor, blocked, idle):
@@ -92,20 +90,20 @@ class Connections(harness.ProxyTest):
         with proxy.client() as c:
             c.ok("RPUSH", key, "v")
             self.assertEqual(blocked.read(), [key.encode(), b"v"])
-            # The housekeeping that looks for idle clients has come round since.
+            # Give the idle client check time to run.
             self.assertEqual(c.ok("PUBLISH", "idle", "m"), 1)
             seen = int(proxy_info(c)["total_commands_processed"])
-            harness.wait_until(lambda: int(proxy_info(c)["total_commands_processed"]) > seen + 20, 5, "a while")
+            harness.wait_until(lambda: int(proxy_info(c)["total_commands_processed"]) > seen + 20, 5, "more commands to run")
         self.assertEqual(blocked("PING"), b"PONG")
         self.assertEqual(subscriber.read(), [b"message", b"idle", b"m"])
 
     def test_idle_timeout(self):
-        idle_s = max(5, int(2 * harness.TIME_SCALE))  # much more than the busy client may be held up
+        idle_s = max(5, int(2 * harness.TIME_SCALE))  # far longer than any stall of the busy client
         proxy = self.start_proxy({"timeout": idle_s})
         idle, busy = proxy.client(), proxy.client()
         self.addCleanup(idle.close)
         self.addCleanup(busy.close)
-        began = time.monotonic()
+        start = time.monotonic()
         idle.ok("PING")
 
         def idle_client_closed():
@@ -113,21 +111,21 @@ class Connections(harness.ProxyTest):
             return idle.closed()
 
         harness.wait_until(idle_client_closed, idle_s + 10, "the idle client to be disconnected")
-        self.assertGreater(time.monotonic() - began, idle_s - 0.1)
+        self.assertGreater(time.monotonic() - start, idle_s - 0.1)
         self.assertEqual(busy("PING"), b"PONG")
 
-    def test_leave_in_the_middle_of_a_request(self):
+    def test_disconnect_mid_request(self):
         bystander = self.client()
         key = self.cluster.key(0, "partial")
         bystander.ok("SET", key, "kept")
-        whole = harness.encode("SET", key, "x" * 50000) + harness.encode("MSET", "a", "1", "b", "2")
-        for cut in list(range(1, 60)) + [1000, 20000, 50030, len(whole) - 1]:
+        frame = harness.encode("SET", key, "x" * 50000) + harness.encode("MSET", "a", "1", "b", "2")
+        for cut in list(range(1, 60)) + [1000, 20000, 50030, len(frame) - 1]:
             with self.proxy.client() as c:
-                c.send(whole[: min(cut, 50000)])
+                c.send(frame[: min(cut, 50000)])
         self.assertEqual(bystander("GET", key), b"kept")
-        self.alone(bystander)
+        self.wait_only_client(bystander)
 
-    def test_leave_with_replies_outstanding(self):
+    def test_disconnect_with_replies_outstanding(self):
         bystander = self.client()
         keys = [self.cluster.key(i, "left") for i in range(3)]
         bystander.ok("DEL", *keys)
@@ -136,19 +134,19 @@ class Connections(harness.ProxyTest):
             c = self.proxy.client()
             c.send(b"".join(harness.encode("INCR", k) for k in keys) * 30 + harness.encode("MGET", *keys) * 10)
             if i % 2:
-                c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")  # leave by RST
+                c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")  # close with RST
             else:
                 sent += 30
             c.close()
             self.assertEqual(bystander("PING"), b"PONG")
-        self.alone(bystander)
+        self.wait_only_client(bystander)
         for key in keys:
             self.assertLessEqual(int(bystander.ok("GET", key)), 60 * 30)
         replies = bystander.pipeline([("SET", k, k) for k in keys] + [("GET", k) for k in keys])
         self.assertEqual(replies[3:], [k.encode() for k in keys])
 
     def test_replies_never_reach_another_client(self):
-        """New clients take the places of those that left with replies outstanding."""
+        """New clients reuse the resources of clients that disconnected with replies outstanding."""
         big = self.cluster.key(1, "theirs")
         mine = self.cluster.key(1, "mine")
         with self.client() as c:
@@ -163,7 +161,7 @@ class Connections(harness.ProxyTest):
 
     def test_many_connections(self):
         clients = [self.client()]
-        self.alone(clients[0])
+        self.wait_only_client(clients[0])
         clients += [self.client() for _ in range(499)]
         for i, c in enumerate(clients):
             c.cmd("SET", "many%d" % i, i)
@@ -173,9 +171,9 @@ class Connections(harness.ProxyTest):
         self.assertEqual([c.read() for c in clients], [b"%d" % i for i in range(500)])
         self.assertEqual(client_count(clients[0]), 500)
 
-    def test_no_descriptor_is_left_behind(self):
+    def test_no_descriptor_leak(self):
         with self.proxy.client() as c:
-            self.alone(c)
+            self.wait_only_client(c)
             c.ok("MGET", "a", "b", "c", "d")
         before = open_files(self.proxy)
         for i in range(1000):
@@ -188,7 +186,7 @@ class Connections(harness.ProxyTest):
 
     def test_port_in_use_is_an_error(self):
         second = harness.Proxy(self.cluster, {}, port=self.proxy.port, wait=False)
-        self.addCleanup(harness.end_process, second.proc)
+        self.addCleanup(harness.stop_process, second.proc)
         self.assertNotEqual(second.wait(), 0)
         self.assertIn(str(self.proxy.port), second.log())
 
@@ -200,7 +198,7 @@ class Connections(harness.ProxyTest):
         proxy.stop()
         self.assertFalse(os.path.exists(path))
 
-    def test_some_seeds_are_dead(self):
+    def test_some_seeds_are_down(self):
         dead = "%s:%d" % (harness.HOST, harness.free_port())
         proxy = self.start_proxy({}, nodes=[dead, self.cluster.nodes[1].addr])
         with proxy.client() as c:
@@ -213,13 +211,13 @@ def proxy_info(client):
     return harness.parse_info(client.ok("INFO", "everything"))
 
 
-class Ending(harness.ProxyTest):
-    """Each test ends a proxy of its own."""
+class Shutdown(harness.ProxyTest):
+    """Each test shuts down its own proxy."""
 
     def tearDown(self):
         self.cluster.nodes[0].thaw()
 
-    def refused(self, proxy):
+    def rejects_connections(self, proxy):
         try:
             with harness.Client(proxy.port, timeout=5) as c:
                 return c.closed()
@@ -230,7 +228,7 @@ class Ending(harness.ProxyTest):
         node = self.cluster.nodes[0]
         slow, fast = self.cluster.key(0, "slow" + LONG_NAME), self.cluster.key(1, "fast")
         proxy = harness.Proxy(self.cluster, {"workers": 2, "shutdown-timeout": 600, "request-timeout": 600000})
-        self.addCleanup(harness.end_process, proxy.proc)
+        self.addCleanup(harness.stop_process, proxy.proc)
         clients = [proxy.client() for _ in range(10)]
         for c in clients:
             self.addCleanup(c.close)
@@ -240,10 +238,10 @@ class Ending(harness.ProxyTest):
         data = harness.encode("INCR", slow)
         for c in clients:
             c.send(data + harness.encode("GET", fast))
-        harness.wait_until(lambda: node.unread_bytes() >= len(data) * 10, 10, "the requests to be on their way")
+        harness.wait_until(lambda: node.unread_bytes() >= len(data) * 10, 10, "the requests to be in flight")
         proxy.proc.send_signal(signal_number)
-        harness.wait_until(lambda: self.refused(proxy), 10, "new connections to be refused")
-        self.assertTrue(proxy.alive(), "it ended with requests in flight")
+        harness.wait_until(lambda: self.rejects_connections(proxy), 10, "new connections to be refused")
+        self.assertTrue(proxy.alive(), "the proxy exited with requests in flight")
         node.thaw()
         self.assertEqual(sorted(c.read() for c in clients), list(range(2, 12)))
         self.assertEqual([c.read() for c in clients], [b"f"] * 10)
@@ -263,7 +261,7 @@ class Ending(harness.ProxyTest):
 
     @pytest.mark.tsan
     @pytest.mark.asan
-    def test_idle_clients_do_not_hold_it(self):
+    def test_idle_clients_do_not_delay_shutdown(self):
         proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 3600})  # stop() fails long before this
         clients = [proxy.client() for _ in range(20)]
         for c in clients:
@@ -275,9 +273,9 @@ class Ending(harness.ProxyTest):
 
     @pytest.mark.timing
     def test_shutdown_timeout(self):
-        """A node that never answers holds the end up to shutdown-timeout only."""
+        """An unresponsive node delays shutdown by at most shutdown-timeout."""
         proxy = harness.Proxy(self.cluster, {"shutdown-timeout": 1, "request-timeout": 600000})
-        self.addCleanup(harness.end_process, proxy.proc)
+        self.addCleanup(harness.stop_process, proxy.proc)
         key = self.cluster.key(0, "never" + LONG_NAME)
         with proxy.client() as c:
             c.ok("SET", key, "v")
@@ -285,26 +283,26 @@ class Ending(harness.ProxyTest):
             data = harness.encode("GET", key)
             c.send(data)
             harness.wait_until(lambda: self.cluster.nodes[0].unread_bytes() >= len(data), 10, "the request to be sent")
-            began = time.monotonic()
+            start = time.monotonic()
             proxy.terminate()
             proxy.wait(9)  # less than the default shutdown-timeout
-            took = time.monotonic() - began
+            took = time.monotonic() - start
         self.assertGreater(took, 0.9)
 
     @pytest.mark.tsan
     @pytest.mark.asan
-    def test_terminate_right_after_the_start(self):
-        """The end may come while the first topology arrives."""
+    def test_terminate_right_after_startup(self):
+        """Shutdown may race with the first topology update."""
         for _ in range(20):
             proxy = harness.Proxy(self.cluster, {"workers": 2})
-            self.addCleanup(harness.end_process, proxy.proc)
+            self.addCleanup(harness.stop_process, proxy.proc)
             with proxy.client() as c:
                 c.ok("CLIENT", "LIST")
                 proxy.stop()
 
     @pytest.mark.tsan
     @pytest.mark.asan
-    def test_terminate_before_anything_was_reached(self):
+    def test_terminate_before_reaching_any_node(self):
         proxy = harness.Proxy(["%s:%d" % (harness.HOST, harness.free_port())], {})
         with proxy.client() as c:
             c.cmd("GET", "k")
@@ -316,7 +314,7 @@ class EarlyStart(harness.ProxyTest):
 
     NODE_TIMEOUT = 1000
 
-    def test_requests_wait_for_the_nodes(self):
+    def test_requests_wait_for_nodes(self):
         with self.client() as c:
             c.ok("MSET", "a", "1", "b", "2", "c", "3")
         for node in self.cluster.nodes:
@@ -338,22 +336,22 @@ class EarlyStart(harness.ProxyTest):
         self.assertEqual(clients[0].ok("GET", "a"), b"6")
 
     @pytest.mark.timing
-    def test_waiting_ends_by_the_timeout(self):
+    def test_waiting_requests_time_out(self):
         dead = "%s:%d" % (harness.HOST, harness.free_port())
         proxy = self.start_proxy({"request-timeout": 1000}, nodes=[dead])
         with proxy.client() as c:
-            began = time.monotonic()
+            start = time.monotonic()
             replies = c.pipeline([("GET", "k"), ("SET", "k", "v"), ("MGET", "a", "b"), ("PING",)])
-            self.assertLess(time.monotonic() - began, 4 * harness.TIME_SCALE)
+            self.assertLess(time.monotonic() - start, 4 * harness.TIME_SCALE)
             for reply in replies[:3]:
                 self.assertIsInstance(reply, harness.ReplyError)
-            # Nothing was sent, so nothing is in doubt.
+            # Nothing was sent, so the outcome is not in doubt.
             self.assertFalse(replies[1].text.startswith("INDOUBT"), replies[1])
             self.assertEqual(replies[3], b"PONG")
-        # Nor does a long pipeline wait anew with each part of it.
+        # The timeout does not restart for each batch of a long pipeline.
         for _ in range(6):
             with proxy.client() as c:
-                began = time.monotonic()
+                start = time.monotonic()
                 for reply in c.pipeline([("GET", "k")] * 5000):
                     self.assertError(reply, "CLUSTERDOWN")
-                self.assertLess(time.monotonic() - began, 1.9 * harness.TIME_SCALE)
+                self.assertLess(time.monotonic() - start, 1.9 * harness.TIME_SCALE)

@@ -1,14 +1,15 @@
-"""
-Every command of Redis, with arguments made from the server's own COMMAND DOCS, against one plain redis-server: the same
-random programs (valid calls, mistakes, transactions, scripts, subscriptions) go to it and through Keyway, and the
-replies must be the same bytes; what cannot be is under a rule of command_rules.py. In RESP2 and in RESP3.
+"""Differential test of every Redis command against a standalone redis-server, in RESP2 and RESP3.
 
-First two plain servers are compared with each other, which proves the rules. KEYWAY_EVERY_COMMANDS says how many steps
-(default 160000 in all), KEYWAY_TEST_SEED which ones, KEYWAY_EVERY_LIMIT after how many different kinds of difference to
-give up (default 12).
+Arguments are generated from the server's COMMAND DOCS. The same random programs (valid and invalid calls, transactions,
+scripts, subscriptions) run on both sides. Replies must be identical unless a rule in command_rules.py allows a
+difference. The rules are validated by comparing two standalone servers.
 
-EveryKeyedCommand is not random and runs on every supported server. It makes one valid call of each command with keys, in
-every kind of database and every context, so a new server release fails it only if Keyway or a call needs a change.
+KEYWAY_EVERY_COMMANDS sets the total number of steps (default 160000), KEYWAY_TEST_SEED the seed, and KEYWAY_EVERY_LIMIT
+the number of distinct differences after which to stop (default 12).
+
+EveryKeyedCommand is deterministic and runs on every supported server. It makes one valid call of each command with
+keys, in every kind of database and every context, so a new server release fails it only if Keyway or a call needs a
+change.
 """
 
 import os
@@ -23,45 +24,45 @@ import command_rules
 import command_specs
 import harness
 from command_comparison import Run, sample_payloads, shown, specs_of
-from command_generator import ALWAYS_ERROR, OWN_TEST, REFUSED, Generator, Step, rule_of
+from command_generator import ALWAYS_ERROR, TESTED_SEPARATELY, REJECTED, Generator, Step, rule_of
 from cross_slot_comparison import ComparisonTest
 from harness import ReplyError, encode
 
 STEPS = int(os.environ.get("KEYWAY_EVERY_COMMANDS", "160000"))
-QUICK = {"hz": "500"}  # time-outs of blocked clients are looked at by a timer
+FAST_TIMERS = {"hz": "500"}  # a timer checks blocked clients for timeouts
 
 
-def never_worked(run):
-    """The commands that should answer something else than an error at times, and never did."""
+def never_succeeded(run):
+    """Returns the commands that should sometimes succeed but only returned errors."""
     wanted = {n for n in run.generator.specs.callable if Generator.generated(n)} - set(ALWAYS_ERROR)
     return sorted(n for n in wanted if not run.successes[n])
 
 
 class Rules(unittest.TestCase):
-    """The rules are true: two plain servers show no difference. And the calls are good: each command works at least once."""
+    """Validates the rules and the generator: two standalone servers match, and each command succeeds at least once."""
 
     def compare(self, protocol):
-        with harness.Server(config=QUICK) as one, harness.Server(config=QUICK) as two:
+        with harness.Server(config=FAST_TIMERS) as one, harness.Server(config=FAST_TIMERS) as two:
             payloads = sample_payloads(two)
-            run = Run(one.client, two.client, specs_of(two), harness.SEED, protocol, payloads, refusals=False)
+            run = Run(one.client, two.client, specs_of(two), harness.SEED, protocol, payloads, rejections=False)
             run.run(STEPS // 8)
             for _ in range(40):
-                if not never_worked(run) or len(run.differences):
+                if not never_succeeded(run) or len(run.differences):
                     break
                 run.run(2000)
             run.helper.close()
         self.assertFalse(len(run.differences), "\n" + str(run.differences))
-        self.assertEqual(never_worked(run), [], "only errors came of these")
+        self.assertEqual(never_succeeded(run), [], "these commands never succeeded")
 
-    def test_two_plain_servers_in_resp2(self):
+    def test_two_standalone_servers_in_resp2(self):
         self.compare(2)
 
-    def test_two_plain_servers_in_resp3(self):
+    def test_two_standalone_servers_in_resp3(self):
         self.compare(3)
 
 
-# Forms of served commands that are rejected with 'cross-slot' off: the call, how the error begins, why.
-REFUSED_FORMS = [
+# Forms of supported commands that are rejected with 'cross-slot' off: (call, error prefix, reason).
+REJECTED_FORMS = [
     (["SORT", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["SORT", "{t}a", "GET", "{t}w_*"], "ERR GET option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["SORT_RO", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
@@ -70,7 +71,7 @@ REFUSED_FORMS = [
     (["EVAL", "return 1", 2, "{one}a", "{two}a"], "CROSSSLOT", "two slots, one script"),
 ]
 
-# What CLUSTER says to clients that speak the cluster protocol; the rest changes a cluster, which is refused.
+# The read-only CLUSTER subcommands and their arguments. The others change the topology and are rejected.
 CLUSTER_READS = {
     "cluster|countkeysinslot": [0],
     "cluster|getkeysinslot": [0, 10],
@@ -83,72 +84,72 @@ CLUSTER_READS = {
     "cluster|slots": [],
     "cluster|links": [],
 }
-# Need the id of a node that the client learned; answered or refused, never sent to a node.
-CLUSTER_OF_NODE = {"cluster|replicas", "cluster|slaves", "cluster|count-failure-reports"}
+# These take a node ID. The proxy handles them locally.
+CLUSTER_WITH_NODE_ID = {"cluster|replicas", "cluster|slaves", "cluster|count-failure-reports"}
 
 
 class EveryCommand(harness.ProxyTest):
-    """Through Keyway, in front of three shards."""
+    """Runs through a proxy in front of three shards."""
 
-    NODE_CONFIG = QUICK
+    NODE_CONFIG = FAST_TIMERS
     DIRECTIVES = {"workers": 2, "cluster-port": harness.free_port()}
     TEST_TIMEOUT = 500
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge = harness.Server(config=QUICK).start()
-        cls.specs = specs_of(cls.judge)
-        cls.payloads = sample_payloads(cls.judge)
+        cls.reference = harness.Server(config=FAST_TIMERS).start()
+        cls.specs = specs_of(cls.reference)
+        cls.payloads = sample_payloads(cls.reference)
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()
 
     def compare(self, protocol):
-        run = Run(self.proxy.client, self.judge.client, self.specs, harness.SEED, protocol, self.payloads, refusals=True)
+        run = Run(self.proxy.client, self.reference.client, self.specs, harness.SEED, protocol, self.payloads, rejections=True)
         run.run(STEPS * 3 // 8)
         run.helper.close()
         self.assertFalse(len(run.differences), "\n" + str(run.differences))
         if STEPS >= 40000:
-            wanted = set(REFUSED) | {n for n in self.specs.callable if Generator.generated(n)}
+            wanted = set(REJECTED) | {n for n in self.specs.callable if Generator.generated(n)}
             self.assertEqual(sorted(n for n in wanted if not run.calls[n]), [], "never called")
 
     def test_everything_is_accounted_for(self):
-        """No command of either side is forgotten, and no table names what does not exist."""
-        with self.judge.client() as theirs, self.client() as ours:
+        """Every command is in exactly one table, and no table lists an unknown command."""
+        with self.reference.client() as theirs, self.client() as ours:
             known, served = command_specs.names(theirs), command_specs.names(ours)
         self.assertEqual(sorted(known ^ served), [], "listed on one side only")
         self.assertEqual(known, set(self.specs.callable) | self.specs.containers)
         cluster = {n for n in known if n.startswith("cluster|")}
-        homes = [{n for n in self.specs.callable if Generator.generated(n)}, set(REFUSED), set(OWN_TEST), cluster]
+        groups = [{n for n in self.specs.callable if Generator.generated(n)}, set(REJECTED), set(TESTED_SEPARATELY), cluster]
         for name in sorted(self.specs.callable):
-            self.assertEqual(sum(name in home for home in homes), 1, "%s must be in one table" % name)
-        tables = [REFUSED, OWN_TEST, ALWAYS_ERROR, command_rules.RULES, CLUSTER_READS, CLUSTER_OF_NODE,
-                  command_generator.RARE, command_generator.MAKERS, command_generator.NOT_QUEUED]  # fmt: skip
+            self.assertEqual(sum(name in group for group in groups), 1, "%s must be in one table" % name)
+        tables = [REJECTED, TESTED_SEPARATELY, ALWAYS_ERROR, command_rules.RULES, CLUSTER_READS, CLUSTER_WITH_NODE_ID,
+                  command_generator.RARE, command_generator.ARGUMENT_BUILDERS, command_generator.NOT_QUEUED]  # fmt: skip
         for table in tables:
             self.assertEqual(sorted(set(table) - known), [], "named in a table, unknown to Redis")
 
-    def test_refused_by_design(self):
-        """Each of them once, with as many words as it takes."""
+    def test_unsupported_commands(self):
+        """Calls each unsupported command once, with the minimum number of arguments."""
         c = self.client()
-        for name in sorted(REFUSED):
+        for name in sorted(REJECTED):
             spec = self.specs.callable[name]
-            words = [w.decode() for w in spec.words]
-            argv = words + ["x"] * (abs(spec.arity) - len(words))
+            args = [w.decode() for w in spec.name_args]
+            argv = args + ["x"] * (abs(spec.arity) - len(args))
             with self.subTest(argv=argv):
                 self.assertError(c(*argv), "ERR '%s' is not supported through Keyway" % name)
         single_slot = self.single_slot_client()
-        for argv, error, why in REFUSED_FORMS:
+        for argv, error, why in REJECTED_FORMS:
             with self.subTest(argv=argv, why=why):
                 self.assertError(single_slot(*argv), error)
         self.assertEqual(c("PING"), b"PONG")
 
-    def test_whole_scans_find_the_same(self):
-        """Every element at least once, whatever the cursors; MATCH, COUNT and TYPE too."""
+    def test_full_scans_match(self):
+        """Full scans return the same elements even though cursors differ, including with MATCH, COUNT and TYPE."""
         r = random.Random(harness.SEED)
-        with self.judge.client() as theirs, self.client() as ours:
+        with self.reference.client() as theirs, self.client() as ours:
             for c in (ours, theirs):
                 c.ok("FLUSHALL")
             for i in range(300):
@@ -170,21 +171,21 @@ class EveryCommand(harness.ProxyTest):
             found |= set(zip(*[iter(part)] * width))
             if cursor == b"0":
                 return found
-        self.fail("%r does not come to an end" % argv)
+        self.fail("%r does not terminate" % argv)
 
     def test_quit(self):
-        """+OK, the end; what was sent behind it is not answered."""
+        """QUIT returns +OK and closes the connection. Later commands get no reply."""
         ends = []
-        for side in (self.judge.client, self.proxy.client):
+        for side in (self.reference.client, self.proxy.client):
             with side() as c:
                 c.send(encode("PING") + encode("QUIT") + encode("PING"))
                 ends.append(c.read_until_close())
         self.assertEqual(ends[0], ends[1])
 
     def test_monitor(self):
-        """A monitor sees what other connections send, as Redis writes it."""
+        """A monitor sees the commands of other connections in the Redis format."""
         lines = []
-        for side in (self.judge.client, self.proxy.client):
+        for side in (self.reference.client, self.proxy.client):
             with side() as watching, side() as working:
                 self.assertEqual(watching("MONITOR"), b"OK")
                 working.ok("SET", "mon:key", 'a "b"\n\x01')
@@ -194,32 +195,32 @@ class EveryCommand(harness.ProxyTest):
         self.assertEqual(lines[0], lines[1])
 
     def test_script_debug(self):
-        """Off is what it is; a session is refused; other words are errors as in Redis."""
-        with self.judge.client() as theirs, self.client() as ours:
+        """SCRIPT DEBUG NO succeeds, YES and SYNC are rejected, and other arguments fail as in Redis."""
+        with self.reference.client() as theirs, self.client() as ours:
             for argv in (["SCRIPT", "DEBUG", "NO"], ["SCRIPT", "DEBUG", "maybe"], ["SCRIPT", "DEBUG"]):
                 self.assertEqual(ours(*argv), theirs(*argv), argv)
-            for word in ("YES", "SYNC"):
-                self.assertError(ours("SCRIPT", "DEBUG", word), "ERR The script debugger is not available")
+            for arg in ("YES", "SYNC"):
+                self.assertError(ours("SCRIPT", "DEBUG", arg), "ERR The script debugger is not available")
             self.assertEqual(ours("EVAL", "return 1", 0), 1)
 
     def test_config_rewrite(self):
         """Both were started without a configuration file."""
-        with self.judge.client() as theirs, self.client() as ours:
+        with self.reference.client() as theirs, self.client() as ours:
             self.assertEqual(ours("CONFIG", "REWRITE"), theirs("CONFIG", "REWRITE"))
 
     def test_cluster_clients(self):
-        """Clients that speak the cluster protocol get one node that has every slot; nobody changes it."""
+        """Cluster clients see a single node that owns every slot, and cannot change the topology."""
         c = self.proxy.cluster_client()
         self.addCleanup(c.close)
         for name in sorted(n for n in self.specs.callable if n.startswith("cluster|")):
-            words = name.split("|")
+            args = name.split("|")
             if name in CLUSTER_READS:
                 with self.subTest(name=name):
-                    self.assertNotIsInstance(c(*words, *CLUSTER_READS[name]), ReplyError)
-            elif name not in CLUSTER_OF_NODE:
-                need = abs(self.specs.callable[name].arity) - len(words)
+                    self.assertNotIsInstance(c(*args, *CLUSTER_READS[name]), ReplyError)
+            elif name not in CLUSTER_WITH_NODE_ID:
+                need = abs(self.specs.callable[name].arity) - len(args)
                 with self.subTest(name=name):
-                    self.assertError(c(*words, *["1"] * need), "ERR")
+                    self.assertError(c(*args, *["1"] * need), "ERR")
         self.assertEqual(c("CLUSTER", "KEYSLOT", "{user}:1"), harness.slot_of("{user}:1"))
         self.assertIn(b"cluster_state:ok", c.ok("CLUSTER", "INFO"))
         slots = [s for low, high, *_ in c.ok("CLUSTER", "SLOTS") for s in range(low, high + 1)]
@@ -236,9 +237,9 @@ class EveryCommand(harness.ProxyTest):
 
 # Commands with keys that EveryKeyedCommand does not call, and why.
 NOT_CALLED = {
-    "migrate": "rejected: see test_refused_by_design",
-    "pfdebug": "rejected: see test_refused_by_design",
-    "restore-asking": "rejected: see test_refused_by_design",
+    "migrate": "rejected: see test_unsupported_commands",
+    "pfdebug": "rejected: see test_unsupported_commands",
+    "restore-asking": "rejected: see test_unsupported_commands",
     "move": "changes the database: see test_databases.py",
     "object|freq": "needs an LFU eviction policy, which excludes OBJECT IDLETIME",
 }
@@ -275,8 +276,8 @@ def script(step, text, keys, args):
 def literal_script(step, keys):
     """A script that names the command and its keys in its text, which lets Keyway skip some of its run-time mapping."""
     names = {key.encode(): "KEYS[%d]" % (i + 1) for i, key in enumerate(keys)}
-    words = [names.get(word) or "'%s'" % (word.decode() if word.isalnum() else "".join("\\%03d" % c for c in word)) for word in step.argv]
-    return script(step, "return redis.pcall(%s)" % ",".join(words), keys, [])
+    args = [names.get(arg) or "'%s'" % (arg.decode() if arg.isalnum() else "".join("\\%03d" % c for c in arg)) for arg in step.argv]
+    return script(step, "return redis.pcall(%s)" % ",".join(args), keys, [])
 
 
 # The ways to run a call. Each takes its step, its keys, and a key on another shard.
@@ -295,18 +296,18 @@ TWO_SHARDS = {
 
 @pytest.mark.core
 class EveryKeyedCommand(ComparisonTest):
-    NODE_CONFIG = QUICK
+    NODE_CONFIG = FAST_TIMERS
     SHARED_SETTINGS = {"databases-spread": "5"}
     TEST_TIMEOUT = 300
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge("CONFIG", "SET", "hz", QUICK["hz"])
-        cls.payload = sample_payloads(cls.judge)[0]
-        specs = specs_of(cls.judge).callable
+        cls.reference("CONFIG", "SET", "hz", FAST_TIMERS["hz"])
+        cls.payload = sample_payloads(cls.reference)[0]
+        specs = specs_of(cls.reference).callable
         cls.specs = {name.lower(): spec for name, spec in sorted(specs.items()) if spec.keyed and name not in NOT_CALLED}
-        for connect in (cls.proxy.client, cls.judge.client):
+        for connect in (cls.proxy.client, cls.reference.client):
             with connect() as c:
                 c.ok("FUNCTION", "LOAD", "REPLACE", command_calls.LIBRARY)
                 c.ok("SCRIPT", "LOAD", command_calls.SCRIPT)
@@ -340,7 +341,7 @@ class EveryKeyedCommand(ComparisonTest):
         return [command_step(argv) for argv in command_calls.on_key(command_calls.fixture_of(spec), key, number)]
 
     def with_keys(self, call, keys):
-        return [keys[int(word[1:])] if word[0] == "@" else self.payload if word == "PAYLOAD" else word for word in call]
+        return [keys[int(arg[1:])] if arg[0] == "@" else self.payload if arg == "PAYLOAD" else arg for arg in call]
 
     def exchange(self, clients, label, steps, differences):
         """Runs the steps on both sides, records the first difference, and returns the plain server's replies."""
@@ -379,7 +380,7 @@ class EveryKeyedCommand(ComparisonTest):
     def test_every_command_has_a_valid_call(self):
         """If a new command fails this test, add its call or its fixture to command_calls.py."""
         invalid = []
-        with self.judge.client() as c:
+        with self.reference.client() as c:
             for name, spec in self.specs.items():
                 for call in command_calls.calls_of(spec):
                     keys = ["k%d" % i for i in range(command_calls.key_count(call))]

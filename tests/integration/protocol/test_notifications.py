@@ -1,4 +1,4 @@
-"""Keyspace and subkey notifications, compared with those of a plain server."""
+"""Keyspace and subkey notifications, compared with those of a standalone server."""
 
 import collections
 
@@ -19,14 +19,14 @@ class Comparison:
     """The tests that depend on whether cross-slot writes are available."""
 
     def setUp(self):
-        for server in self.cluster.nodes + [self.judge]:
+        for server in self.cluster.nodes + [self.reference]:
             server("FLUSHALL")
             server("CONFIG", "SET", "notify-keyspace-events", "KEASTIV" if harness.server_release() == "redis-8.8" else "KEA")
             self.addCleanup(server, "CONFIG", "SET", "notify-keyspace-events", "")
 
     def compare(self, commands, channels=(), patterns=()):
         commands, received = list(commands), []
-        for server, nodes in ((self.judge, [self.judge]), (self.proxy, self.cluster.nodes)):
+        for server, nodes in ((self.reference, [self.reference]), (self.proxy, self.cluster.nodes)):
             with Subscriber(server, channels, patterns) as subscriber, server.client() as c:
                 self.assertNoErrors([c(*command) for command in commands])
                 received.append(collections.Counter(subscriber.drain(nodes)))
@@ -58,7 +58,7 @@ class WithTransactions(Comparison, ComparisonTest):
         self.compare(commands, patterns=["*"])
 
 
-class Notifications(Comparison, harness.JudgedTest):
+class Notifications(Comparison, harness.ReferenceTest):
     DIRECTIVES = {"databases-spread": 5, "family": ["fam", "fam:{*}:*"]}
 
     def writes(self):

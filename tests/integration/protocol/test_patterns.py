@@ -1,7 +1,7 @@
-"""
-What applications do, through redis-py and several connections at once: pipelines, cache-aside, session hashes,
-counters, a leaderboard, a sliding-window limiter by EVALSHA, job lists, streams; and redis-py's own cluster-unaware
-habits (connection pool, health checks, scan_iter, client names).
+"""Common application patterns, run concurrently through redis-py.
+
+Covers pipelines, cache-aside, sessions, counters, a leaderboard, a rate limiter, job lists and streams, as well as
+redis-py's connection pool, health checks, scan_iter and client names.
 """
 
 import pytest
@@ -122,7 +122,7 @@ class Patterns(harness.ProxyTest):
         self.assertEqual(sum(self.in_threads(work)), 5 * 20)
 
     def test_limiter_after_script_flush(self):
-        """redis-py reloads a script that the server lost; EVALSHA over all shards works after that."""
+        """redis-py reloads a flushed script, after which EVALSHA works on every shard."""
         script = self.r.register_script(LIMITER)
         self.assertEqual(script(keys=["f1"], args=[1, 1000, 1, "a"]), 1)
         self.r.script_flush()
@@ -161,8 +161,8 @@ class Patterns(harness.ProxyTest):
             self.assertEqual(self.r.xack("events", "g", *batch), len(batch))
         self.assertEqual(sorted(seen), sorted(ids))
 
-    def test_lock_recipe(self):
-        """redis-py's own Lock: SET NX PX and a compare-and-delete script."""
+    def test_redis_py_lock(self):
+        """redis-py's Lock uses SET NX PX and a compare-and-delete script."""
         state = {"inside": 0, "total": 0}
 
         def work(_):

@@ -1,6 +1,7 @@
-"""
-Whatever finishes on one Redis finishes here: clients that write their whole pipeline before they read, with small socket
-buffers, next to others who must not notice; and all that was asked is answered before a connection ends, whoever ends it.
+"""Any pipeline that completes on a standalone Redis also completes through the proxy.
+
+Clients with small socket buffers write a complete pipeline before reading, without affecting other clients. All pending
+replies are sent before a connection closes.
 """
 
 import socket
@@ -13,10 +14,10 @@ VALUE = b"v" * 1000
 
 
 class Base(harness.ProxyTest):
-    DIRECTIVES = {"workers": 1, "request-timeout": 600000}  # a stuck request hangs instead of being freed by a timeout
+    DIRECTIVES = {"workers": 1, "request-timeout": 600000}  # a stuck request must hang, not time out
 
-    def small(self, proxy=None):
-        """A client whose kernel takes little in either direction."""
+    def small_buffer_client(self, proxy=None):
+        """Returns a client with small send and receive buffers."""
         c = (proxy or self.proxy).client(rcvbuf=BUFFER, timeout=20)
         c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
         self.addCleanup(c.close)
@@ -24,7 +25,7 @@ class Base(harness.ProxyTest):
 
 
 class WriteThenRead(Base):
-    """Each writes everything first; sendall() that cannot go on fails the test."""
+    """Each test writes everything before it reads. A deadlock in sendall() fails the test."""
 
     def setUp(self):
         self.keys = [self.cluster.key(i, "p") for i in range(3)]
@@ -33,8 +34,8 @@ class WriteThenRead(Base):
                 c.ok("SET", key, VALUE)
 
     def exchange(self, data, replies, first=b""):
-        """`data` is written whole, then exactly `replies` must come."""
-        c = self.small()
+        """Writes all of `data`, then expects exactly `replies`."""
+        c = self.small_buffer_client()
         if first:
             c.send(first)
             c.read()
@@ -51,7 +52,7 @@ class WriteThenRead(Base):
         bulk = b"$1000\r\n" + VALUE + b"\r\n"
         self.exchange(b"".join(encode("GET", k) for k in self.keys) * 20000, bulk * 60000)
 
-    def test_reads_over_shards(self):
+    def test_cross_shard_reads(self):
         bulk = b"$1000\r\n" + VALUE + b"\r\n"
         for hello in (b"", encode("HELLO", "3")):
             self.exchange(encode("MGET", *self.keys) * 10000, (b"*3\r\n" + bulk * 3) * 10000, hello)
@@ -61,7 +62,7 @@ class WriteThenRead(Base):
         with self.client() as c:
             c.ok("SET", key, b"L" * 1000000)
         bulk = b"$1000000\r\n" + b"L" * 1000000 + b"\r\n"
-        # What is written behind the questions is more than the kernel takes.
+        # The data after the GETs exceeds the kernel's socket buffers.
         self.exchange(encode("GET", key) * 50 + encode("ECHO", VALUE * 100) * 40,
                       bulk * 50 + (b"$100000\r\n" + VALUE * 100 + b"\r\n") * 40)
 
@@ -76,9 +77,9 @@ class WriteThenRead(Base):
         bulk = b"$1000\r\n" + VALUE + b"\r\n"
         self.exchange((script + block) * 10000, (bulk + b"+OK\r\n+QUEUED\r\n*1\r\n" + bulk) * 10000)
 
-    def test_between_messages(self):
-        """RESP3: what is pushed comes whole, between the replies."""
-        c = self.small()
+    def test_replies_interleaved_with_pushes(self):
+        """RESP3 push messages arrive intact between replies."""
+        c = self.small_buffer_client()
         c.ok("HELLO", "3")
         c.cmd("SUBSCRIBE", "news")
         c.read()
@@ -96,17 +97,17 @@ class WriteThenRead(Base):
                 self.assertEqual(got, VALUE)
                 replies += 1
 
-    def test_what_was_asked_happens_without_a_reader(self):
-        """Another connection waits for the last command of a pipeline that nobody reads yet."""
-        c = self.small()
+    def test_pipeline_runs_while_client_is_not_reading(self):
+        """Another connection sees the effect of the last command before any reply has been read."""
+        c = self.small_buffer_client()
         c.send(encode("GET", self.keys[0]) * 20000 + encode("SET", self.keys[1] + "done", "1"))
         with self.client() as other:
             harness.wait_until(lambda: other("GET", self.keys[1] + "done") == b"1", 15, "the pipeline to run")
         self.assertEqual(c.read_n(20001), [VALUE] * 20000 + [b"OK"])
 
-    def test_behind_a_command_that_blocks(self):
-        """What ends the wait is the client's own next step, once everything is written."""
-        c = self.small()
+    def test_pipeline_after_blocking_command(self):
+        """The blocking command is released only after the entire pipeline has been written."""
+        c = self.small_buffer_client()
         queue = self.cluster.key(0, "queue")
         c.send(encode("BLPOP", queue, 0) + encode("SET", self.keys[1], VALUE) * 5000)
         with self.client() as other:
@@ -114,9 +115,9 @@ class WriteThenRead(Base):
         self.assertEqual(c.read(), [queue.encode(), b"go"])
         self.assertEqual(c.read_n(5000), [b"OK"] * 5000)
 
-    def test_others_do_not_notice(self):
-        """The same worker, the same node, the same link."""
-        slow = [self.small() for _ in range(5)]
+    def test_slow_clients_do_not_affect_others(self):
+        """All clients share one worker, one node and one backend connection."""
+        slow = [self.small_buffer_client() for _ in range(5)]
         data = encode("GET", self.keys[0]) * 20000
         other = self.client()
 
@@ -133,15 +134,15 @@ class WriteThenRead(Base):
 
 
 class Memory(Base):
-    def test_all_clients_together(self):
-        """maxmemory-clients: who holds most is closed, by name, and the others stay."""
+    def test_maxmemory_clients(self):
+        """maxmemory-clients closes and logs the largest client, and keeps the others."""
         proxy = self.start_proxy({"workers": 2, "maxmemory-clients": "32mb"})
         others = [proxy.client() for _ in range(4)]
         hog = proxy.client()
         for c in others + [hog]:
             self.addCleanup(c.close)
             c.ok("CLIENT", "SETNAME", "hog" if c is hog else "other")
-        hog.cmd("BLPOP", "nothing", 0)  # what comes behind it has to be held
+        hog.cmd("BLPOP", "nothing", 0)  # forces the proxy to buffer the requests that follow
         with self.assertRaises(OSError):
             for _ in range(1000):
                 hog.send(encode("SET", "x", VALUE * 1000))
@@ -150,11 +151,11 @@ class Memory(Base):
         self.assertRegex(proxy.log(), "Closed client id=.* name=hog: 'maxmemory-clients' exceeded")
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory means nothing under a sanitizer")
-    def test_a_burst_is_given_back(self):
-        """To the system, also when nobody asks for anything afterwards."""
+    def test_memory_is_released_after_burst(self):
+        """Memory returns to the OS even if the proxy is idle afterward."""
         key = self.cluster.key(0, "m")
         before = self.proxy.rss_kb()
-        c = self.small()
+        c = self.small_buffer_client()
         c.ok("SET", key, VALUE)
         c.cmd("BLPOP", key + "q", 0)
         c.send(encode("SET", key, VALUE) * 40000)
@@ -163,8 +164,8 @@ class Memory(Base):
         harness.wait_until(lambda: self.proxy.rss_kb() < before + 8 * 1024, 12, "the memory to come back")
 
 
-class Ending(Base):
-    """All that was asked is answered before the end."""
+class Closing(Base):
+    """All pending replies are sent before the connection closes."""
 
     def setUp(self):
         self.big, self.small_key = self.cluster.key(0, "big"), self.cluster.key(1, "small")
@@ -174,8 +175,8 @@ class Ending(Base):
             c.ok("SET", self.small_key, "s")
         self.reply = b"$500000\r\n" + self.value + b"\r\n"
 
-    def ends(self, data, want, proxy=None, half_close=False):
-        c = self.small(proxy)
+    def assert_output_before_close(self, data, want, proxy=None, half_close=False):
+        c = self.small_buffer_client(proxy)
         c.send(data)
         if half_close:
             c.sock.shutdown(socket.SHUT_WR)
@@ -183,40 +184,40 @@ class Ending(Base):
         self.assertTrue(got == want, "%d bytes instead of %d, the last are %r" % (len(got), len(want), got[-80:]))
 
     def test_half_close(self):
-        """printf ... | nc: the end of the stream comes in one turn with the request, or with its reply."""
+        """As with `printf ... | nc`, EOF arrives in the same loop iteration as the request or its reply."""
         for i in range(300):
-            self.ends(encode("GET", self.small_key), b"$1\r\ns\r\n", half_close=True)
-        self.ends(encode("GET", self.big) * 30, self.reply * 30, half_close=True)
-        self.ends(encode("GET", self.small_key) * 30000, b"$1\r\ns\r\n" * 30000, half_close=True)
-        value = b"w" * 3000000  # flows through
-        self.ends(encode("SET", self.big + "2", value) + encode("STRLEN", self.big + "2"), b"+OK\r\n:3000000\r\n", half_close=True)
+            self.assert_output_before_close(encode("GET", self.small_key), b"$1\r\ns\r\n", half_close=True)
+        self.assert_output_before_close(encode("GET", self.big) * 30, self.reply * 30, half_close=True)
+        self.assert_output_before_close(encode("GET", self.small_key) * 30000, b"$1\r\ns\r\n" * 30000, half_close=True)
+        value = b"w" * 3000000  # large enough to be streamed
+        self.assert_output_before_close(encode("SET", self.big + "2", value) + encode("STRLEN", self.big + "2"), b"+OK\r\n:3000000\r\n", half_close=True)
         key = self.small_key
-        self.ends(encode("WATCH", key) + encode("MULTI") + encode("GET", key) + encode("EXEC"),
+        self.assert_output_before_close(encode("WATCH", key) + encode("MULTI") + encode("GET", key) + encode("EXEC"),
                   b"+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$1\r\ns\r\n", half_close=True)
 
-    def test_half_close_with_half_a_request(self):
+    def test_half_close_with_partial_request(self):
         for rest in (b"*2\r\n$3\r\nGET\r\n$1", b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$3000000\r\n" + b"x" * 1000000):
-            self.ends(encode("GET", self.big) * 10 + rest, self.reply * 10, half_close=True)
+            self.assert_output_before_close(encode("GET", self.big) * 10 + rest, self.reply * 10, half_close=True)
 
-    def test_half_close_behind_a_command_that_blocks(self):
-        """As in Redis nobody waits for it, and nothing behind it runs."""
+    def test_half_close_after_blocking_command(self):
+        """As in Redis, the blocking command is abandoned and later commands do not run."""
         queue = self.cluster.key(0, "q")
         with self.client() as c:
-            self.ends(encode("GET", self.big) * 5 + encode("BLPOP", queue, 0) + encode("SET", queue + "x", 1), self.reply * 5,
+            self.assert_output_before_close(encode("GET", self.big) * 5 + encode("BLPOP", queue, 0) + encode("SET", queue + "x", 1), self.reply * 5,
                       half_close=True)
             self.assertEqual(c("EXISTS", queue + "x"), 0)
 
     def test_quit(self):
-        """Also when the client has more to say, which would reset the connection."""
+        """Unread input after QUIT must not cause a reset that discards replies."""
         rest = encode("GET", self.small_key) * 50000
-        self.ends(encode("GET", self.big) * 30 + encode("QUIT") + rest, self.reply * 30 + b"+OK\r\n")
+        self.assert_output_before_close(encode("GET", self.big) * 30 + encode("QUIT") + rest, self.reply * 30 + b"+OK\r\n")
 
     def test_protocol_error(self):
         error = b"-ERR Protocol error: expected '$', got '+'\r\n"
-        self.ends(encode("GET", self.big) * 30 + b"*1\r\n+\r\n" + b"x" * 1000000, self.reply * 30 + error)
+        self.assert_output_before_close(encode("GET", self.big) * 30 + b"*1\r\n+\r\n" + b"x" * 1000000, self.reply * 30 + error)
 
-    def test_killed_by_itself(self):
-        c = self.small()
+    def test_client_kills_itself(self):
+        c = self.small_buffer_client()
         me = c.ok("CLIENT", "ID")
         c.send(encode("GET", self.big) * 20 + encode("CLIENT", "KILL", "ID", me, "SKIPME", "no") + b"PING\r\n" * 50000)
         self.assertTrue(c.read_until_close(20) == self.reply * 20 + b":1\r\n")

@@ -1,20 +1,20 @@
-"""
-The wire protocol, judged by a real redis-server that is fed the same bytes: inline commands, quotes, empty requests,
-every malformed header, binary keys and values, requests in single bytes, deep pipelines, limits. What Redis answers,
-byte for byte and up to the end of the connection, is what the proxy must answer.
+"""RESP parsing, compared byte for byte with a redis-server that receives the same input.
+
+Covers inline commands, quoting, empty requests, malformed headers, binary data, fragmented requests, deep pipelines and
+limits. The proxy must also close the connection exactly when Redis does.
 """
 
 import pytest
 
 import harness
 
-# An unknown command: its answer is the same before and after AUTH.
+# The end marker is an unknown command, because its reply is the same before and after AUTH.
 MARK = b"*2\r\n$7\r\n--end--\r\n$1\r\nx\r\n"
-MARKED = b"-ERR unknown command '--end--', with args beginning with: 'x' \r\n"
+MARK_REPLY = b"-ERR unknown command '--end--', with args beginning with: 'x' \r\n"
 
 
-class Judged(harness.ProxyTest):
-    """A proxy and a plain server beside it."""
+class ComparisonBase(harness.ProxyTest):
+    """Starts a proxy and a standalone reference server."""
 
     PRIMARIES = 2
     PASSWORD = None
@@ -24,15 +24,15 @@ class Judged(harness.ProxyTest):
         if cls.PASSWORD:
             cls.DIRECTIVES = {"requirepass": cls.PASSWORD}
         super().setUpClass()
-        cls.judge = harness.Server(password=cls.PASSWORD).start()
+        cls.reference = harness.Server(password=cls.PASSWORD).start()
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()
 
-    def converse(self, port, data, step=0, mark=MARK):
-        """Sends the bytes and a mark; answers (all that came, whether the peer closed)."""
+    def exchange(self, port, data, step=0, mark=MARK):
+        """Sends the data and a marker. Returns (bytes received, whether the peer closed)."""
         with harness.Client(port, timeout=10) as c:
             out = b""
             try:
@@ -42,10 +42,10 @@ class Judged(harness.ProxyTest):
                 else:
                     c.send(data)
                 c.send(mark)
-            except OSError:  # closed while we spoke
+            except OSError:  # the peer closed during the write
                 pass
             try:
-                while not out.endswith(MARKED):
+                while not out.endswith(MARK_REPLY):
                     chunk = c.sock.recv(1 << 16)
                     if not chunk:
                         return out, True
@@ -56,28 +56,28 @@ class Judged(harness.ProxyTest):
                 self.fail("no reply and no close after %r: got %r" % (data[:200], out[-300:]))
             return out, False
 
-    def same(self, data, step=0):
-        want = self.converse(self.judge.port, data)
-        got = self.converse(self.proxy.port, data, step)
+    def assert_matches(self, data, step=0):
+        want = self.exchange(self.reference.port, data)
+        got = self.exchange(self.proxy.port, data, step)
         self.assertEqual(got, want, "after %r" % data[:200])
         return want
 
-    def same_all(self, cases):
+    def assert_all_match(self, cases):
         for data in cases:
             with self.subTest(data=data[:80]):
-                self.same(data)
+                self.assert_matches(data)
 
-    def closes(self, cases):
-        """As same_all, and Redis must have closed (or the case tests nothing)."""
+    def assert_all_close(self, cases):
+        """Like assert_all_match, but also requires that Redis closes the connection."""
         for data in cases:
             with self.subTest(data=data[:80]):
-                self.assertTrue(self.same(data)[1], "Redis did not close")
+                self.assertTrue(self.assert_matches(data)[1], "Redis did not close")
 
 
 @pytest.mark.core
-class Protocol(Judged):
+class Protocol(ComparisonBase):
     def test_inline(self):
-        self.same_all(
+        self.assert_all_match(
             [
                 b"PING\r\n",
                 b"PING\n",
@@ -100,7 +100,7 @@ class Protocol(Judged):
         )
 
     def test_empty_requests(self):
-        self.same_all(
+        self.assert_all_match(
             [
                 b"\r\n",
                 b"\n",
@@ -115,13 +115,13 @@ class Protocol(Judged):
         )
 
     def test_text_directly_after_a_closing_quote(self):
-        self.same_all([b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n"])
+        self.assert_all_match([b"ECHO \"x\"y\r\n", b"SET a b\r\nECHO 'a'b\r\nPING\r\n"])
 
     def test_unbalanced_quotes(self):
-        self.closes([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"\"\r\n"])
+        self.assert_all_close([b"ECHO \"x\r\n", b"ECHO 'x\r\n", b"\"\r\n"])
 
     def test_bad_multibulk_headers(self):
-        self.closes(
+        self.assert_all_close(
             [
                 b"*x\r\n",
                 b"*\r\n",
@@ -139,7 +139,7 @@ class Protocol(Judged):
         )
 
     def test_bad_bulk_headers(self):
-        self.closes(
+        self.assert_all_close(
             [
                 b"*1\r\nPING\r\n",
                 b"*1\r\n:1\r\n",
@@ -160,29 +160,29 @@ class Protocol(Judged):
             ]
         )
 
-    def test_wrong_line_ends(self):
-        """Redis skips two bytes after a bulk whatever they are, and after a header's CR. Valkey 9 rejects them."""
-        self.same_all([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
+    def test_wrong_line_endings(self):
+        """Redis does not check the two bytes after a bulk string or the byte after a header's CR. Valkey 9 does."""
+        self.assert_all_match([b"*1\r\n$4\r\nPINGxx", b"*1\rX$4\rYPINGZZ", b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\n\n"])
 
     def test_oversized_bulk_header(self):
-        reply, closed = self.converse(self.proxy.port, b"*1\r\n$" + b"1" * 66000, mark=b"")
+        reply, closed = self.exchange(self.proxy.port, b"*1\r\n$" + b"1" * 66000, mark=b"")
         self.assertEqual((reply, closed), (b"-ERR Protocol error: too big bulk count string\r\n", True))
 
     def test_protocol_error_after_a_streamed_value(self):
         size = 2 << 20
         data = b"*4\r\n$3\r\nSET\r\n$8\r\nstreamed\r\n$%d\r\n%s\r\n?\r\n" % (size, b"a" * size)
-        self.assertTrue(self.converse(self.proxy.port, data, mark=b"")[1])
+        self.assertTrue(self.exchange(self.proxy.port, data, mark=b"")[1])
 
     def test_oversized_lines(self):
         for data in (b"A" * 66000, b"*" + b"1" * 66000, b"PING\r\n" + b"B" * 66000):
             self.closes_without_more_input(data)
 
     def closes_without_more_input(self, data):
-        want = self.converse(self.judge.port, data, mark=b"")
+        want = self.exchange(self.reference.port, data, mark=b"")
         self.assertTrue(want[1], "Redis did not close after %r" % data[:20])
-        self.assertEqual(self.converse(self.proxy.port, data, mark=b""), want, data[:20])
+        self.assertEqual(self.exchange(self.proxy.port, data, mark=b""), want, data[:20])
 
-    def test_http_is_refused(self):
+    def test_rejects_http(self):
         for data in (
             b"POST / HTTP/1.1\r\nHost: x\r\n\r\n",
             b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
@@ -191,12 +191,12 @@ class Protocol(Judged):
             b"*1\r\n$4\r\npost\r\n",
         ):
             with self.subTest(data=data):
-                self.assertTrue(self.same(data)[1], "Redis did not close")
+                self.assertTrue(self.assert_matches(data)[1], "Redis did not close")
 
     def test_closes_after_earlier_replies(self):
-        """Replies of requests before the broken one all come, also those that a node must give."""
+        """All requests before the malformed one get their replies, including those forwarded to a node."""
         data = b"".join(harness.encode("SET", "e%d" % i, i) + harness.encode("GET", "e%d" % i) for i in range(200))
-        self.closes([data + b"*x\r\n" + harness.encode("SET", "e0", "after")])
+        self.assert_all_close([data + b"*x\r\n" + harness.encode("SET", "e0", "after")])
         with self.client() as c:
             self.assertEqual(c("GET", "e0"), b"0")
 
@@ -213,13 +213,13 @@ class Protocol(Judged):
         )
         for step in (1, 2, 3, 7):
             with self.subTest(step=step):
-                self.same(data, step)
+                self.assert_matches(data, step)
 
     def test_bad_headers_byte_by_byte(self):
         for data in (b"PING\r\n*x\r\n", b"*1\r\n$abc\r\n", b"*1\r\nPING\r\n", b"ECHO 'x\r\n"):
             with self.subTest(data=data):
-                want = self.converse(self.judge.port, data)
-                got = self.converse(self.proxy.port, data, 1)
+                want = self.exchange(self.reference.port, data)
+                got = self.exchange(self.proxy.port, data, 1)
                 self.assertEqual(got, want)
 
     def test_binary_keys_and_values(self):
@@ -241,7 +241,7 @@ class Protocol(Judged):
         sender.finish()
 
     def test_deep_pipeline_sent_before_any_read(self):
-        """10,000 requests written by a client that reads only afterwards."""
+        """The client writes 10,000 requests before it reads."""
         c = self.client()
         c.send(b"PING\r\n" * 5000 + harness.encode("INCR", "sentfirst") * 5000)
         self.assertEqual(c.read_n(5000), [b"PONG"] * 5000)
@@ -256,12 +256,12 @@ class Protocol(Judged):
             b"QUIT now\r\n",
         ):
             with self.subTest(data=data):
-                self.assertTrue(self.same(data)[1], "Redis did not close")
+                self.assertTrue(self.assert_matches(data)[1], "Redis did not close")
         with self.client() as c:
             self.assertEqual(c("GET", "q"), b"2")
 
-    def test_half_close_still_answers(self):
-        """A client that shuts its writing side down (nc, printf | ...) gets all its replies."""
+    def test_replies_after_half_close(self):
+        """A client that shuts down its write side, as nc does, gets all its replies."""
         data = b"".join(harness.encode("SET", "h%d" % i, i) for i in range(100)) + b"PING\r\n"
         with self.client() as c:
             c.send(data)
@@ -269,10 +269,10 @@ class Protocol(Judged):
             self.assertEqual(c.read_until_close(), b"+OK\r\n" * 100 + b"+PONG\r\n")
 
     def test_unknown_commands_without_arguments(self):
-        self.same_all([harness.encode("x" * 5000), harness.encode("no\x00such"), b"\"\"\r\n", b"*1\r\n$0\r\n\r\n"])
+        self.assert_all_match([harness.encode("x" * 5000), harness.encode("no\x00such"), b"\"\"\r\n", b"*1\r\n$0\r\n\r\n"])
 
     def test_long_unknown_commands(self):
-        self.same_all(
+        self.assert_all_match(
             [
                 harness.encode("nosuch", "a" * 5000, "b"),
                 harness.encode("nosuch", *["arg%d" % i for i in range(100)]),
@@ -282,11 +282,11 @@ class Protocol(Judged):
         )
 
 
-class Unauthenticated(Judged):
+class Unauthenticated(ComparisonBase):
     PASSWORD = "secret"
 
     def test_limits_before_auth(self):
-        self.closes(
+        self.assert_all_close(
             [
                 b"*11\r\n",
                 b"*1000\r\n$4\r\nPING\r\n",
@@ -296,8 +296,8 @@ class Unauthenticated(Judged):
         )
 
     def test_within_the_limits(self):
-        self.same_all([b"*10\r\n" + b"$1\r\nx\r\n" * 10, b"*2\r\n$4\r\nPING\r\n$16384\r\n" + b"x" * 16384 + b"\r\n"])
+        self.assert_all_match([b"*10\r\n" + b"$1\r\nx\r\n" * 10, b"*2\r\n$4\r\nPING\r\n$16384\r\n" + b"x" * 16384 + b"\r\n"])
 
-    def test_limits_end_with_auth(self):
+    def test_auth_lifts_limits(self):
         auth = harness.encode("AUTH", "secret")
-        self.same_all([auth + harness.encode("MGET", *"abcdefghijklmnop"), auth + harness.encode("SET", "k", b"y" * 20000)])
+        self.assert_all_match([auth + harness.encode("MGET", *"abcdefghijklmnop"), auth + harness.encode("SET", "k", b"y" * 20000)])

@@ -1,7 +1,7 @@
-"""
-Pub/sub through the proxy beside one redis-server: replies, order, counts; fan-out from one upstream subscription; sharded
-channels on any shard from one connection; slow subscribers; keyspace notifications from every primary; failover, slot
-moves.
+"""Pub/sub through the proxy, compared with a standalone redis-server.
+
+Covers replies, ordering, receiver counts, fan-out from one upstream subscription, sharded channels, slow subscribers,
+keyspace notifications, failover and slot migration.
 """
 
 import random
@@ -32,30 +32,31 @@ class Base(harness.ProxyTest):
 
 
 @pytest.mark.core
-class Judged(harness.JudgedTest, Base):
+class MatchesRedis(harness.ReferenceTest, Base):
     DIRECTIVES = {"workers": 2}
 
-    def nobody_left(self):
-        """The subscribers of before are gone, which PUBLISH would count."""
+    def wait_no_subscribers(self):
+        """Waits for earlier subscribers to disconnect, because PUBLISH would count them."""
         with self.proxy.client() as c:
-            self.alone(c)
+            self.wait_only_client(c)
 
-    def both(self, steps, resp="2"):
-        """
-        Runs (who, command...) or (who, None, n): reads n more frames. Compares the bytes of every frame on both sides.
+    def compare(self, steps, resp="2"):
+        """Runs the steps on the proxy and the reference server, and compares every frame.
+
+        A step is (client, command...), or (client, None, n) to read n more frames.
         """
         sides = []
-        for port in (self.proxy.port, self.judge.port):
+        for port in (self.proxy.port, self.reference.port):
             clients = {}
             seen = []
             if port == self.proxy.port:
-                self.nobody_left()
-            for who, *command in steps:
-                if who not in clients:
-                    clients[who] = harness.Client(port)
+                self.wait_no_subscribers()
+            for client_name, *command in steps:
+                if client_name not in clients:
+                    clients[client_name] = harness.Client(port)
                     if resp == "3":
-                        clients[who].ok("HELLO", "3")
-                c = clients[who]
+                        clients[client_name].ok("HELLO", "3")
+                c = clients[client_name]
                 frames = 1
                 if command[0] is None:
                     frames = command[1]
@@ -65,7 +66,7 @@ class Judged(harness.JudgedTest, Base):
                         frames = max(1, len(command) - 1)
                 for _ in range(frames):
                     c.read(10)
-                    seen.append((who, command, c.raw))
+                    seen.append((client_name, command, c.raw))
             for c in clients.values():
                 c.close()
             sides.append(seen)
@@ -73,7 +74,7 @@ class Judged(harness.JudgedTest, Base):
 
     def test_replies_and_counts(self):
         for resp in ("2", "3"):
-            self.both([
+            self.compare([
                 ("s", "SUBSCRIBE", "a", "b", "a"), ("s", "PSUBSCRIBE", "a*"), ("s", "SSUBSCRIBE", "x", "y"),
                 ("p", "PUBLISH", "a", "one"), ("s", None, 2), ("p", "PUBLISH", "zz", "none"), ("p", "SPUBLISH", "y", "shard"),
                 ("s", None, 1), ("s", "UNSUBSCRIBE", "a"), ("p", "PUBLISH", "a", "two"), ("s", None, 1),
@@ -90,10 +91,10 @@ class Judged(harness.JudgedTest, Base):
                       ("p", "PUBSUB", "NUMSUB", "c", "none"), ("p", "PUBSUB", "NUMPAT"), ("p", "PUBSUB", "CHANNELS"),
                       ("p", "PUBSUB", "CHANNELS", "x*"), ("p", "PUBSUB", "SHARDCHANNELS"), ("p", "PUBSUB", "NUMSUB"),
                       ("p", "PUBSUB", "SHARDNUMSUB", "c")]
-            self.both(steps, resp)
+            self.compare(steps, resp)
 
-    def test_what_a_resp2_subscriber_may_say(self):
-        self.both([
+    def test_commands_allowed_for_resp2_subscriber(self):
+        self.compare([
             ("s", "SUBSCRIBE", "c"), ("s", "PING"), ("s", "PING", "hello"), ("s", "GET", "k"), ("s", "SET", "k"),
             ("s", "CLIENT", "ID"), ("s", "HELLO", "3"), ("s", "PUBLISH", "c", "x"), ("s", "NOSUCH", "x"), ("s", "MULTI"),
             ("s", "SSUBSCRIBE", "q"), ("s", "UNSUBSCRIBE"), ("s", "GET", "k"), ("s", "SUNSUBSCRIBE"), ("s", "GET", "k"),
@@ -101,15 +102,15 @@ class Judged(harness.JudgedTest, Base):
             ("s", "SUBSCRIBE"), ("s", "SUBSCRIBE", "c"), ("s", "QUIT"),
         ])
 
-    def test_a_resp3_subscriber_may_say_all(self):
-        self.both([
+    def test_resp3_subscriber_can_run_any_command(self):
+        self.compare([
             ("s", "SUBSCRIBE", "c"), ("s", "PING"), ("s", "PING", "hello"), ("s", "GET", "k"), ("s", "SET", "k", "v"),
             ("s", "GET", "k"), ("p", "PUBLISH", "c", "x"), ("s", None, 1), ("s", "MULTI"), ("s", "GET", "k"), ("s", "EXEC"),
             ("s", "DEL", "k"), ("s", "UNSUBSCRIBE", "c"),
         ], "3")
 
-    def test_publish_in_a_transaction_and_a_script(self):
-        self.both([
+    def test_publish_in_transaction_and_script(self):
+        self.compare([
             ("s", "SUBSCRIBE", "c"), ("p", "MULTI"), ("p", "SET", "{t}k", "v"), ("p", "PUBLISH", "c", "in multi"),
             ("p", "GET", "{t}k"),
             ("p", "DISCARD"), ("p", "DEL", "{t}k"),
@@ -142,8 +143,8 @@ class Judged(harness.JudgedTest, Base):
 class Fanout(Base):
     DIRECTIVES = {"workers": 2, "client-output-buffer-limit": ["pubsub", "4mb", "1mb", "60"]}
 
-    def test_order_over_channels(self):
-        """One publisher, many channels: a subscriber to all of them sees its order."""
+    def test_order_across_channels(self):
+        """A subscriber to many channels receives one publisher's messages in order."""
         names = ["o%d" % i for i in range(20)]
         subs = [self.subscribe(*names, resp=r) for r in (2, 3, 2)]
         p = self.client()
@@ -155,7 +156,7 @@ class Fanout(Base):
             self.assertEqual([tuple(c.read(20)[1:]) for _ in sent], sent)
 
     def test_one_upstream_subscription(self):
-        """Two hundred subscribers to a channel are one subscriber a worker at the node."""
+        """Two hundred subscribers to a channel need only one upstream subscription per worker."""
         subs = [self.subscribe("up") for _ in range(200)]
         counts = sum(n("PUBSUB", "NUMSUB", "up")[1] for n in self.cluster.nodes)
         self.assertEqual(counts, 2)
@@ -168,8 +169,8 @@ class Fanout(Base):
         wait_until(lambda: sum(n("PUBSUB", "NUMSUB", "up")[1] for n in self.cluster.nodes) == 0, what="no subscription left")
         self.assertEqual(p("PUBLISH", "up", "m"), 0)
 
-    def test_subscribers_elsewhere_count(self):
-        """One that subscribed at the node itself, and one behind another proxy."""
+    def test_counts_remote_subscribers(self):
+        """PUBLISH counts subscribers on another proxy and on the node itself."""
         other = self.start_proxy({"workers": 1})
         c = self.subscribe("far", proxy=other)
         mine = self.subscribe("far")
@@ -181,8 +182,8 @@ class Fanout(Base):
             direct("SUBSCRIBE", "far")
             self.assertEqual(p("PUBLISH", "far", "m"), 3)
 
-    def test_pushes_between_ordinary_replies(self):
-        """RESP3: messages come between replies, never inside one, also while a large reply is leaving."""
+    def test_pushes_between_replies(self):
+        """RESP3 messages arrive between replies, never inside one, even while a large reply is being sent."""
         c = self.subscribe("mix", resp=3)
         p = self.client()
         big = b"v" * 3000000
@@ -202,7 +203,7 @@ class Fanout(Base):
                 replies += 1
         self.assertEqual(pushes, list(range(len(pushes))))
 
-    def test_a_slow_subscriber_is_closed_and_others_are_not(self):
+    def test_only_slow_subscriber_is_closed(self):
         slow = self.proxy.client(rcvbuf=4096)
         self.addCleanup(slow.close)
         slow("SUBSCRIBE", "flood")
@@ -216,13 +217,13 @@ class Fanout(Base):
             self.assertEqual(fast.read(10)[2], body)
             got += 1
         self.assertEqual(got, 2000)
-        wait_until(lambda: p("PUBSUB", "NUMSUB", "flood")[1] == 1, what="the slow one to be closed")
+        wait_until(lambda: p("PUBSUB", "NUMSUB", "flood")[1] == 1, what="the slow subscriber to be closed")
         self.assertRegex(self.proxy.log(), "over the hard limit of class 'pubsub'.* raise 'client-output-buffer-limit'")
         if not harness.SANITIZER:
             self.assertLess(self.proxy.rss_kb() - before, 40000)
 
-    def test_a_message_tells_of_what_was_written_before_it(self):
-        """SET and PUBLISH in one pipeline, the key at a shard that is busy: who hears of it finds it."""
+    def test_publish_is_ordered_after_earlier_write(self):
+        """If SET and PUBLISH are pipelined, a subscriber sees the write even when the key's shard is busy."""
         c, other, p = self.subscribe("news"), self.client(), self.client()
         key = self.cluster.key(2, "news")
         spin = "local n = 0 for i = 1, tonumber(ARGV[1]) do n = n + i end return n"
@@ -253,7 +254,7 @@ class Fanout(Base):
         self.assertEqual(p("PUBSUB", "SHARDNUMSUB", names[0], names[1]), [names[0].encode(), 1, names[1].encode(), 1])
 
     def test_churn(self):
-        """Clients come and go at random; in the end nothing is left at the nodes, and every count was right."""
+        """Counts stay correct under random churn, and no subscription is left on the nodes afterward."""
         rng = random.Random(harness.SEED)
         names = ["churn%d" % i for i in range(5)]
         clients = []
@@ -285,8 +286,8 @@ class Fanout(Base):
         for c, _ in clients:
             c.close()
         for name in names:
-            wait_until(lambda: p("PUBSUB", "NUMSUB", name) == [name.encode(), 0], what="nobody to subscribe")
-        wait_until(lambda: not any(n("PUBSUB", "CHANNELS", "churn*") for n in self.cluster.nodes), what="nothing left")
+            wait_until(lambda: p("PUBSUB", "NUMSUB", name) == [name.encode(), 0], what="all subscribers to disconnect")
+        wait_until(lambda: not any(n("PUBSUB", "CHANNELS", "churn*") for n in self.cluster.nodes), what="all channels to be unsubscribed")
 
 
 @pytest.mark.core
@@ -298,22 +299,22 @@ class Notifications(Base):
 
     def test_from_every_primary(self):
         for resp in (2, 3):
-            space = self.subscribe("__keyspace@0__:*", command="PSUBSCRIBE", resp=resp)
+            keyspace = self.subscribe("__keyspace@0__:*", command="PSUBSCRIBE", resp=resp)
             event = self.subscribe("__keyevent@0__:set", resp=resp)
             everything = self.subscribe("*", command="PSUBSCRIBE", resp=resp)
             p = self.client()
             keys = [self.cluster.key(i) for i in range(3)]
             for key in keys:
                 p.ok("SET", key, "1")
-            self.assertEqual(self.events_of(space, 3), sorted((("__keyspace@0__:" + k).encode(), b"set") for k in keys))
+            self.assertEqual(self.events_of(keyspace, 3), sorted((("__keyspace@0__:" + k).encode(), b"set") for k in keys))
             self.assertEqual(self.events_of(event, 3), sorted((b"__keyevent@0__:set", k.encode()) for k in keys))
             self.assertEqual(len(self.events_of(everything, 6)), 6)
-            # What is published is heard once, not once a shard.
+            # A published message is delivered once, not once per shard.
             p.ok("PUBLISH", "plain", "m")
             self.assertEqual(flat(everything.read(10)), [b"pmessage", b"*", b"plain", b"m"])
             p.ok("PUBLISH", "plain", "end")
             self.assertEqual(flat(everything.read(10)), [b"pmessage", b"*", b"plain", b"end"])
-            for c in (space, event, everything):
+            for c in (keyspace, event, everything):
                 c.close()
 
     def test_expired(self):
@@ -325,18 +326,18 @@ class Notifications(Base):
         self.assertEqual(got, {self.cluster.key(i, "gone").encode() for i in range(3)})
 
 
-class Trouble(Base):
+class Failures(Base):
     NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 2}
 
-    def hears(self, c, publish, name):
-        """Publishes until the subscriber has heard a message of now."""
+    def wait_delivery(self, c, publish, name):
+        """Publishes a unique message until the subscriber receives it."""
         mark = "m%d" % random.getrandbits(48)
 
-        def heard():
+        def delivered():
             publish(name, mark)
-            # A message may be lost now, and then what others publish must not keep us from sending it again.
+            # The message may be lost, so republish after a deadline even if other messages keep arriving.
             again_at = time.monotonic() + 2 * harness.TIME_SCALE
             try:
                 while time.monotonic() < again_at:
@@ -346,10 +347,10 @@ class Trouble(Base):
                 pass
             return False
 
-        wait_until(heard, 30, "a message on %s" % name)
+        wait_until(delivered, 30, "a message on %s" % name)
 
-    def test_a_busy_node_is_asked_once(self):
-        """It answers nothing for longer than the proxy's housekeeping takes to come round: the link is not given up."""
+    def test_busy_node_gets_one_subscription(self):
+        """The proxy keeps the connection to a node that is busy for longer than the housekeeping interval."""
         primaries = [self.cluster.primary_of(i) for i in range(self.cluster.primaries)]
         for tracking in (False, True):
             with self.start_proxy({"connect-timeout": 30000}).client() as c:
@@ -363,11 +364,11 @@ class Trouble(Base):
                 self.assertEqual(c.read(), b"OK" if tracking else [b"subscribe", b"busy", 1])
                 for s in sleepers:
                     self.assertEqual(s.read(), b"OK")
-                asked = sum(n.calls("subscribe") + n.calls("client|tracking") for n in primaries) - before
-                self.assertEqual(asked, len(primaries) if tracking else 1)
+                requests = sum(n.calls("subscribe") + n.calls("client|tracking") for n in primaries) - before
+                self.assertEqual(requests, len(primaries) if tracking else 1)
 
-    def test_who_is_counted_has_the_message(self):
-        """While subscribers come and go on other workers: a count that says two means both subscriptions have it."""
+    def test_counted_subscribers_receive_message(self):
+        """While subscribers churn on other workers, every subscription that PUBLISH counts receives the message."""
         publishers = [self.client() for _ in range(3)]
         for i in range(150):
             c = harness.Client(self.proxy.port)
@@ -389,7 +390,7 @@ class Trouble(Base):
             self.assertEqual(publishers[0]("CLIENT", "KILL", "ID", number), 1)
             c.close()
 
-    def test_the_home_node_dies(self):
+    def test_pubsub_node_crash(self):
         c = self.subscribe("home", resp=3)
         pattern = self.subscribe("hom*", command="PSUBSCRIBE")
         p = self.client()
@@ -397,34 +398,34 @@ class Trouble(Base):
         old.kill()
         try:
             self.cluster.wait_promoted(0, old)
-            self.hears(c, lambda n, m: p("PUBLISH", n, m), "home")
-            self.hears(pattern, lambda n, m: p("PUBLISH", n, m), "home")
+            self.wait_delivery(c, lambda n, m: p("PUBLISH", n, m), "home")
+            self.wait_delivery(pattern, lambda n, m: p("PUBLISH", n, m), "home")
             self.assertEqual(p("PUBLISH", "home", "again"), 2)
             with self.proxy.client() as fresh:
                 self.assertEqual(fresh("SUBSCRIBE", "home"), [b"subscribe", b"home", 1])
         finally:
             self.cluster.heal()
 
-    def test_a_planned_failover(self):
+    def test_planned_failover(self):
         name = self.cluster.key(1, "planned")
         c = self.subscribe(name, command="SSUBSCRIBE")
         d = self.subscribe("plain")
         p = self.client()
         for shard in (0, 1):
             self.cluster.failover(shard)
-        self.hears(c, lambda n, m: p("SPUBLISH", n, m), name)
-        self.hears(d, lambda n, m: p("PUBLISH", n, m), "plain")
+        self.wait_delivery(c, lambda n, m: p("SPUBLISH", n, m), name)
+        self.wait_delivery(d, lambda n, m: p("PUBLISH", n, m), "plain")
         wait_until(lambda: p("PUBLISH", "plain", "m") == 1, what="the count to be right again")
 
-    def test_a_slot_moves(self):
+    def test_slot_migration(self):
         name = self.cluster.key(2, "moves", 4)
         c = self.subscribe(name, command="SSUBSCRIBE", resp=3)
         p = self.client()
         self.cluster.migrate_slot(harness.slot_of(name), self.cluster.primary_of(1))
-        self.hears(c, lambda n, m: p("SPUBLISH", n, m), name)
+        self.wait_delivery(c, lambda n, m: p("SPUBLISH", n, m), name)
         self.assertEqual(p("SPUBLISH", name, "m"), 1)
 
-    def test_no_message_twice_over_a_failover(self):
+    def test_no_duplicates_across_failover(self):
         c = self.subscribe("once")
         p = self.client()
         stop = []
@@ -439,9 +440,9 @@ class Trouble(Base):
 
         w = harness.Worker(publish)
         self.cluster.failover(0)
-        self.hears(c, lambda n, m: p("PUBLISH", n, m), "once")
-        heard = sent[0]
-        wait_until(lambda: sent[0] > heard + 10 or w.error, what="messages behind the mark")
+        self.wait_delivery(c, lambda n, m: p("PUBLISH", n, m), "once")
+        sent_before = sent[0]
+        wait_until(lambda: sent[0] > sent_before + 10 or w.error, what="messages after the marker")
         stop.append(1)
         last = w.finish()
         p.ok("PUBLISH", "once", "end")

@@ -1,4 +1,4 @@
-"""Random pipelines return the same bytes through the proxy as from a plain server. See random_commands.py."""
+"""Random pipelines return the same bytes through the proxy as from a standalone server. See random_commands.py."""
 
 import pytest
 
@@ -9,10 +9,10 @@ from random_commands import CLIENTS, COMMANDS, DifferentialTest
 @pytest.mark.tsan
 @pytest.mark.asan
 class Random(DifferentialTest):
-    def test_replies_are_those_of_redis(self):
+    def test_replies_match_redis(self):
         workers = [harness.Worker(self.one_client, i, COMMANDS // CLIENTS) for i in range(CLIENTS)]
         total = sum(w.finish(3000) for w in workers)
         self.assertGreaterEqual(total, COMMANDS // CLIENTS * CLIENTS)
-        with self.proxy.client() as proxy, self.judge.client() as judge:
-            self.assertEqual(proxy.ok("DBSIZE"), judge.ok("DBSIZE"))
-            self.assertEqual(sorted(proxy.ok("KEYS", "*")), sorted(judge.ok("KEYS", "*")))
+        with self.proxy.client() as proxy, self.reference.client() as reference:
+            self.assertEqual(proxy.ok("DBSIZE"), reference.ok("DBSIZE"))
+            self.assertEqual(sorted(proxy.ok("KEYS", "*")), sorted(reference.ok("KEYS", "*")))

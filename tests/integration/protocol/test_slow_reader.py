@@ -1,6 +1,7 @@
-"""
-A client that asks for gigabytes and reads nothing: the proxy's memory stays bounded, others on the same shard and
-worker stay fast, what is read in the end is whole; client-output-buffer-limit disconnects it.
+"""Backpressure for a client that requests gigabytes and does not read.
+
+Proxy memory stays bounded, other clients on the same shard and worker stay fast, and the replies arrive intact.
+client-output-buffer-limit disconnects the client.
 """
 
 import time
@@ -27,8 +28,8 @@ class SlowReader(harness.ProxyTest):
             c.ok("SET", self.big, self.value)
             c.ok("SET", self.small, "s")
 
-    def ask_for_much(self, proxy):
-        """A client with a small window that has 2 GB of replies coming and reads one of them."""
+    def start_slow_reader(self, proxy):
+        """Returns a client with a small receive buffer that has requested 2 GB and read only one reply."""
         c = proxy.client(rcvbuf=65536)
         self.addCleanup(c.close)
         c.send(harness.encode("GET", self.big) * REQUESTS)
@@ -39,38 +40,38 @@ class SlowReader(harness.ProxyTest):
         took = []
         with proxy.client() as c:
             for _ in range(count):
-                began = time.monotonic()
+                start = time.monotonic()
                 self.assertEqual(c("GET", self.small), b"s")
-                took.append(time.monotonic() - began)
+                took.append(time.monotonic() - start)
         return took
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory bounds mean nothing under a sanitizer")
     def test_memory_stays_bounded_and_others_fast(self):
-        self.bounded(1, LIMIT_MB)
+        self.check_memory_bound(1, LIMIT_MB)
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory bounds mean nothing under a sanitizer")
     def test_memory_of_five_slow_readers(self):
-        self.bounded(5, LIMIT_MB)
+        self.check_memory_bound(5, LIMIT_MB)
 
-    def bounded(self, readers, limit_mb):
+    def check_memory_bound(self, readers, limit_mb):
         proxy = self.start_proxy(self.DIRECTIVES)
-        began = time.monotonic()
+        start = time.monotonic()
 
         def limit_kb():
             """
             The proxy lets a client that reads nothing leave 1 MB unread and doubles that every second (see flow.c).
             limit_mb covers the first three seconds. A busy host takes longer to get through the test.
             """
-            return (limit_mb + readers * max(0, 2 ** int(time.monotonic() - began) - 8)) * 1024
+            return (limit_mb + readers * max(0, 2 ** int(time.monotonic() - start) - 8)) * 1024
 
-        slow = [self.ask_for_much(proxy) for _ in range(readers)]
+        slow = [self.start_slow_reader(proxy) for _ in range(readers)]
         peak = 0
         end = time.monotonic() + 3
         while time.monotonic() < end:
             self.timed_traffic(proxy, 200)
             peak = max(peak, proxy.rss_kb())
         self.assertLess(peak, limit_kb(), "resident memory, kB")
-        # The one who reads after all gets everything in order; the others leave.
+        # One client resumes reading and gets its replies in order. The others disconnect.
         for _ in range(100):
             self.assertEqual(slow[0].read(), self.value)
         for c in slow:
@@ -81,7 +82,7 @@ class SlowReader(harness.ProxyTest):
     @harness.unittest.skipIf(harness.SANITIZER, "a sanitizer is too slow for a gigabyte")
     @pytest.mark.timing
     def test_many_slow_readers_at_once(self):
-        """What they all ask for would keep the node busy for seconds: it is asked for little by little."""
+        """The combined requests would occupy the node for seconds, so the proxy forwards them gradually."""
         with self.client() as c:
             c.ok("SET", self.big, self.value[:100000])
         slow = [self.client(rcvbuf=65536) for _ in range(200)]
@@ -99,7 +100,7 @@ class SlowReader(harness.ProxyTest):
             c.close()
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory bounds mean nothing under a sanitizer")
-    def test_memory_of_many_leavers_comes_back(self):
+    def test_memory_is_released_after_disconnects(self):
         before = self.proxy.rss_kb()
         for _ in range(20):
             c = self.proxy.client(rcvbuf=65536)
@@ -110,7 +111,7 @@ class SlowReader(harness.ProxyTest):
         harness.wait_until(lambda: self.proxy.rss_kb() < before + 64 * 1024, 10, "memory to come back")
 
     def test_small_replies_unread(self):
-        """A flood of small requests whose replies are not read: reading stops, memory stays, then all is answered."""
+        """With a flood of unread small replies, the proxy stops reading, stays small, and later sends every reply."""
         count = 300000
         before = self.proxy.rss_kb()
         c = self.client(rcvbuf=65536)
@@ -126,10 +127,10 @@ class SlowReader(harness.ProxyTest):
         self.assertEqual(bytes(got), want)
         sender.finish()
 
-    def disconnected(self, limit):
+    def check_disconnects(self, limit):
         proxy = self.start_proxy({"workers": 1, "client-output-buffer-limit": limit})
-        slow = self.ask_for_much(proxy)
-        # Bystanders live on, whatever happens to the slow one.
+        slow = self.start_slow_reader(proxy)
+        # Other clients are unaffected.
         bystander = proxy.client()
         self.addCleanup(bystander.close)
 
@@ -143,27 +144,27 @@ class SlowReader(harness.ProxyTest):
         return proxy
 
     def test_hard_limit_disconnects(self):
-        self.disconnected(["normal", "2mb", "0", "0"])
+        self.check_disconnects(["normal", "2mb", "0", "0"])
 
     def test_soft_limit_disconnects(self):
-        self.disconnected(["normal", "0", "512kb", "1"])
+        self.check_disconnects(["normal", "0", "512kb", "1"])
 
-    def test_who_stops_reading_for_a_while_gets_everything(self):
-        """Longer than request-timeout, then slowly: what the node had answered long ago is not its delay."""
+    def test_paused_reader_gets_all_replies(self):
+        """Time spent waiting for a slow reader does not count toward request-timeout."""
         timeout_ms = int(max(2000, 500 * harness.TIME_SCALE))  # a busy node must still reply within it
         proxy = self.start_proxy({"workers": 1, "request-timeout": timeout_ms})
         c = proxy.client(rcvbuf=65536)
         self.addCleanup(c.close)
         c.send((harness.encode("GET", self.big) * 9 + harness.encode("INCR", self.small + "n")) * 20)
         self.assertEqual(c.read(), self.value)
-        time.sleep(2.5 * timeout_ms / 1000)  # the pause of the reader is the point, nothing is waited for
+        time.sleep(2.5 * timeout_ms / 1000)  # deliberately stop reading
         for i in range(1, 200):
             self.assertEqual(c.read(), i // 10 + 1 if i % 10 == 9 else self.value, "reply %d" % i)
-            time.sleep(0.01)  # as is its slowness
+            time.sleep(0.01)  # then read slowly
         self.assertEqual(c("GET", self.small + "n"), b"20")
 
-    def test_a_reader_stays_under_a_limit(self):
-        """A client that does read is not disconnected, however much it asks for."""
+    def test_active_reader_stays_under_limit(self):
+        """A client that keeps reading is never disconnected, however much it requests."""
         proxy = self.start_proxy({"workers": 1, "client-output-buffer-limit": ["normal", "32mb", "0", "0"]})
         c = proxy.client()
         self.addCleanup(c.close)

@@ -1,7 +1,7 @@
-"""
-CLIENT TRACKING through the proxy, in every mode, beside one redis-server; then what a cluster adds: keys of all shards,
-lost trackers, failover, moved slots. The judge of the second half is the rule that matters: whatever a client has cached
-and not been told to forget is what the server has.
+"""CLIENT TRACKING through the proxy.
+
+Every mode is compared with a standalone redis-server. The cluster tests (all shards, lost connections, failover, slot
+migration) check one invariant: a cached value that has not been invalidated matches the server.
 """
 
 import random
@@ -13,26 +13,30 @@ from harness import Push, wait_until
 
 
 def invalidated(frame):
-    """The keys that a push names; None for all."""
+    """Returns the keys in an invalidation message, or None for all keys."""
     assert frame[0] == b"invalidate", frame
     return frame[1]
 
 
 @pytest.mark.tsan
 @pytest.mark.core
-class Modes(harness.JudgedTest):
+class Modes(harness.ReferenceTest):
     DIRECTIVES = {"workers": 2}
 
-    def both(self, steps):
-        """(who, command...) sends and reads one frame; (who, None, n) reads n frames. `@x` is x's client id."""
+    def compare(self, steps):
+        """Runs the steps on the proxy and the reference server, and compares every frame.
+
+        (client, command...) sends a command and reads one frame. (client, None, n) reads n frames. `@x` is the ID of
+        client x.
+        """
         sides = []
-        for port in (self.proxy.port, self.judge.port):
+        for port in (self.proxy.port, self.reference.port):
             clients, ids, seen = {}, {}, []
-            for who, *command in steps:
-                if who not in clients:
-                    clients[who] = harness.Client(port)
-                    ids["@" + who] = clients[who].ok("CLIENT", "ID")
-                c = clients[who]
+            for client_name, *command in steps:
+                if client_name not in clients:
+                    clients[client_name] = harness.Client(port)
+                    ids["@" + client_name] = clients[client_name].ok("CLIENT", "ID")
+                c = clients[client_name]
                 if command[0] is not None:
                     c.cmd(*[ids.get(w, w) for w in command])
                 for _ in range(1 if command[0] is not None else command[1]):
@@ -41,14 +45,14 @@ class Modes(harness.JudgedTest):
                     for i in ids.values() if b"redirect" in raw or "GETREDIR" in command else ():
                         raw = raw.replace(b":%d\r\n" % i, b":ID\r\n")
                     if command[0] != "HELLO":
-                        seen.append((who, command, raw))
+                        seen.append((client_name, command, raw))
             for c in clients.values():
                 c.close()
             sides.append(seen)
         self.assertEqual(sides[0], sides[1])
 
     def test_default(self):
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON"), ("a", "GET", "k"), ("b", "SET", "k", "1"), ("a", None, 1),
             ("b", "SET", "k", "2"), ("a", "PING"), ("a", "GET", "k"), ("a", "SET", "k", "3"), ("a", None, 1),
             ("a", "MGET", "{h}1", "{h}2"), ("b", "DEL", "{h}1"), ("b", "SET", "{h}2", "x"), ("a", None, 1),
@@ -58,14 +62,14 @@ class Modes(harness.JudgedTest):
         ])
 
     def test_noloop(self):
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "NOLOOP"), ("a", "GET", "k"), ("a", "SET", "k", "1"),
             ("a", "PING"), ("a", "GET", "k"), ("b", "SET", "k", "2"), ("a", None, 1), ("a", "CLIENT", "TRACKINGINFO"),
             ("b", "DEL", "k"),
         ])
 
     def test_optin(self):
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "OPTIN"), ("a", "GET", "k"), ("b", "SET", "k", "1"),
             ("a", "PING"), ("a", "CLIENT", "CACHING", "YES"), ("a", "GET", "k"), ("b", "SET", "k", "2"), ("a", None, 1),
             ("a", "CLIENT", "CACHING", "YES"), ("a", "CLIENT", "TRACKINGINFO"), ("a", "GET", "k"), ("b", "SET", "k", "3"),
@@ -75,14 +79,14 @@ class Modes(harness.JudgedTest):
         ])
 
     def test_optout(self):
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "OPTOUT"), ("a", "GET", "k"), ("b", "SET", "k", "1"),
             ("a", None, 1), ("a", "CLIENT", "CACHING", "NO"), ("a", "GET", "k"), ("b", "SET", "k", "2"), ("a", "PING"),
             ("a", "CLIENT", "CACHING", "YES"), ("a", "CLIENT", "TRACKINGINFO"), ("b", "DEL", "k"),
         ])
 
     def test_bcast(self):
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "u:", "PREFIX", "o:"),
             ("b", "SET", "u:1", "1"), ("a", None, 1), ("b", "SET", "x:1", "1"), ("b", "SET", "o:1", "1"), ("a", None, 1),
             ("a", "CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "x:"), ("b", "SET", "x:1", "2"), ("a", None, 1),
@@ -90,20 +94,20 @@ class Modes(harness.JudgedTest):
             ("b", "DEL", "x:1"), ("a", None, 1), ("a", "CLIENT", "TRACKING", "OFF"), ("b", "SET", "u:1", "3"), ("a", "PING"),
             ("b", "DEL", "u:1"),
         ])
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "BCAST"), ("b", "SET", "anything", "1"), ("a", None, 1),
             ("a", "CLIENT", "TRACKINGINFO"), ("b", "DEL", "anything"), ("a", None, 1),
         ])
 
-    def test_other_options_on_the_way(self):
-        """What was read under the options of before is still told of, and told once."""
-        self.both([
+    def test_changing_options_while_tracking(self):
+        """Keys read under the previous options are still invalidated, exactly once."""
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON"), ("a", "GET", "k"), ("a", "GET", "l"),
             ("a", "CLIENT", "TRACKING", "ON", "NOLOOP"), ("b", "SET", "k", "1"), ("a", None, 1), ("a", "SET", "l", "1"),
             ("a", "PING"), ("a", "CLIENT", "TRACKING", "ON", "OPTIN"), ("a", "GET", "k"), ("b", "SET", "k", "2"),
             ("a", "PING"), ("b", "DEL", "k", "l"),
         ])
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "u:"), ("b", "SET", "u:1", "1"),
             ("a", None, 1), ("a", "CLIENT", "TRACKING", "ON", "BCAST"), ("b", "SET", "x:1", "1"), ("a", None, 1),
             ("a", "CLIENT", "TRACKINGINFO"), ("b", "DEL", "x:1"), ("a", None, 1), ("a", "CLIENT", "TRACKING", "OFF"),
@@ -113,23 +117,23 @@ class Modes(harness.JudgedTest):
     def test_redirect(self):
         for hello in ([], [("b", "HELLO", "3")]):
             listen = [] if hello else [("b", "SUBSCRIBE", "__redis__:invalidate")]
-            self.both(hello + listen + [
+            self.compare(hello + listen + [
                 ("a", "CLIENT", "TRACKING", "ON", "REDIRECT", "@b"), ("a", "CLIENT", "GETREDIR"), ("a", "GET", "k"),
                 ("c", "SET", "k", "1"), ("b", None, 1), ("a", "HGETALL", "{k}h"), ("c", "HSET", "{k}h", "f", "v"), ("b", None, 1),
                 ("a", "HGETALL", "{k}h"), ("a", "ZRANGE", "{k}z", "0", "-1", "WITHSCORES"), ("a", "CLIENT", "TRACKINGINFO"),
                 ("c", "DEL", "k", "{k}h"), ("b", None, 1),
             ])
 
-    def test_redirect_of_bcast_from_resp3(self):
-        self.both([
+    def test_bcast_redirect_from_resp3(self):
+        self.compare([
             ("b", "SUBSCRIBE", "__redis__:invalidate"), ("a", "HELLO", "3"),
             ("a", "CLIENT", "TRACKING", "ON", "REDIRECT", "@b", "BCAST", "PREFIX", "r:"), ("c", "SET", "r:1", "1"), ("b", None, 1),
             ("c", "DEL", "r:1"), ("b", None, 1), ("a", "PING"),
         ])
 
-    def test_wrong_words(self):
+    def test_invalid_arguments(self):
         on = ("CLIENT", "TRACKING", "ON")
-        self.both([("a", "HELLO", "3")] + [("a",) + c for c in (
+        self.compare([("a", "HELLO", "3")] + [("a",) + c for c in (
             ("CLIENT", "TRACKING"), ("CLIENT", "TRACKING", "MAYBE"), on + ("NOSUCH",), on + ("REDIRECT",), on + ("PREFIX",),
             on + ("REDIRECT", "x"), on + ("REDIRECT", "999999"), on + ("PREFIX", "a"), on + ("BCAST", "OPTIN"),
             on + ("BCAST", "OPTOUT"), on + ("OPTIN", "OPTOUT"), on + ("BCAST", "PREFIX", "foo", "PREFIX", "foobar"),
@@ -143,19 +147,20 @@ class Modes(harness.JudgedTest):
             ("CLIENT", "TRACKING", "OFF", "NOSUCH"),
         )])
 
-    def test_flushall_is_told_once(self):
+    def test_flushall_invalidates_once(self):
+        """Every shard sends a flush invalidation, but the client receives only one, as from a standalone Redis.
+
+        The last shard sends its invalidation after its reply to b, so b does another round trip first. Otherwise, a
+        read by a in between could be invalidated again.
         """
-        Every shard says that all is to be forgotten; a client of one Redis hears it once. (The last of them writes that after
-        its reply to b; when it answers b again, it has. Between the two a could ask for something new, which is told anew.)
-        """
-        self.both([
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON"), ("b", "SET", "k", "1"), ("b", "SET", "l", "1"),
             ("b", "SET", "m", "1"), ("a", "GET", "k"), ("a", "GET", "l"), ("a", "GET", "m"), ("b", "FLUSHALL"),
             ("b", "GET", "k"), ("a", None, 1), ("a", "PING"), ("a", "GET", "k"), ("b", "FLUSHALL"), ("a", None, 1), ("a", "PING"),
         ])
 
-    def test_reset_ends_it(self):
-        self.both([
+    def test_reset_disables_tracking(self):
+        self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON"), ("a", "GET", "k"), ("a", "RESET"),
             ("a", "CLIENT", "TRACKINGINFO"), ("b", "SET", "k", "1"), ("a", "PING"), ("b", "DEL", "k"),
         ])
@@ -170,7 +175,7 @@ class Cache:
         self.c.ok("CLIENT", "TRACKING", "ON", *options)
         self.known = {}
 
-    def take(self, frame):
+    def invalidate(self, frame):
         keys = invalidated(frame)
         if keys is None:
             self.known.clear()
@@ -184,7 +189,7 @@ class Cache:
             frame = self.c.read(20)
             if not isinstance(frame, Push):
                 return frame
-            self.take(frame)
+            self.invalidate(frame)
 
     def get(self, key):
         key = harness.to_bytes(key)
@@ -195,7 +200,7 @@ class Cache:
         return self.known[key]
 
     def drain(self):
-        """Takes every push that has come."""
+        """Processes all pending invalidations."""
         self.call("PING")
 
 
@@ -209,14 +214,14 @@ class Cluster(harness.ProxyTest):
         self.addCleanup(cache.c.close)
         return cache
 
-    def agrees(self, cache, truth):
-        """Within a moment nothing is cached that is not so."""
+    def wait_consistent(self, cache, expected):
+        """Waits until the cache holds no stale value."""
 
-        def same():
+        def consistent():
             cache.drain()
-            return all(truth.get(k, v) == v for k, v in cache.known.items())
+            return all(expected.get(k, v) == v for k, v in cache.known.items())
 
-        wait_until(same, 10, "the cache to agree")
+        wait_until(consistent, 10, "the cache to agree")
 
     def test_keys_of_all_shards(self):
         for options in ((), ("NOLOOP",), ("BCAST",), ("BCAST", "PREFIX", "{"), ("OPTOUT",)):
@@ -224,20 +229,20 @@ class Cluster(harness.ProxyTest):
             p = self.client()
             rng = random.Random(3)
             keys = [self.cluster.key(i % 3, "all", n=i).encode() for i in range(24)]
-            truth = {}
+            expected = {}
             for key in keys:
                 p.ok("DEL", key)
-                truth[key] = None
+                expected[key] = None
             for _ in range(400):
                 key = rng.choice(keys)
                 if rng.random() < 0.6:
                     cache.get(key)
                 else:
-                    truth[key] = b"%d" % rng.getrandbits(20)
-                    p.ok("SET", key, truth[key])
-            self.agrees(cache, truth)
+                    expected[key] = b"%d" % rng.getrandbits(20)
+                    p.ok("SET", key, expected[key])
+            self.wait_consistent(cache, expected)
             p.ok("FLUSHALL")
-            self.agrees(cache, {k: None for k in keys})
+            self.wait_consistent(cache, {k: None for k in keys})
 
     def test_split_reads_are_tracked(self):
         cache = self.cache()
@@ -252,8 +257,8 @@ class Cluster(harness.ProxyTest):
             got.update(invalidated(cache.c.read(10)))
         self.assertEqual(got, {k.encode() for k in keys})
 
-    def test_a_slot_moves(self):
-        """Also a key that was absent when it was read, and is set at the new owner."""
+    def test_slot_migration(self):
+        """Also covers a key that was missing when read and is then created on the new owner."""
         p = self.client()
         for options in ((), ("BCAST",)):
             n = 7 if options else 8
@@ -265,18 +270,18 @@ class Cluster(harness.ProxyTest):
             self.cluster.migrate_slot(harness.slot_of(here), self.cluster.primary_of(1))
             p.ok("SET", here, "new")
             p.ok("SET", absent, "new")
-            self.agrees(cache, {here.encode(): b"new", absent.encode(): b"new"})
+            self.wait_consistent(cache, {here.encode(): b"new", absent.encode(): b"new"})
             self.assertEqual((cache.get(here), cache.get(absent)), (b"new", b"new"))
             p.ok("SET", here, "newer")
-            self.agrees(cache, {here.encode(): b"newer", absent.encode(): b"new"})
+            self.wait_consistent(cache, {here.encode(): b"newer", absent.encode(): b"new"})
 
-    def test_no_push_comes_before_the_reply(self):
-        """Some nodes track already, and tell of it, while another one keeps the client waiting."""
+    def test_no_push_before_tracking_reply(self):
+        """Some nodes already send invalidations while a frozen node delays the reply to CLIENT TRACKING."""
         p = self.client()
         key = self.cluster.key(0, "early").encode()
         node, slow = self.cluster.primary_of(0), self.cluster.primary_of(1)
         trackers = lambda: int(node.info("clients")["tracking_clients"])
-        wait_until(lambda: trackers() == 0, 10, "the clients of before to be gone")
+        wait_until(lambda: trackers() == 0, 10, "earlier clients to disconnect")
         c = self.client()
         c.ok("HELLO", "3")
         slow.freeze()
@@ -290,7 +295,7 @@ class Cluster(harness.ProxyTest):
         p.ok("SET", key, "2")
         self.assertEqual(invalidated(c.read(20)), [key])
 
-    def test_a_primary_dies(self):
+    def test_primary_crash(self):
         p = self.client()
         for options, shard in (((), 1), (("BCAST",), 2)):
             key = self.cluster.key(shard, "dies")
@@ -302,14 +307,14 @@ class Cluster(harness.ProxyTest):
             try:
                 self.cluster.wait_promoted(shard, old)
                 wait_until(lambda: p("SET", key, "new") == b"OK", 20, "the new primary")
-                self.agrees(cache, {key.encode(): b"new"})
+                self.wait_consistent(cache, {key.encode(): b"new"})
                 self.assertEqual(cache.get(key), b"new")
                 p.ok("SET", key, "newer")
-                self.agrees(cache, {key.encode(): b"newer"})
+                self.wait_consistent(cache, {key.encode(): b"newer"})
             finally:
                 self.cluster.heal()
 
-    def test_a_planned_failover(self):
+    def test_planned_failover(self):
         p = self.client()
         key = self.cluster.key(0, "planned")
         p.ok("SET", key, "old")
@@ -319,15 +324,15 @@ class Cluster(harness.ProxyTest):
         self.cluster.failover(0)
         wait_until(lambda: p("SET", key, "new") == b"OK", 20, "the new primary")
         for cache in caches:
-            self.agrees(cache, {key.encode(): b"new"})
+            self.wait_consistent(cache, {key.encode(): b"new"})
         for value in (b"a", b"b", b"c"):
             for cache in caches:
                 cache.get(key)
             p.ok("SET", key, value)
             for cache in caches:
-                self.agrees(cache, {key.encode(): value})
+                self.wait_consistent(cache, {key.encode(): value})
 
-    def test_the_target_of_a_redirect_leaves(self):
+    def test_redirect_target_disconnects(self):
         listener = self.proxy.client()
         number = listener.ok("CLIENT", "ID")
         listener("SUBSCRIBE", "__redis__:invalidate")
@@ -341,7 +346,7 @@ class Cluster(harness.ProxyTest):
         self.assertEqual(c.read(10), Push([b"tracking-redir-broken", number]))
         self.assertIn(b"broken_redirect", dict(c("CLIENT", "TRACKINGINFO"))[b"flags"])
 
-    def test_links_go_with_the_client(self):
+    def test_tracking_connections_close_with_client(self):
         def links():
             return sum(n("CLIENT", "LIST").count(b"flags=t") for n in self.cluster.live_nodes())
 

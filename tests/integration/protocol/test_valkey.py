@@ -1,6 +1,4 @@
-"""
-Valkey 8 as the shards: the same promises in small. Skipped where valkey-server is not installed.
-"""
+"""Smoke tests with Valkey 8 as the shards. Skipped if valkey-server is not installed."""
 
 import shutil
 
@@ -32,13 +30,13 @@ class Valkey(harness.ProxyTest):
         self.assertError(c("RENAME", "a", "b"), "CROSSSLOT")
         self.assertEqual(c("DBSIZE"), 0)
 
-    def test_reads_over_slots(self):
+    def test_cross_slot_reads(self):
         with self.proxy.client() as c:
             self.assertEqual([c("SADD", "a", 1, 2), c("SADD", "b", 2, 3), c("SINTER", "a", "b")], [2, 2, [b"2"]])
             self.assertError(c("SMOVE", "a", "b", 1), "CROSSSLOT")
             self.assertEqual(c("DEL", "a", "b"), 2)
 
-    def test_slot_move(self):
+    def test_slot_migration(self):
         c = self.client()
         slot = harness.slot_of("{vk}")
         keys = [b"{vk}%d" % i for i in range(20)]
@@ -54,7 +52,7 @@ class Valkey(harness.ProxyTest):
         self.assertEqual(c("MGET", *keys), keys)
         self.assertEqual(c("UNLINK", b"{vk}new", *keys), 21)
 
-    def test_what_only_valkey_has(self):
+    def test_valkey_only_commands(self):
         c = self.client()
         self.assertEqual(c("CLIENT", "SETINFO", "LIB-NAME", "redis-py"), b"OK")
         self.assertEqual(c("CLIENT", "SETINFO", "lib-ver", "5.0.1"), b"OK")

@@ -1,6 +1,6 @@
-"""
-Nodes that soon say that they are busy (busy-reply-threshold 300, as the metadata service sets it): clients wait for the
-end of a long script, as they would in front of one Redis with its default of five seconds.
+"""Nodes that return BUSY early (busy-reply-threshold 300, as the metadata service sets it).
+
+Clients still wait for a long script, as they would on a standalone Redis with its default threshold of five seconds.
 """
 
 import time
@@ -12,7 +12,7 @@ ENDLESS = "while true do end"
 
 
 class Busy(harness.ProxyTest):
-    NODE_TIMEOUT = 60000  # a node that runs a script sends no PING, and may not be taken for dead
+    NODE_TIMEOUT = 60000  # a node sends no PING during a script and must not be marked as failed
     NODE_CONFIG = {"busy-reply-threshold": 300}
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 
@@ -22,12 +22,12 @@ class Busy(harness.ProxyTest):
         self.key = self.cluster.key(0, "k")
 
     def tearDown(self):
-        """Whatever has failed: no script runs on into the next test."""
+        """Kills any script that a failed test left running."""
         with self.node.client() as c:
             c("SCRIPT", "KILL")
 
     def occupy(self, script, *args, through=None):
-        """Starts a script at the first shard and waits until the node says so; answers the client that waits for it."""
+        """Starts a script on the first shard and waits until the node returns BUSY. Returns the script's client."""
         runner = through or self.node.client()
         self.addCleanup(runner.close)
         runner.cmd("EVAL", script, 1, self.key, *args)
@@ -35,8 +35,8 @@ class Busy(harness.ProxyTest):
             harness.wait_until(lambda: getattr(c("DBSIZE"), "code", "") == "BUSY", 10, "the script to run")
         return runner
 
-    def test_clients_wait_for_the_end(self):
-        """Each command runs, and runs once."""
+    def test_clients_wait_for_script(self):
+        """Each command runs exactly once."""
         self.client().ok("RPUSH", self.key + "list", "a", "b")
         other = self.cluster.key(1, "other")
         large = "v" * (2 << 20)
@@ -63,42 +63,45 @@ class Busy(harness.ProxyTest):
             self.client().ok("DEL", *[self.key + name for name in "nms"])
             self.client().ok("LPUSH", self.key + "list", "a")
 
-    def test_few_ask_whether_it_is_over(self):
+    def test_polling_is_rate_limited(self):
         clients = [self.client() for _ in range(50)]
         before = self.node.error_count("BUSY")
-        began = time.monotonic()
+        start = time.monotonic()
         runner = self.occupy(LONG, 1.5)
         for client in clients:
             client.cmd("INCR", self.key + "many")
         self.assertEqual(sorted(client.read() for client in clients), list(range(1, 51)))
         self.assertEqual(runner.read(), b"done")
-        # Each worker asks every 20 ms; before it knew, each client may have; and this test did, until the node was busy.
-        limit = 1 + len(clients) + 2 * 50 * (time.monotonic() - began)
+        # Each worker polls every 20 ms. Each client may also get one BUSY before that, and occupy() gets one.
+        limit = 1 + len(clients) + 2 * 50 * (time.monotonic() - start)
         self.assertLess(self.node.error_count("BUSY") - before, limit)
 
-    def told(self, request_timeout, after_s):
-        """An endless script: clients are told after so long, and from then on at once. SCRIPT KILL always comes through."""
+    def check_busy_errors(self, request_timeout, after_s):
+        """Checks that an endless script causes BUSY errors after `after_s`, and that SCRIPT KILL gets through.
+
+        Returns the number of BUSY replies that the node sent.
+        """
         proxy = self.start_proxy({"workers": 1, "request-timeout": request_timeout})
         before = self.node.error_count("BUSY")
         runner = self.occupy(ENDLESS)
         with proxy.client() as c:
-            began = time.monotonic()
+            start = time.monotonic()
             for command in (("GET", self.key), ("SET", self.key, "v"), ("DBSIZE",), ("GET", self.key)):
                 self.assertError(c(*command), "BUSY Redis is busy running a script. You can only call SCRIPT KILL")
-                self.assertGreater(time.monotonic() - began, after_s)
+                self.assertGreater(time.monotonic() - start, after_s)
             c.ok("CONFIG", "SET", "request-timeout", 20000)
             self.assertEqual(c("SCRIPT", "KILL"), b"OK")
             self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
             self.assertEqual(c.pipeline([("SET", self.key, "v"), ("GET", self.key)]), [b"OK", b"v"])
         return self.node.error_count("BUSY") - before
 
-    def test_clients_are_told_after_five_seconds(self):
-        """As by one Redis; once the time is over, nobody waits that long again."""
+    def test_returns_busy_after_five_seconds(self):
+        """As in Redis, only the first request waits five seconds. Later ones fail immediately."""
         # A waiting request is retried at most every 20 ms, so one five-second wait causes up to 250 BUSY replies.
-        self.assertLess(self.told(600000, 4.5), 275, "more than one request waited")
+        self.assertLess(self.check_busy_errors(600000, 4.5), 275, "more than one request waited")
 
-    def test_clients_are_told_by_request_timeout(self):
-        self.told(700, 0.6)
+    def test_returns_busy_after_request_timeout(self):
+        self.check_busy_errors(700, 0.6)
 
     def test_kill_while_others_wait(self):
         runner = self.occupy(ENDLESS)
@@ -109,7 +112,7 @@ class Busy(harness.ProxyTest):
         self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
         self.assertEqual(sorted(client.read() for client in waiting), [1, 2, 3, 4])
 
-    def test_errors_of_scripts_are_theirs(self):
+    def test_script_errors_are_not_retried(self):
         c, slot = self.client(), harness.slot_of(self.key)
         codes = ("BUSY", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "NOAUTH", "NOSCRIPT", "READONLY", "MASTERDOWN", "MOVED %d" % slot, "ASK %d" % slot)
         for runs, code in enumerate(codes, 1):

@@ -18,9 +18,9 @@ from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, judge, load_b
 pytestmark = pytest.mark.release_only
 
 # A worker's timer wakes its event loop ten times per second. Idle clients must cause no other system calls.
-TIMER_WAITS_A_SECOND = 10
-# Clients that say nothing: what they have said before.
-SILENT = (
+TIMER_WAKEUPS_PER_SECOND = 10
+# The commands that each kind of idle client sends before it goes idle.
+IDLE = (
     [("GET", "key:1")],
     [("SUBSCRIBE", "silence")],
     [("WATCH", "key:1")],
@@ -30,7 +30,7 @@ BLOCKED = (("BLPOP", "nothing", 0), ("XREAD", "BLOCK", 60000, "STREAMS", "no str
 
 
 class Cost(harness.ProxyTest):
-    """Every row with one meter: a test a row, made from cost_workloads.ROWS."""
+    """Measures every workload with one meter. add_row_tests() generates a test per row of cost_workloads.ROWS."""
 
     METER = None
     proxy = None
@@ -42,7 +42,7 @@ class Cost(harness.ProxyTest):
             raise harness.unittest.SkipTest(missing)
         cls.notes = []
         cls.baseline = load_baseline()
-        differs = differences(cls.METER.FIGURE, cost_meter.surroundings(), cls.baseline["surroundings"])
+        differs = differences(cls.METER.FIGURE, cost_meter.host_environment(), cls.baseline["surroundings"])
         cls.allowed = ALLOWED_ELSEWHERE if differs else ALLOWED
         if differs:
             cls.notes.append("%s may be %.2f times the baseline here: %s" % (cls.METER.FIGURE, cls.allowed, differs))
@@ -68,7 +68,7 @@ class Cost(harness.ProxyTest):
 class Instructions(Cost):
     METER = cost_meter.Instructions
 
-    def test_sampling_of_hot_keys_takes_under_one_percent(self):
+    def test_hot_key_sampling_costs_under_one_percent(self):
         for name in ("get", "get-pipeline", "mget"):
             cost, share = self.proxy.inlined(cost_workloads.ROWS[name], "proxy/core/hot_keys.h")
             self.notes.append("%s: sampling takes %.1f instructions, %.2f %%" % (name, cost, 100 * share))
@@ -78,20 +78,20 @@ class Instructions(Cost):
 class SystemCalls(Cost):
     METER = cost_meter.SystemCalls
 
-    # What is measured is a second in which nobody says anything.
-    def check_quiet(self):
-        began = time.monotonic()
+    # Counts the system calls in one idle second.
+    def check_idle(self):
+        start = time.monotonic()
         self.proxy.begin()
         time.sleep(1)
         counts = self.proxy.take()
-        spent = time.monotonic() - began  # a second, or more where the machine was busy elsewhere
+        spent = time.monotonic() - start  # more than a second on a busy host
         text = "system calls of a quiet second: %s" % self.proxy.names
         self.assertEqual([counts[kind] for kind in ("read", "write", "other")], [0, 0, 0], text)
-        self.assertLessEqual(counts["poll"], TIMER_WAITS_A_SECOND * spent + 2, text)
+        self.assertLessEqual(counts["poll"], TIMER_WAKEUPS_PER_SECOND * spent + 2, text)
 
-    def test_silent_clients_cost_nothing(self):
-        self.check_quiet()
-        for commands in SILENT:
+    def test_idle_clients_cost_nothing(self):
+        self.check_idle()
+        for commands in IDLE:
             for _ in range(10):
                 self.client().pipeline(commands)
         for commands in BLOCKED:
@@ -104,42 +104,42 @@ class SystemCalls(Cost):
             "the clients to block on the nodes",
         )
         self.client().ok("GET", "key:1")  # the proxy has read all earlier replies by now
-        self.check_quiet()
+        self.check_idle()
 
 
-class Judging(harness.unittest.TestCase):
-    """That a regression would be seen."""
+class BaselineComparison(harness.unittest.TestCase):
+    """Checks that the comparison with the baseline detects regressions."""
 
     BASELINE = {"read": 1.0, "calls": 2.0}
 
-    def judged(self, factor, allowed=ALLOWED, baseline=BASELINE):
+    def compare(self, factor, allowed=ALLOWED, baseline=BASELINE):
         found = {kind: n * factor for kind, n in self.BASELINE.items()}
         return judge("get", "calls", found, baseline, allowed)
 
-    def test_more_than_allowed_fails_and_says_what(self):
-        failure, note = self.judged(1.11)
+    def test_regression_fails_with_details(self):
+        failure, note = self.compare(1.11)
         for part in ("get (GET 64 B): 2.22 calls per request, baseline 2, ratio 1.110, allowed 1.10", "read 1.11 (1)"):
             self.assertIn(part, failure)
         self.assertEqual(note, "")
 
-    def test_within_what_is_allowed_nothing_is_said(self):
+    def test_result_within_margin_passes(self):
         for factor in (0.91, 1, 1.09):
-            self.assertEqual(self.judged(factor), ("", ""))
-        self.assertEqual(self.judged(1.29, ALLOWED_ELSEWHERE), ("", ""))
+            self.assertEqual(self.compare(factor), ("", ""))
+        self.assertEqual(self.compare(1.29, ALLOWED_ELSEWHERE), ("", ""))
 
-    def test_much_less_is_noted(self):
-        failure, note = self.judged(0.8)
+    def test_large_improvement_is_noted(self):
+        failure, note = self.compare(0.8)
         self.assertEqual(failure, "")
         self.assertIn("ratio 0.800", note)
         self.assertIn("--rewrite", note)
 
-    def test_a_row_without_a_baseline_fails(self):
-        self.assertIn("no baseline", self.judged(1, baseline={})[0])
+    def test_row_without_baseline_fails(self):
+        self.assertIn("no baseline", self.compare(1, baseline={})[0])
 
-    def test_the_baseline_has_the_rows_of_the_table(self):
+    def test_baseline_covers_all_rows(self):
         self.assertEqual(list(load_baseline()["rows"]), list(cost_workloads.ROWS))
 
-    def test_other_versions_are_told_apart_and_updates_are_not(self):
+    def test_detects_new_versions_but_ignores_patch_updates(self):
         here = dict.fromkeys(DEPENDS["instructions"], "1:2.36-9+deb12u10")
         self.assertEqual(differences("instructions", here, dict(here, libc6="2.36-9+deb12u7")), "")
         self.assertEqual(differences("calls", here, dict(here, compiler="gcc 13")), "")
@@ -148,7 +148,7 @@ class Judging(harness.unittest.TestCase):
 
 def add_row_tests(cls):
     for name in cost_workloads.ROWS:
-        if cls.METER.FIGURE == "calls" and name in cost_workloads.ARRIVE_AS_THEY_LIKE:
+        if cls.METER.FIGURE == "calls" and name in cost_workloads.TIMING_DEPENDENT_ROWS:
             continue
         setattr(cls, "test_" + name.replace("-", "_"), lambda self, name=name: self.check_row(name))
 

@@ -1,7 +1,7 @@
-"""
-Discovery against real clusters: tests/tools/discovery_probe.c prints each topology that it publishes as a line of
-JSON; the tests wait for a picture that satisfies a condition, and where speed is promised, measure it against what
-the nodes themselves say. Nothing is mocked; every class starts its own small cluster and ends it.
+"""Topology discovery against real clusters.
+
+tests/tools/discovery_probe.c prints each published topology as a line of JSON. The tests wait for a topology that
+satisfies a condition. Timing tests also measure how far it lags the nodes.
 """
 
 import json
@@ -19,7 +19,7 @@ from harness import Cluster, Server, wait_until
 
 
 class Probe:
-    """A running discovery_probe; its topologies are collected by a thread as they come."""
+    """A running discovery_probe. A thread collects the topologies that it prints."""
 
     def __init__(self, seeds, *auth):
         self.maps = []
@@ -34,17 +34,17 @@ class Probe:
             seen["at"] = time.monotonic()
             self.maps.append(seen)
 
-    def tell(self, word):
-        self.proc.stdin.write(word.encode() + b"\n")
+    def send(self, command):
+        self.proc.stdin.write(command.encode() + b"\n")
         self.proc.stdin.flush()
 
     def log(self):
-        # pread: the child appends through the same open file, whose offset must stay its own.
+        # Use pread, because the child shares the file offset.
         fd = self.log_file.fileno()
         return os.pread(fd, os.fstat(fd).st_size, 0).decode(errors="replace")
 
     def satisfying(self, cond):
-        """The newest topology if it satisfies cond; one without the node or owner that cond looks at does not."""
+        """Returns the latest topology if it satisfies cond. A lookup of a missing node or owner counts as false."""
         try:
             newest = self.maps[-1]
             return newest if cond(newest) else None
@@ -52,14 +52,14 @@ class Probe:
             return None
 
     def wait(self, cond, what, timeout=10):
-        """Waits until the newest topology satisfies cond; answers that topology."""
+        """Waits until the latest topology satisfies cond, and returns it."""
         try:
             return wait_until(lambda: self.satisfying(cond), timeout, what)
         except harness.WaitTimeout as e:
             raise harness.WaitTimeout("%s\nlast map: %r\nlog:\n%s" % (e, self.maps[-1:], self.log()[-3000:]))
 
     def close(self):
-        """Ends in good order; the status tells whether the loop was left clean."""
+        """Stops the probe and returns (exit status, log). The status is 0 if the event loop shut down cleanly."""
         if self.proc.poll() is None:
             self.proc.stdin.close()
         code = self.proc.wait(20 * harness.TIME_SCALE)
@@ -81,7 +81,7 @@ def owner_of(topo, slot):
     return None
 
 
-def whole(topo, nodes, shards=3):
+def is_complete(topo, nodes, shards=3):
     return (topo["owned"] == 16384 and topo["shards"] == shards and len(topo["nodes"]) == nodes
             and all(n["reachable"] and not n["failed"] for n in topo["nodes"]))
 
@@ -116,18 +116,18 @@ class WithReplicas(DiscoveryTest):
     def setUp(self):
         self.cluster.heal()
 
-    def started(self, seeds=None):
+    def start_probe(self, seeds=None):
         probe = self.probe(seeds or self.cluster.nodes[0].addr)
-        probe.wait(lambda t: whole(t, 6), "the whole map")
+        probe.wait(lambda t: is_complete(t, 6), "the complete map")
         return probe
 
     @pytest.mark.timing
-    def test_one_seed_gives_the_whole_map(self):
-        began = time.monotonic()
-        probe = self.started()
+    def test_one_seed_discovers_all_nodes(self):
+        start = time.monotonic()
+        probe = self.start_probe()
         first = probe.maps[0]
-        self.assertWithin(first["at"] - began, 1.0)
-        self.assertTrue(whole(first, 6), "the first map is complete already: %r" % first)
+        self.assertWithin(first["at"] - start, 1.0)
+        self.assertTrue(is_complete(first, 6), "the first map is complete already: %r" % first)
         self.assertIn(first["server"], ("redis", "valkey"))
         self.assertRegex(first["server_version"], r"^\d+\.\d+\.\d+$")
         for server in self.cluster.nodes:
@@ -142,40 +142,40 @@ class WithReplicas(DiscoveryTest):
             slot = self.cluster.shard_slot(shard)
             self.assertEqual(owner_of(first, slot)["id"], self.cluster.owner(slot).id)
 
-    def test_a_name_as_seed_ends_up_with_one_link_a_node(self):
-        probe = self.started("localhost:%d" % self.cluster.nodes[0].port)
+    def test_hostname_seed_leaves_one_connection_per_node(self):
+        probe = self.start_probe("localhost:%d" % self.cluster.nodes[0].port)
         wait_until(lambda: "Closed the control connection to localhost:%d" % self.cluster.nodes[0].port in probe.log(), 5,
-                   "the double link to be given up")
-        probe.wait(lambda t: whole(t, 6), "the whole map without the name")
+                   "the duplicate connection to close")
+        probe.wait(lambda t: is_complete(t, 6), "the complete map without the hostname")
 
-    def test_a_quiet_cluster_publishes_nothing_new(self):
+    def test_stable_cluster_publishes_no_updates(self):
         for node in self.cluster.nodes:  # on a busy host, a node that is wrongly marked as failed would change the map
             node("CONFIG", "SET", "cluster-node-timeout", 15000)
             self.addCleanup(node, "CONFIG", "SET", "cluster-node-timeout", self.cluster.node_timeout)
-        probe = self.started()
+        probe = self.start_probe()
         version = probe.maps[-1]["version"]
         server = self.cluster.nodes[0]
         before = server.calls("cluster|nodes")
         for _ in range(5):
-            probe.tell("refresh")
-            asked = server.calls("cluster|nodes")
-            wait_until(lambda: server.calls("cluster|nodes") > asked, 5, "another round")
+            probe.send("refresh")
+            requested = server.calls("cluster|nodes")
+            wait_until(lambda: server.calls("cluster|nodes") > requested, 5, "another round")
         self.assertGreaterEqual(server.calls("cluster|nodes") - before, 5)
         self.assertEqual(probe.maps[-1]["version"], version)
 
     def test_refreshes_coalesce(self):
-        probe = self.started()
+        probe = self.start_probe()
         server = self.cluster.nodes[0]
-        began, before = time.monotonic(), server.calls("cluster|nodes")
-        while time.monotonic() - began < 0.5:
-            probe.tell("refresh")
+        start, before = time.monotonic(), server.calls("cluster|nodes")
+        while time.monotonic() - start < 0.5:
+            probe.send("refresh")
         rounds = wait_until(lambda: max(0, server.calls("cluster|nodes") - before - 1), 5, "two rounds") + 1
-        spent = time.monotonic() - began
-        self.assertLessEqual(rounds, spent / 0.050 + 2, "at most a round each 50 ms")
+        spent = time.monotonic() - start
+        self.assertLessEqual(rounds, spent / 0.050 + 2, "at most one refresh per 50 ms")
 
     @pytest.mark.timing
     def test_killed_primary(self):
-        probe = self.started()
+        probe = self.start_probe()
         old = self.cluster.primary_of(0)
         slot = self.cluster.shard_slot(0)
         killed = time.monotonic()
@@ -192,12 +192,12 @@ class WithReplicas(DiscoveryTest):
         print("    kill: lost link shown after %.0f ms; new map %.0f ms from what gossip showed to the test"
               % ((lost["at"] - killed) * 1000, (found["at"] - promoted) * 1000))
         old.start()
-        back = probe.wait(lambda t: whole(t, 6) and not node_of(t, old)["primary"], "the old primary as replica", 30)
+        back = probe.wait(lambda t: is_complete(t, 6) and not node_of(t, old)["primary"], "the old primary as replica", 30)
         self.assertEqual(back["nodes"][node_of(back, old)["primary_index"]]["id"], new.id)
 
     @pytest.mark.timing
     def test_planned_failover(self):
-        probe = self.started()
+        probe = self.start_probe()
         slot = self.cluster.shard_slot(1)
         old, new = self.cluster.failover(1)
         done = time.monotonic()
@@ -208,72 +208,72 @@ class WithReplicas(DiscoveryTest):
         self.assertEqual(found["nodes"][node_of(found, old)["primary_index"]]["id"], new.id)
 
     @pytest.mark.timing
-    def test_frozen_replica_delays_nobody(self):
-        probe = self.started()
+    def test_frozen_replica_does_not_delay_discovery(self):
+        probe = self.start_probe()
         primary = self.cluster.primary_of(2)
         frozen = self.cluster.replicas_of(primary)[0]
         frozen.freeze()
         probe.wait(lambda t: not node_of(t, frozen)["reachable"], "the frozen node to be unreachable", 10)
-        # A change elsewhere is seen as fast as ever: an open slot shows within a refresh.
+        # Changes on other nodes are not delayed: an open slot appears after one refresh.
         slot = self.cluster.shard_slot(0)
         src, dst = self.cluster.owner(slot), self.cluster.primary_of(1)
         src("CLUSTER", "SETSLOT", slot, "MIGRATING", dst.id)
-        asked = time.monotonic()
-        probe.tell("refresh")
+        requested = time.monotonic()
+        probe.send("refresh")
         try:
             shown = probe.wait(lambda t: slot in t["open"], "the open slot")
-            self.assertWithin(shown["at"] - asked, 0.8)  # the frozen one would hold it up for a second
-            print("    with a frozen node: change shown after %.0f ms" % ((shown["at"] - asked) * 1000))
+            self.assertWithin(shown["at"] - requested, 0.8)  # waiting for the frozen node would take a second
+            print("    with a frozen node: change shown after %.0f ms" % ((shown["at"] - requested) * 1000))
         finally:
             src("CLUSTER", "SETSLOT", slot, "STABLE")
         frozen.thaw()
-        probe.wait(lambda t: whole(t, 6), "the thawed node", 20)
+        probe.wait(lambda t: is_complete(t, 6), "the thawed node", 20)
 
     def test_frozen_primary_is_replaced_and_returns(self):
-        probe = self.started()
+        probe = self.start_probe()
         old = self.cluster.primary_of(0)
         slot = self.cluster.shard_slot(0)
         old.freeze()
         new = self.cluster.wait_promoted(0, old)
         probe.wait(lambda t: owner_of(t, slot)["id"] == new.id, "the new primary", 5)
         seen = len(probe.maps)
-        old.thaw()  # for a moment it still believes that it owns the slots
-        probe.wait(lambda t: whole(t, 6) and not node_of(t, old)["primary"], "the old primary as replica", 30)
+        old.thaw()  # it briefly still claims the slots
+        probe.wait(lambda t: is_complete(t, 6) and not node_of(t, old)["primary"], "the old primary as replica", 30)
         for topo in probe.maps[seen - 1:]:
             self.assertEqual(owner_of(topo, slot)["id"], new.id, "the stale primary never takes slots back")
 
     @pytest.mark.timing
-    def test_frozen_node_at_the_start(self):
+    def test_frozen_seed_at_startup(self):
         primary = self.cluster.primary_of(2)
         frozen = self.cluster.replicas_of(primary)[0]
         frozen.freeze()
-        began = time.monotonic()
+        start = time.monotonic()
         probe = self.probe(",".join([frozen.addr, primary.addr]))
         first = probe.wait(lambda t: t["owned"] == 16384, "a map in spite of the frozen seed")
-        self.assertWithin(first["at"] - began, 1.0)
+        self.assertWithin(first["at"] - start, 1.0)
         self.assertFalse(node_of(first, frozen)["reachable"])
 
     def test_all_nodes_frozen_keeps_the_map(self):
-        probe = self.started()
+        probe = self.start_probe()
         for node in self.cluster.nodes:
             node.freeze()
-        lost = probe.wait(lambda t: not any(n["reachable"] for n in t["nodes"]), "nobody to be reachable")
+        lost = probe.wait(lambda t: not any(n["reachable"] for n in t["nodes"]), "all nodes to be unreachable")
         self.assertEqual(lost["owned"], 16384)
         for node in self.cluster.nodes:
             node.thaw()
-        probe.wait(lambda t: whole(t, 6), "the cluster back", 30)
+        probe.wait(lambda t: is_complete(t, 6), "the cluster back", 30)
 
 
 class Primaries(DiscoveryTest):
-    """Three primaries without replicas: slots, foreign nodes, starts from nothing."""
+    """Three primaries without replicas: migration, foreign nodes and cold starts."""
 
     def setUp(self):
         self.cluster = Cluster(primaries=3, node_timeout=1000)
         self.addCleanup(self.cluster.stop)
 
-    def test_slot_move(self):
+    def test_slot_migration(self):
         probe = self.probe(self.cluster.nodes[1].addr)
-        probe.wait(lambda t: whole(t, 3), "the whole map")
+        probe.wait(lambda t: is_complete(t, 3), "the complete map")
         move = self.cluster.move(100, self.cluster.nodes[2]).begin()
         probe.wait(lambda t: t["open"] == [100], "the slot to be open")
         move.move_all().finish()
@@ -286,40 +286,40 @@ class Primaries(DiscoveryTest):
         for node in self.cluster.nodes:
             node.kill()
         probe = self.probe(",".join(self.cluster.addresses()))
-        wait_until(lambda: probe.log().count("refused") >= 3, 5, "each to be tried")
+        wait_until(lambda: probe.log().count("refused") >= 3, 5, "each seed to be tried")
         self.assertEqual(probe.maps, [])
         for node in self.cluster.nodes:
             node.spawn()
         for node in self.cluster.nodes:
             node.wait_ready()
-        probe.wait(lambda t: whole(t, 3), "the whole map", 20)
+        probe.wait(lambda t: is_complete(t, 3), "the complete map", 20)
 
     @pytest.mark.timing
     def test_primary_without_replica_dies_and_returns(self):
         probe = self.probe(self.cluster.nodes[0].addr)
-        probe.wait(lambda t: whole(t, 3), "the whole map")
+        probe.wait(lambda t: is_complete(t, 3), "the complete map")
         victim = self.cluster.nodes[2]
         victim.kill()
         lost = probe.wait(lambda t: node_of(t, victim)["failed"], "the failed primary")
-        self.assertEqual(lost["owned"], 16384, "it keeps its slots: nobody took them")
+        self.assertEqual(lost["owned"], 16384, "the failed primary must keep its slots")
         victim.start()
         back = time.monotonic()
         found = probe.wait(lambda t: node_of(t, victim)["reachable"], "the node again")
         self.assertWithin(found["at"] - back, 2.0)
-        probe.wait(lambda t: whole(t, 3), "no longer failed", 20)
+        probe.wait(lambda t: is_complete(t, 3), "no longer failed", 20)
 
     def test_foreign_and_reset_nodes_do_not_destroy_the_map(self):
-        stranger = Server(cluster=True).start()
-        self.addCleanup(stranger.kill)
-        probe = self.probe(",".join([stranger.addr] + self.cluster.addresses()))
-        probe.wait(lambda t: whole(t, 3), "the whole map")
-        self.assertIsNone(node_of(probe.maps[-1], stranger))
+        foreign = Server(cluster=True).start()
+        self.addCleanup(foreign.kill)
+        probe = self.probe(",".join([foreign.addr] + self.cluster.addresses()))
+        probe.wait(lambda t: is_complete(t, 3), "the complete map")
+        self.assertIsNone(node_of(probe.maps[-1], foreign))
         ids = {n.id for n in self.cluster.nodes}
         victim = self.cluster.nodes[2]
         victim("FLUSHALL")
         victim("CLUSTER", "RESET", "HARD")
         lost = probe.wait(lambda t: not node_of(t, victim) or not node_of(t, victim)["reachable"], "the reset to show")
-        # Its peers drop the address of a node that answers under another id: its own slots may lose their owner.
+        # Peers drop the address of a node whose ID has changed, so its slots may lose their owner.
         self.assertGreaterEqual(lost["owned"], 16384 * 2 // 3 - 1)
         self.assertLessEqual({n["id"] for n in lost["nodes"]}, ids)
         for shard in range(2):
@@ -327,26 +327,26 @@ class Primaries(DiscoveryTest):
 
     def test_forgotten_node_leaves_and_new_node_joins(self):
         probe = self.probe(self.cluster.nodes[0].addr)
-        probe.wait(lambda t: whole(t, 3), "the whole map")
+        probe.wait(lambda t: is_complete(t, 3), "the complete map")
         joiner = Server(cluster=True, config={"cluster-node-timeout": 1000}).start()
         self.addCleanup(joiner.kill)
         joiner.id = joiner("CLUSTER", "MYID").decode()
         self.cluster.nodes[0]("CLUSTER", "MEET", harness.HOST, joiner.port, joiner.bus_port)
-        probe.wait(lambda t: whole(t, 4), "the new node", 15)
+        probe.wait(lambda t: is_complete(t, 4), "the new node", 15)
 
         def forgotten_by_all():
-            # A node that was just met may be learned of again by gossip: forget until it holds.
+            # Gossip can reintroduce a new node, so repeat CLUSTER FORGET until it sticks.
             for node in self.cluster.nodes:
                 if joiner.id in node("CLUSTER", "NODES").decode():
                     node("CLUSTER", "FORGET", joiner.id)
             return all(joiner.id not in node("CLUSTER", "NODES").decode() for node in self.cluster.nodes)
 
-        # As long as the map shows it, it may have come back by a message that was on its way when it was forgotten.
-        wait_until(lambda: forgotten_by_all() and probe.satisfying(lambda t: whole(t, 3)), 30, "the node to leave the map")
+        # A gossip message that was in flight can bring the node back, so retry until it leaves the map.
+        wait_until(lambda: forgotten_by_all() and probe.satisfying(lambda t: is_complete(t, 3)), 30, "the node to leave the map")
 
 
-class Alone(DiscoveryTest):
-    """Servers without cluster mode, and passwords."""
+class Standalone(DiscoveryTest):
+    """Standalone servers and authentication."""
 
     def test_single_server_is_one_shard(self):
         with Server() as server:
@@ -367,7 +367,7 @@ class Alone(DiscoveryTest):
             probe = self.probe(server.addr, "pa55 \r\n word")
             probe.wait(lambda t: t["owned"] == 16384, "a map")
             wrong = self.probe(server.addr, "guess")
-            wait_until(lambda: "WRONGPASS" in wrong.log(), 5, "the refusal in the log")
+            wait_until(lambda: "WRONGPASS" in wrong.log(), 5, "the error in the log")
             self.assertEqual(wrong.maps, [])
             server("ACL", "SETUSER", "proxy", "on", ">secret", "+@all", "~*")
             named = self.probe(server.addr, "secret", "proxy")
@@ -377,14 +377,14 @@ class Alone(DiscoveryTest):
         with Server() as server:
             probe = self.probe(server.addr)
             probe.wait(lambda t: True, "a map")
-            wait_until(lambda: server.calls("command") == 1, 5, "COMMAND to be asked")
+            wait_until(lambda: server.calls("command") == 1, 5, "the probe to send COMMAND")
             server.kill()
             probe.wait(lambda t: not t["nodes"][0]["reachable"], "the loss")
             server.start()
             again = probe.wait(lambda t: t["nodes"][0]["reachable"] and t["learned"] >= 1, "the server again")
             self.assertGreaterEqual(again["learned"], 1)
 
-    def test_bad_seeds_are_refused(self):
+    def test_rejects_invalid_seeds(self):
         for seeds in ("", "noport", "host:0", "host:70000", "[::1:7000", "a b:1"):
             done = subprocess.run([harness.bin_path("discovery_probe"), seeds], stdin=subprocess.DEVNULL,
                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=10 * harness.TIME_SCALE)

@@ -1,6 +1,6 @@
-"""
-A frozen shard (SIGSTOP): traffic to the others keeps its pace on the same worker, requests for the frozen one end
-by request-timeout with an error, and after SIGCONT everything is answered with the right values again.
+"""A frozen shard (SIGSTOP) does not slow traffic to other shards on the same worker.
+
+Its requests fail after request-timeout. After SIGCONT, replies are matched to the correct requests again.
 """
 
 import socket
@@ -27,7 +27,7 @@ class Frozen(harness.ProxyTest):
 
     def tearDown(self):
         self.node.thaw()
-        harness.wait_until(lambda: self.healed(), 20, "shard 0 to answer again")
+        harness.wait_until(lambda: self.healed(), 20, "shard 0 to recover")
 
     def healed(self):
         with self.proxy.client() as c:
@@ -63,42 +63,42 @@ class Frozen(harness.ProxyTest):
             self.assertEqual(client.read_n(20), [self.frozen_key.encode()] * 20)
 
     @pytest.mark.timing
-    def test_requests_end_by_the_timeout(self):
+    def test_requests_time_out(self):
         read, write, split = self.client(), self.client(), self.client()
         self.node.freeze()
-        began = time.monotonic()
+        start = time.monotonic()
         read.cmd("GET", self.frozen_key)
         write.cmd("INCR", self.frozen_key + "n")
         split.cmd("MGET", self.frozen_key, *self.live_keys)
         replies = [c.read(timeout=30) for c in (read, write, split)]
-        took = time.monotonic() - began
+        took = time.monotonic() - start
         for reply in replies:
             self.assertIsInstance(reply, harness.ReplyError)
         self.assertError(replies[1], "INDOUBT")
         self.assertGreater(took, TIMEOUT_S * 0.8)
         self.assertLess(took, TIMEOUT_S * 2 + 1 * harness.TIME_SCALE)
-        # The connections live on.
+        # The client connections remain usable.
         for c in (read, write, split):
             self.assertEqual(c("GET", self.live_keys[0]), self.live_keys[0].encode())
 
     @pytest.mark.timing
-    def test_a_pipeline_ends_by_the_timeout_as_a_whole(self):
-        """Far more than may be on its way at once, and than the proxy reads ahead."""
+    def test_pipeline_shares_one_timeout(self):
+        """The pipeline far exceeds both the in-flight limit and the proxy's read-ahead."""
         count = 40000
         c = self.client()
         self.node.freeze()
-        began = time.monotonic()
+        start = time.monotonic()
         sender = harness.Worker(c.send, (harness.encode("GET", self.frozen_key) + harness.encode("GET", self.live_keys[0])) * count)
         for _ in range(count):
             self.assertIsInstance(c.read(), harness.ReplyError)
             self.assertEqual(c.read(), self.live_keys[0].encode())
-        self.assertLess(time.monotonic() - began, TIMEOUT_S * 1.7 + 1 * harness.TIME_SCALE)
+        self.assertLess(time.monotonic() - start, TIMEOUT_S * 1.7 + 1 * harness.TIME_SCALE)
         sender.finish()
 
-    def test_a_node_that_works_through_a_pipeline_is_given_time(self):
-        """Each answer comes in time; all of them together take longer than request-timeout."""
+    def test_progressing_pipeline_does_not_time_out(self):
+        """Each reply arrives in time, but the pipeline as a whole takes longer than request-timeout."""
         slow = harness.LUA_BUSY + "busy(0.05) return redis.call('INCR', KEYS[1])"
-        slow += " " * 100000  # a node answers when it has done all that it read, and so much it reads singly
+        slow += " " * 100000  # a node replies after each read, and this size forces one command per read
         key = self.frozen_key + "slow"
         proxy = self.start_proxy({"workers": 1, "request-timeout": int(1500 * harness.TIME_SCALE)})
         with proxy.client() as c:
@@ -106,23 +106,23 @@ class Frozen(harness.ProxyTest):
             count = int(3.5 * harness.TIME_SCALE / 0.05)
             self.assertEqual(c.pipeline([("EVAL", slow, 1, key)] * count), list(range(2, count + 2)))
 
-    def test_who_asks_every_node_waits_no_longer(self):
-        """What has a private link to each node, too: its end is told once, and the proxy goes on."""
-        asking = [(c, self.client()) for c in (["SCRIPT", "KILL"], ["FUNCTION", "KILL"], ["FUNCTION", "STATS"])]
+    def test_fan_out_and_watch_commands_time_out(self):
+        """Commands on dedicated connections also time out, with exactly one error each."""
+        fan_out = [(c, self.client()) for c in (["SCRIPT", "KILL"], ["FUNCTION", "KILL"], ["FUNCTION", "STATS"])]
         watching, watched = self.client(), self.client()
         watched.ok("WATCH", self.frozen_key)
         watched.pipeline([["MULTI"], ["INCR", self.frozen_key + "w"]])
         self.node.freeze()
-        for command, c in asking:
+        for command, c in fan_out:
             c.cmd(*command)
         watching.cmd("WATCH", self.frozen_key)
         watched.cmd("EXEC")
-        for c in [c for _, c in asking] + [watching, watched]:
+        for c in [c for _, c in fan_out] + [watching, watched]:
             self.assertIsInstance(c.read(timeout=30), harness.ReplyError)
             self.assertEqual(c("GET", self.live_keys[0]), self.live_keys[0].encode())
 
-    def test_silence_in_the_middle_of_a_reply(self):
-        """Those who wait behind it on the same link are told in time; its reader has the rest when it comes."""
+    def test_freeze_in_middle_of_reply(self):
+        """Requests queued after the stalled reply time out. Its client gets the rest when the node recovers."""
         size = 80 << 20
         self.node("SET", self.frozen_key + "big", b"x" * size)
         self.addCleanup(lambda: (self.node.thaw(), self.node("DEL", self.frozen_key + "big")))
@@ -159,8 +159,8 @@ class Frozen(harness.ProxyTest):
             self.node.thaw()
             self.assertEqual(c.read(), self.frozen_key.encode())
 
-    def test_thawed_node_answers_right(self):
-        """Late replies of the thawed node must not be taken for those of later requests."""
+    def test_correct_replies_after_thaw(self):
+        """Late replies from the thawed node must not be matched to later requests."""
         keys = [self.cluster.key(0, "late%d" % i) for i in range(200)]
         c = self.client()
         self.assertNoErrors(c.pipeline([("SET", k, k) for k in keys]))
@@ -169,7 +169,7 @@ class Frozen(harness.ProxyTest):
         for reply in replies:
             self.assertIsInstance(reply, harness.ReplyError)
         self.node.thaw()
-        harness.wait_until(self.healed, 20, "the thawed node to answer")
+        harness.wait_until(self.healed, 20, "the thawed node to reply")
         for _ in range(3):
             self.assertEqual(c.pipeline([("GET", k) for k in keys]), [k.encode() for k in keys])
 

@@ -1,8 +1,7 @@
-"""
-Order under a live slot move: pipelined commands of one client on one slot never overtake each other, nothing is lost
-or repeated and no redirect reaches the client, while the slot is carried back and forth between shards.
+"""Command order during live slot migration.
 
-Each test also proves that it was a test: the nodes must have answered redirects (INFO errorstats) while it ran.
+While a slot migrates repeatedly, a client's pipelined commands on it are never reordered, lost or repeated, and no
+redirect reaches the client. Each test confirms through INFO errorstats that the nodes did send redirects.
 """
 
 import collections
@@ -17,13 +16,13 @@ MOVES = int(harness.os.environ.get("KEYWAY_MOVES", "12"))
 
 
 class Pipeline:
-    """
-    A client that keeps DEPTH rounds of commands in flight until told to stop. make(i) gives the commands of round i,
-    check(i, replies) judges their replies.
+    """A client that keeps DEPTH rounds of commands in flight until it is stopped.
+
+    build(i) returns the commands of round i, and check(i, replies) verifies their replies.
     """
 
-    def __init__(self, client, make, check):
-        self.client, self.make, self.check = client, make, check
+    def __init__(self, client, build, check):
+        self.client, self.build, self.check = client, build, check
         self.stopping = False
         self.rounds = 0
         self.worker = harness.Worker(self._run)
@@ -34,7 +33,7 @@ class Pipeline:
         while pending or not self.stopping:
             batch = []
             while len(pending) < DEPTH and not self.stopping:
-                commands = self.make(sent)
+                commands = self.build(sent)
                 batch += [harness.encode(*c) for c in commands]
                 pending.append((sent, len(commands)))
                 sent += 1
@@ -47,7 +46,7 @@ class Pipeline:
         return sent
 
     def progress(self, rounds=100):
-        """Waits until so many more rounds were answered."""
+        """Waits until this many more rounds have completed."""
         goal = self.rounds + rounds
 
         def reached():
@@ -55,7 +54,7 @@ class Pipeline:
                 raise self.worker.error
             return self.rounds >= goal
 
-        harness.wait_until(reached, 30, "the pipeline to go on")
+        harness.wait_until(reached, 30, "the pipeline to make progress")
 
     def stop(self):
         self.stopping = True
@@ -69,7 +68,7 @@ class Order(harness.ProxyTest):
         self.slot = harness.slot_of("{%s}" % TAG)
         self.cluster.flush()
         self.redirects = self.redirect_count()
-        # Other keys of the slot, so that a move takes its time and the watched keys go neither first nor last.
+        # Filler keys lengthen the migration, so that the watched keys move neither first nor last.
         with self.client() as c:
             for i in range(50):
                 c.ok("SET", "{%s}filler%d" % (TAG, i), "x" * 100)
@@ -85,8 +84,8 @@ class Order(harness.ProxyTest):
         nodes = self.cluster.nodes
         return nodes[(nodes.index(owner) + 1) % len(nodes)]
 
-    def move_slowly(self, watched, pipelines):
-        """One move with client traffic between all of its steps."""
+    def migrate_stepwise(self, watched, pipelines):
+        """Migrates the slot once, with client traffic between the steps."""
 
         def traffic():
             for p in pipelines:
@@ -106,12 +105,12 @@ class Order(harness.ProxyTest):
         move.finish()
         traffic()
 
-    def run_moves(self, watched, pipelines, moves=MOVES):
+    def run_migrations(self, watched, pipelines, moves=MOVES):
         try:
             for p in pipelines:
                 p.progress()
             for _ in range(moves):
-                self.move_slowly(watched, pipelines)
+                self.migrate_stepwise(watched, pipelines)
         finally:
             rounds = [p.stop() for p in pipelines]
         return rounds
@@ -124,7 +123,7 @@ class Order(harness.ProxyTest):
             self.assertEqual(replies, [i + 1], "round %d" % i)
 
         p = Pipeline(self.client(), lambda i: [("INCR", key)], check)
-        (rounds,) = self.run_moves([key], [p])
+        (rounds,) = self.run_migrations([key], [p])
         self.assertEqual(int(self.client().ok("GET", key)), rounds)
         self.assertGreater(self.seen("ASK"), 0, "the test saw no ASK")
         self.assertGreater(self.seen("MOVED"), 0, "the test saw no MOVED")
@@ -136,25 +135,25 @@ class Order(harness.ProxyTest):
             self.assertEqual(replies, [(i + 1) * 8], "round %d" % i)
 
         p = Pipeline(self.client(), lambda i: [("APPEND", key, "%07d;" % i)], check)
-        (rounds,) = self.run_moves([key], [p])
+        (rounds,) = self.run_migrations([key], [p])
         self.assertEqual(self.client().ok("GET", key), b"".join(b"%07d;" % i for i in range(rounds)))
         self.assertGreater(self.seen("ASK"), 0, "the test saw no ASK")
 
-    def test_reads_see_the_writes_before_them(self):
+    def test_reads_see_earlier_writes(self):
         key = b"{%s}seen" % TAG.encode()
 
         def check(i, replies):
             self.assertEqual(replies, [b"OK", b"%d" % i, 1, 0, None], "round %d" % i)
 
-        def make(i):
+        def build(i):
             return [("SET", key, i), ("GET", key), ("DEL", key), ("EXISTS", key), ("GET", key)]
 
-        p = Pipeline(self.client(), make, check)
-        self.run_moves([key], [p])
+        p = Pipeline(self.client(), build, check)
+        self.run_migrations([key], [p])
         self.assertGreater(self.seen("ASK"), 0, "the test saw no ASK")
 
-    def test_two_keys_of_the_slot(self):
-        """TRYAGAIN: MGET of two keys in different places waits, and what was sent after it does not overtake it."""
+    def test_two_keys_in_migrating_slot(self):
+        """An MGET of keys on different nodes waits out TRYAGAIN, and later commands do not overtake it."""
         a, b = b"{%s}a" % TAG.encode(), b"{%s}b" % TAG.encode()
 
         def check(i, replies):
@@ -180,8 +179,8 @@ class Order(harness.ProxyTest):
         self.assertEqual(self.client().ok("MGET", a, b), [b"%d" % rounds] * 2)
         self.assertGreaterEqual(self.seen("TRYAGAIN"), MOVES)
 
-    def test_writes_with_several_keys(self):
-        """Those that wait for each other go to the node together, and are refused together while the slot moves."""
+    def test_multi_key_writes(self):
+        """Dependent writes are sent as one transaction, so the node rejects them together during migration."""
         a, b = b"{%s}x" % TAG.encode(), b"{%s}y" % TAG.encode()
         both = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
 
@@ -189,19 +188,19 @@ class Order(harness.ProxyTest):
             n = 3 * i
             self.assertEqual(replies, [[n + 1, n + 1], b"OK", [n + 2, n + 2], n + 3, [b"%d" % (n + 2), b"%d" % (n + 3)], n + 3])
 
-        def make(i):
+        def build(i):
             return [("EVAL", both, 2, a, b), ("MSET", a, 3 * i + 1, b, 3 * i + 1), ("EVAL", both, 2, b, a), ("INCR", b),
                     ("MGET", a, b), ("INCR", a)]
 
         before = sum(node.calls("exec") for node in self.cluster.nodes)
-        p = Pipeline(self.client(), make, check)
-        (rounds,) = self.run_moves([a, b], [p])
+        p = Pipeline(self.client(), build, check)
+        (rounds,) = self.run_migrations([a, b], [p])
         self.assertEqual(self.client().ok("MGET", a, b), [b"%d" % (3 * rounds)] * 2)
         self.assertGreater(self.seen("TRYAGAIN"), 0, "the test saw no TRYAGAIN")
-        self.assertGreater(sum(node.calls("exec") for node in self.cluster.nodes), before, "none went together")
+        self.assertGreater(sum(node.calls("exec") for node in self.cluster.nodes), before, "no writes were batched")
 
-    def test_many_clients_and_a_split_command(self):
-        """Counters of four clients in the moving slot, one of whose rounds also read over all shards."""
+    def test_many_clients_and_split_command(self):
+        """Four clients increment counters in the migrating slot, and one of them also reads from all shards."""
         keys = [b"{%s}c%d" % (TAG.encode(), i) for i in range(4)]
         elsewhere = [self.cluster.key(i, "still", 3) for i in range(3)]
         self.client().ok("MSET", *[x for k in elsewhere for x in (k, "v")])
@@ -216,19 +215,19 @@ class Order(harness.ProxyTest):
         def check_split(i, replies):
             self.assertEqual(replies, [i + 1, [b"v", b"%d" % (i + 1), b"v", b"v"], b"%d" % (i + 1)], "round %d" % i)
 
-        def make_split(_):
+        def build_split(_):
             return [("INCR", keys[0]), ("MGET", elsewhere[0], keys[0], elsewhere[1], elsewhere[2]), ("GET", keys[0])]
 
-        pipelines.append(Pipeline(self.client(), make_split, check_split))
-        rounds = self.run_moves(keys, pipelines, max(3, MOVES // 3))
+        pipelines.append(Pipeline(self.client(), build_split, check_split))
+        rounds = self.run_migrations(keys, pipelines, max(3, MOVES // 3))
         final = [int(v) for v in self.client().ok("MGET", *(keys[1:] + keys[:1]))]
         self.assertEqual(final, rounds)
         self.assertGreater(self.seen("ASK"), 0, "the test saw no ASK")
 
 
 @pytest.mark.tsan
-class OrderOverManyLinks(harness.ProxyTest):
-    """Several shared links to each node must not let one client's commands on a key pass each other."""
+class OrderWithMultipleConnections(harness.ProxyTest):
+    """Multiple shared connections per node must not reorder one client's commands on a key."""
 
     PRIMARIES = 2
     DIRECTIVES = {"workers": 1, "node-links": 4}

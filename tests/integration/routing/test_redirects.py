@@ -1,8 +1,7 @@
-"""
-What a cluster says about itself never reaches the client: MOVED, ASK, TRYAGAIN, CLUSTERDOWN, LOADING, READONLY,
-MASTERDOWN. Requests wait, bounded by request-timeout, and are answered once the cluster can.
+"""Cluster errors never reach the client: MOVED, ASK, TRYAGAIN, CLUSTERDOWN, LOADING, READONLY and MASTERDOWN.
 
-Each test checks at the nodes that the redirect in question was in fact given.
+Requests are retried until they succeed or request-timeout expires. Each test confirms that the nodes did send the
+error.
 """
 
 import time
@@ -32,14 +31,14 @@ class Redirects(harness.ProxyTest):
         return self.open_move
 
     def tearDown(self):
-        """A test that failed half-way must not spoil the next one."""
+        """Finishes any migration that a failed test left open."""
         if self.open_move is not None and self.cluster.owner(self.slot) is self.open_move.src:
             self.open_move.move_all().finish()
 
     def test_ask(self):
         move = self.begin()
         move.move(*self.keys[:5])
-        asks = self.cluster.errors("ASK")
+        ask_count = self.cluster.errors("ASK")
         try:
             replies = self.c.pipeline(
                 [("GET", k) for k in self.keys]
@@ -49,8 +48,8 @@ class Redirects(harness.ProxyTest):
             self.assertEqual(replies[:10], self.keys)
             self.assertEqual(replies[10:14], [b"OK", b"n", 0, 1])
             self.assertEqual(replies[14:], [self.keys[:5], self.keys[5:], 2])
-            self.assertGreater(self.cluster.errors("ASK"), asks)
-            # New keys are made at the target.
+            self.assertGreater(self.cluster.errors("ASK"), ask_count)
+            # New keys are created on the target.
             self.assertEqual(move.dst("CLUSTER", "COUNTKEYSINSLOT", self.slot), 5)
         finally:
             move.move_all()
@@ -65,8 +64,8 @@ class Redirects(harness.ProxyTest):
             self.assertEqual(self.c("MGET", *self.keys), self.keys)
         self.assertGreater(self.cluster.errors("MOVED"), moves)
 
-    def test_a_value_that_flows_through_after_a_redirect(self):
-        """The node is asked first whether it has the slot; what it said to that is not the outcome."""
+    def test_streamed_value_after_redirect(self):
+        """The proxy probes slot ownership before it streams a value. The probe's reply must not reach the client."""
         value = b"v" * (1200 << 10)
         for count in (2, 4):
             self.begin().move_all().finish()
@@ -75,7 +74,7 @@ class Redirects(harness.ProxyTest):
             self.assertGreater(self.cluster.errors("MOVED"), moves)
         self.assertEqual(self.c("DEL", b"{half}large"), 1)
 
-    def test_tryagain_waits_for_the_end_of_the_move(self):
+    def test_tryagain_waits_for_migration(self):
         move = self.begin()
         move.move(*self.keys[:5])
         before = self.cluster.errors("TRYAGAIN")
@@ -84,7 +83,7 @@ class Redirects(harness.ProxyTest):
         data = [("MGET", self.keys[0], self.keys[9]), ("SET", self.keys[0], "after"), ("GET", other_key)]
         self.c.send(b"".join(harness.encode(*x) for x in data))
         harness.wait_until(lambda: self.cluster.errors("TRYAGAIN") > before, 10, "a TRYAGAIN")
-        # Others are not held up, not in this slot either.
+        # Other clients are not delayed, even in this slot.
         self.assertEqual(bystander("GET", self.keys[1]), self.keys[1])
         self.assertEqual(bystander("GET", other_key), None)
         self.assertEqual(bystander("GET", self.keys[0]), self.keys[0], "the SET overtook the MGET")
@@ -101,18 +100,18 @@ class Redirects(harness.ProxyTest):
         move.move(*self.keys[:5])
         try:
             with proxy.client() as c:
-                began = time.monotonic()
+                start = time.monotonic()
                 reply = c("MGET", self.keys[0], self.keys[9])
                 self.assertError(reply, ("TRYAGAIN", "TIMEOUT"))  # TIMEOUT if the last retry is still in flight
-                self.assertGreater(time.monotonic() - began, 0.6)
+                self.assertGreater(time.monotonic() - start, 0.6)
                 c.ok("CONFIG", "SET", "request-timeout", 20000)
                 self.assertEqual(c("GET", self.keys[0]), self.keys[0])
         finally:
             move.move_all()
             move.finish()
 
-    def test_split_command_with_a_part_in_the_moving_slot(self):
-        """MGET over slots one of which is half moved: waits as a whole, and the reply is whole."""
+    def test_split_command_with_migrating_slot(self):
+        """A cross-slot MGET waits for its partially migrated slot and returns a complete reply."""
         move = self.begin()
         move.move(*self.keys[:5])
         before = self.cluster.errors("TRYAGAIN")
@@ -126,7 +125,7 @@ class Redirects(harness.ProxyTest):
         self.assertEqual(self.c.read_n(2), [[harness.to_bytes(k) for k in keys], 5])
 
     def test_clusterdown_of_one_slot(self):
-        """A slot without an owner: requests wait and succeed when it has one; others are not held up."""
+        """Requests for an unassigned slot wait until it has an owner. Other slots are not delayed."""
         owner = self.cluster.owner(self.slot)
         before = self.cluster.errors("CLUSTERDOWN")
         owner("CLUSTER", "DELSLOTS", self.slot)
@@ -141,7 +140,7 @@ class Redirects(harness.ProxyTest):
 
 class Loading(harness.ProxyTest):
     DIRECTIVES = {"request-timeout": 60000}
-    NODE_TIMEOUT = 20000  # more than a load takes: a node that starts hears nothing of the others meanwhile
+    NODE_TIMEOUT = 20000  # longer than loading takes, because a loading node does not gossip
 
     def setUp(self):
         self.node = self.cluster.nodes[0]
@@ -155,18 +154,18 @@ class Loading(harness.ProxyTest):
         self.assertEqual(replies, [keys[0].encode(), b"OK", b"new", [keys[2].encode(), None]])
 
     def test_loading(self):
-        """A node that loads its data again, slowly, while the cluster still counts on it: long enough to be met."""
+        """A node reloads its data slowly enough for requests to hit LOADING, without being marked as failed."""
         for name, value in (("key-load-delay", int(1500 * harness.TIME_SCALE)), ("loading-process-events-interval-bytes", 1024)):
             self.node("CONFIG", "SET", name, value)
         reload = harness.Worker(self.node, "DEBUG", "RELOAD")
         harness.wait_until(lambda: self.node.info("persistence")["loading"] == "1", 10, "the node to load")
         before = self.node.error_count("LOADING")
         self.check()
-        self.assertGreater(self.node.error_count("LOADING"), before, "the proxy never met a LOADING")
+        self.assertGreater(self.node.error_count("LOADING"), before, "the test saw no LOADING")
         reload.finish()
 
     def test_restart_with_data(self):
-        """A restarted node says CLUSTERDOWN while it loads and until it has heard of the others."""
+        """A restarted node returns CLUSTERDOWN until it has loaded its data and contacted its peers."""
         self.node("SAVE")
         self.node.kill()
         self.node.config.update({"key-load-delay": int(500 * harness.TIME_SCALE), "loading-process-events-interval-bytes": "1024"})
@@ -178,7 +177,7 @@ class Loading(harness.ProxyTest):
 
 
 class Replicas(harness.ProxyTest):
-    """READONLY and MASTERDOWN, with reads at the replicas."""
+    """READONLY and MASTERDOWN, with reads routed to replicas."""
 
     NODE_TIMEOUT = 1000
     PRIMARIES = 3
@@ -232,7 +231,7 @@ class Replicas(harness.ProxyTest):
 
         self.under_traffic(action)
 
-    def test_killed_primary_behind_a_stale_replica(self):
+    def test_killed_primary_with_stale_replica(self):
         old = self.cluster.primary_of(1)
 
         def action():
@@ -242,7 +241,7 @@ class Replicas(harness.ProxyTest):
         self.under_traffic(action)
 
     def test_masterdown_is_hidden(self):
-        """A replica without its primary refuses reads; with read-from prefer-replica they go on, to the primary."""
+        """A disconnected replica rejects reads. With read-from prefer-replica, they fall back to the primary."""
         proxy = self.start_proxy({"read-from": "prefer-replica"})
         primary = self.cluster.primary_of(2)
         (replica,) = self.cluster.replicas_of(primary)
@@ -251,26 +250,26 @@ class Replicas(harness.ProxyTest):
         self.addCleanup(c.close)
         c.ok("SET", key, "v")
         before = replica.error_count("MASTERDOWN")
-        # Credentials that the primary does not know keep the replica from syncing again.
+        # Wrong credentials keep the replica from resyncing.
         replica("CONFIG", "SET", "masterauth", "wrong", "masteruser", "nobody")
         replica("CLIENT", "KILL", "TYPE", "master")
         harness.wait_until(lambda: replica.info("replication")["master_link_status"] == "down", 10, "the link to be down")
         try:
             for _ in range(20):
                 self.assertEqual(c("GET", key), b"v")
-            self.assertGreater(replica.error_count("MASTERDOWN"), before, "no MASTERDOWN was given")
+            self.assertGreater(replica.error_count("MASTERDOWN"), before, "the test saw no MASTERDOWN")
         finally:
             replica("CONFIG", "SET", "masterauth", "", "masteruser", "")
             self.cluster.wait_ok()
 
 
-class RedirectsByName(harness.ProxyTest):
-    """Nodes that announce a host name and are set to say that one in redirects: it need not resolve here."""
+class HostnameRedirects(harness.ProxyTest):
+    """Redirects contain the node's announced hostname, which need not resolve on the proxy's host."""
 
     NODE_CONFIG = {"cluster-preferred-endpoint-type": "hostname", "cluster-announce-hostname": "redis.example.net"}
     DIRECTIVES = {"request-timeout": 20000, "topology-refresh": 60000}
 
-    def test_followed(self):
+    def test_follows_redirects(self):
         c = self.client()
         keys = [b"{half}%d" % i for i in range(10)]
         c.ok("MSET", *[x for k in keys for x in (k, k)])

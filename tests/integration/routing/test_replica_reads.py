@@ -1,6 +1,6 @@
-"""
-read-from: which node serves a read, told by the nodes' own command counters; writes always go to the primary, and a
-shard without its replicas is read from the primary.
+"""read-from routing, verified with the nodes' command counters.
+
+Writes always go to the primary. With prefer-replica, reads fall back to the primary if no replica is available.
 """
 
 import socket
@@ -14,25 +14,25 @@ import harness
 READS = 60
 
 
-class Distance:
-    """A relay before a node that holds all it is given for a moment, as a long way does."""
+class DelayRelay:
+    """A TCP relay that adds latency in front of a node."""
 
     def __init__(self, port, seconds):
         self.port, self.seconds = port, seconds
-        self.door = socket.create_server((harness.HOST, 0))
+        self.listener = socket.create_server((harness.HOST, 0))
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self):
         while True:
             try:
-                near = self.door.accept()[0]
+                near = self.listener.accept()[0]
                 far = socket.create_connection((harness.HOST, self.port))
-            except OSError:  # the node has ended, and the test with it
+            except OSError:  # the node has stopped, so the test is over
                 return
             for ends in ((near, far), (far, near)):
-                threading.Thread(target=self.carry, args=ends, daemon=True).start()
+                threading.Thread(target=self.forward, args=ends, daemon=True).start()
 
-    def carry(self, source, target):
+    def forward(self, source, target):
         try:
             while data := source.recv(65536):
                 time.sleep(self.seconds)
@@ -43,7 +43,7 @@ class Distance:
 
 
 class Nearest(harness.ProxyTest):
-    """The primary is far away, its replica near."""
+    """The primary has high latency and its replica has low latency."""
 
     PRIMARIES = 1
     REPLICAS = 1
@@ -53,38 +53,38 @@ class Nearest(harness.ProxyTest):
     def setUpClass(cls):
         super().setUpClass()
         cls.primary, cls.replica = cls.cluster.nodes
-        relay = Distance(cls.primary.port, 0.005)
-        cls.primary("CONFIG", "SET", "cluster-announce-port", relay.door.getsockname()[1])
+        relay = DelayRelay(cls.primary.port, 0.005)
+        cls.primary("CONFIG", "SET", "cluster-announce-port", relay.listener.getsockname()[1])
 
-    def reads_at_replica(self, c):
+    def reads_on_replica(self, c):
         before = self.replica.calls("get")
         for _ in range(5):
             c.ok("GET", "k")
         return self.replica.calls("get") - before == 5
 
-    def nearest_again(self, c):
-        harness.wait_until(lambda: self.reads_at_replica(c), 15, "reads to go to the near replica")
+    def wait_reads_on_replica(self, c):
+        harness.wait_until(lambda: self.reads_on_replica(c), 15, "reads to go to the near replica")
 
-    def test_a_slow_moment_is_forgiven(self):
+    def test_replica_is_used_again_after_latency_spike(self):
         c = self.client()
-        self.nearest_again(c)
+        self.wait_reads_on_replica(c)
         self.replica.freeze()
         try:
             c.cmd("GET", "k")
             harness.wait_until(lambda: self.replica.unread_bytes() > 0, 5, "the read to wait at the replica")
-            time.sleep(0.5)  # what is measured
+            time.sleep(0.5)  # the stall that the proxy measures
         finally:
             self.replica.thaw()
         self.assertIsNone(c.read())
-        self.nearest_again(c)
+        self.wait_reads_on_replica(c)
 
-    def test_a_replica_that_was_down_comes_back(self):
+    def test_replica_is_used_again_after_restart(self):
         c = self.client()
-        self.nearest_again(c)
+        self.wait_reads_on_replica(c)
         self.replica.kill()
         self.assertEqual([c("GET", "k") for _ in range(5)], [None] * 5)
         self.replica.start()
-        self.nearest_again(c)
+        self.wait_reads_on_replica(c)
 
 
 class Cursors(harness.ProxyTest):
@@ -92,8 +92,8 @@ class Cursors(harness.ProxyTest):
     PRIMARIES = 1
     REPLICAS = 2
 
-    def test_all_calls_of_a_scan_read_at_one_replica(self):
-        """Its cursor is good at one process only."""
+    def test_scan_stays_on_one_replica(self):
+        """A cursor is valid only on the node that returned it."""
         members = {b"member:%d" % i for i in range(3000)}
         self.client().ok("SADD", "k", *members)
         primary, *replicas = self.cluster.nodes
@@ -125,21 +125,21 @@ class ReplicaReads(harness.ProxyTest):
         with self.client() as c:
             c.ok("SET", self.key, "v")
             c.ok("HSET", self.hash, "f", "v")
-        self.replicated()
+        self.wait_replicated()
 
-    def replicated(self):
-        def same():
+    def wait_replicated(self):
+        def in_sync():
             offsets = [n.info("replication")["master_repl_offset"] for n in (self.primary, self.replica)]
             return offsets[0] == offsets[1]
 
-        harness.wait_until(same, 10, "replication")
+        harness.wait_until(in_sync, 10, "replication")
 
-    def counted(self, proxy, run, *commands):
-        """Runs and answers {command: (calls at the primary, calls at the replica)}."""
+    def count_calls(self, proxy, run, *commands):
+        """Calls run(client) and returns {command: (calls on the primary, calls on the replica)}."""
         before = {c: (self.primary.calls(c), self.replica.calls(c)) for c in commands}
         with proxy.client() as client:
             run(client)
-        self.replicated()
+        self.wait_replicated()
         return {c: (self.primary.calls(c) - b[0], self.replica.calls(c) - b[1]) for c, b in before.items()}
 
     def read(self, client):
@@ -149,19 +149,19 @@ class ReplicaReads(harness.ProxyTest):
         self.assertEqual(replies, [b"v"] * len(replies))
 
     def test_primary_is_the_default(self):
-        calls = self.counted(self.proxy, self.read, "get", "hget")
+        calls = self.count_calls(self.proxy, self.read, "get", "hget")
         self.assertEqual(calls, {"get": (READS, 0), "hget": (READS, 0)})
 
     def test_replica(self):
-        calls = self.counted(self.start_proxy({"read-from": "replica"}), self.read, "get", "hget")
+        calls = self.count_calls(self.start_proxy({"read-from": "replica"}), self.read, "get", "hget")
         self.assertEqual(calls, {"get": (0, READS), "hget": (0, READS)})
 
     def test_prefer_replica(self):
-        calls = self.counted(self.start_proxy({"read-from": "prefer-replica"}), self.read, "get", "hget")
+        calls = self.count_calls(self.start_proxy({"read-from": "prefer-replica"}), self.read, "get", "hget")
         self.assertEqual(calls, {"get": (0, READS), "hget": (0, READS)})
 
     def test_nearest(self):
-        calls = self.counted(self.start_proxy({"read-from": "nearest"}), self.read, "get", "hget")
+        calls = self.count_calls(self.start_proxy({"read-from": "nearest"}), self.read, "get", "hget")
         self.assertEqual({c: sum(n) for c, n in calls.items()}, {"get": READS, "hget": READS})
 
     def test_writes_go_to_the_primary(self):
@@ -172,8 +172,8 @@ class ReplicaReads(harness.ProxyTest):
             self.assertEqual(client.ok("EVAL", "return redis.call('INCR', KEYS[1])", 1, self.key + "i"), 1)
             client.ok("DEL", self.key + "i")
 
-        calls = self.counted(self.start_proxy({"read-from": "replica"}), write, "set", "getdel", "eval", "del")
-        # What the replica counts came to it by replication (SET; GETDEL as DEL; the script's effects), not from us.
+        calls = self.count_calls(self.start_proxy({"read-from": "replica"}), write, "set", "getdel", "eval", "del")
+        # The replica counts only replicated commands: SET, GETDEL as DEL, and the script's effects.
         self.assertEqual(calls["set"][0], 20)
         self.assertEqual(calls["getdel"], (1, 0))
         self.assertEqual(calls["eval"], (1, 0))
@@ -192,11 +192,11 @@ class ReplicaReads(harness.ProxyTest):
             for _ in range(READS):
                 self.assertEqual(client.ok("MGET", self.key, other), [b"v", b"w"])
 
-        calls = self.counted(proxy, read, "mget", "get")
+        calls = self.count_calls(proxy, read, "mget", "get")
         self.assertEqual([sum(n[i] for n in calls.values()) for i in (0, 1)], [0, READS])
 
-    def test_order_of_a_clients_write_and_read(self):
-        """One connection that writes and reads a key gets some value of its own past, never a foreign or torn one."""
+    def test_read_after_write_is_at_worst_stale(self):
+        """A read after a write may be stale, but it returns a value that this client wrote earlier."""
         proxy = self.start_proxy({"read-from": "replica"})
         with proxy.client() as c:
             for i in range(100):
@@ -205,11 +205,11 @@ class ReplicaReads(harness.ProxyTest):
                 self.assertTrue(replies[1] is None or int(replies[1]) <= i)
 
     def test_dead_replica(self):
-        """Reads go to the primary when the replica is gone, and return to the replica when it is back."""
+        """Reads fall back to the primary while the replica is down, and return when it recovers."""
         proxy = self.start_proxy({"read-from": "prefer-replica", "topology-refresh": 500})
         with proxy.client() as c:
             c.ok("GET", self.key)
-            self.replica("SAVE")  # Redis serves what it has, until it is in sync again
+            self.replica("SAVE")  # Redis serves the saved data until it has resynced
             self.replica.kill()
             for _ in range(50):
                 self.assertEqual(c("GET", self.key), b"v")
@@ -224,7 +224,7 @@ class ReplicaReads(harness.ProxyTest):
             harness.wait_until(back, 20, "reads to return to the replica")
 
     def test_strict_replica_reads_wait_for_the_replica(self):
-        """read-from replica: a read waits for the replica's return; a write is not held up."""
+        """With read-from replica, reads wait for the replica to recover. Writes are not delayed."""
         proxy = self.start_proxy({"read-from": "replica", "topology-refresh": 500, "request-timeout": 30000})
         with proxy.client() as reader, proxy.client() as writer:
             reader.ok("GET", self.key)
@@ -240,9 +240,9 @@ class ReplicaReads(harness.ProxyTest):
         with proxy.client() as c:
             c.ok("CONFIG", "SET", "read-from", "replica")
 
-            def reads_there():
+            def replica_serves_reads():
                 before = self.replica.calls("get")
                 self.assertEqual(c("GET", self.key), b"v")
                 return self.replica.calls("get") > before
 
-            harness.wait_until(reads_there, 10, "CONFIG SET read-from to take effect")
+            harness.wait_until(replica_serves_reads, 10, "CONFIG SET read-from to take effect")

@@ -1,6 +1,6 @@
-"""
-What cluster-nodes may name, and what becomes of it: names whose resolver fails, and addresses at which something else than
-a Redis node answers. Nobody waits for what will never be there, and the log says what is wrong.
+"""Seed addresses in cluster-nodes: DNS failures, and addresses that are not Redis nodes.
+
+Requests fail immediately if no seed can ever work, and the log gives the reason.
 """
 
 import os
@@ -12,18 +12,18 @@ from harness import Cluster, Proxy, ProxyTest, ReplyError, Server, free_port, pa
 SHIM = harness.bin_path("libnames_shim.so")
 
 
-class Names(ProxyTest):
-    """A proxy whose resolver is a file."""
+class Hostnames(ProxyTest):
+    """The proxy resolves hostnames from a file, through a preloaded shim."""
 
     DIRECTIVES = {"connect-timeout": 300, "request-timeout": 4500}  # less than the five seconds that "hang" takes
 
     def setUp(self):
         if not os.path.exists(SHIM):
-            self.skipTest("a preloaded resolver does not go with this build")
+            self.skipTest("this build cannot preload the resolver shim")
         self.file = os.path.join(harness.temp_dir("names"), "names")
-        self.say("redis-1 127.0.0.1")
+        self.write_hosts("redis-1 127.0.0.1")
 
-    def say(self, text):
+    def write_hosts(self, text):
         with open(self.file + ".new", "w") as f:
             f.write(text + "\n")
         os.replace(self.file + ".new", self.file)
@@ -32,55 +32,55 @@ class Names(ProxyTest):
         env = dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=self.file)
         return self.start_proxy(self.DIRECTIVES, nodes=nodes, env=env)
 
-    def test_the_map_has_addresses(self):
-        """A seed's name is forgotten once its node has told addresses: all links may be lost while nothing resolves."""
+    def test_cluster_survives_dns_outage(self):
+        """The proxy uses IP addresses after discovery, so it can reconnect during a DNS outage."""
         proxy = self.named_proxy(["redis-1:%d" % self.cluster.nodes[0].port])
         keys = [self.cluster.key(shard) for shard in range(3)]
         with proxy.client() as c:
-            c.ok("MSET", *[word for key in keys for word in (key, "v")])
+            c.ok("MSET", *[arg for key in keys for arg in (key, "v")])
             shards = [v for k, v in parse_info(c.ok("INFO", "keyway")).items() if k.startswith("shard") and k[5:].isdigit()]
             self.assertEqual(sorted(s.split(",")[0] for s in shards), sorted("primary=" + a for a in self.cluster.addresses()))
             for outage in ("", "redis-1 hang"):
-                self.say(outage)
+                self.write_hosts(outage)
                 for node in self.cluster.nodes:
                     node("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
                 self.assertEqual(c("MGET", *keys), [b"v"] * 3)
         self.cluster.flush()
 
-    def test_a_single_server_by_name(self):
-        """Its name is all there is: it is resolved for each connection, and while that fails the last address serves."""
+    def test_standalone_server_survives_dns_outage(self):
+        """The hostname is resolved for each connection. If that fails, the last known address is used."""
         with Server() as server:
             proxy = self.named_proxy(["redis-1:%d" % server.port])
             with proxy.client() as c:
                 c.ok("SET", "k", "v")
                 for outage in ("", "redis-1 hang"):
-                    self.say(outage)
+                    self.write_hosts(outage)
                     server("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
                     self.assertEqual(c("GET", "k"), b"v")
 
 
-class Strangers(unittest.TestCase):
-    """What is no Redis node is refused by name."""
+class InvalidSeeds(unittest.TestCase):
+    """A seed that is not a Redis node is rejected, and the message says what it is."""
 
     def proxy(self, nodes, **directives):
         proxy = Proxy(nodes, {"request-timeout": 600000, **{k.replace("_", "-"): v for k, v in directives.items()}}, wait=False)
-        self.addCleanup(lambda: proxy.proc and harness.end_process(proxy.proc))
+        self.addCleanup(lambda: proxy.proc and harness.stop_process(proxy.proc))
         return proxy
 
-    def refused_at_start(self, proxy, why):
+    def assert_startup_fails(self, proxy, why):
         self.assertEqual(proxy.wait(), 1)
         self.assertIn(why, proxy.log())
 
-    def left_out(self, proxy, why):
-        """The log says why, and a command is refused at once, not at the end of request-timeout."""
+    def assert_seed_rejected(self, proxy, why):
+        """Asserts that the reason is logged and that a command fails without waiting for request-timeout."""
         wait_until(lambda: why in proxy.log(), 10, "%r in the log" % why)
         with proxy.client() as c:
             reply = c("GET", "k")
         self.assertIsInstance(reply, ReplyError)
         self.assertTrue(reply.text.startswith("CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node"), reply)
 
-    def test_itself(self):
-        """By any address of the machine at which it listens, and by either port."""
+    def test_own_address(self):
+        """The proxy recognizes itself by any local address that it listens on, and by either port."""
         port, cluster_port = free_port(), free_port()
         for bind, seed, directive in (
             ("127.0.0.1", "127.0.0.1:%d" % port, "port"),
@@ -91,26 +91,27 @@ class Strangers(unittest.TestCase):
         ):
             with self.subTest(bind=bind, seed=seed):
                 proxy = self.proxy(["127.0.0.1:1", seed], bind=bind, port=port, cluster_port=cluster_port)
-                self.refused_at_start(proxy, "lists %s, which is this proxy's own '%s'" % (seed, directive))
+                self.assert_startup_fails(proxy, "lists %s, which is this proxy's own '%s'" % (seed, directive))
 
     def test_another_proxy(self):
-        """By its ordinary port, where it looks like a single server, and by the other, where it looks like a cluster."""
+        """Covers the main port, which looks like a standalone server, and the cluster port, which looks like a cluster.
+        """
         with Server() as server:
             other = Proxy([server.addr], {"cluster-port": free_port()})
             self.addCleanup(other.stop)
             for port in (other.port, other.cluster_port):
                 with self.subTest(port=port):
-                    self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is another keyway-proxy, not a Redis node" % port)
+                    self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is another keyway-proxy, not a Redis node" % port)
 
-    def test_itself_by_a_way_that_only_the_other_end_knows(self):
-        """A relay before it, as a load balancer is."""
+    def test_own_address_through_relay(self):
+        """The seed is a relay that leads back to the proxy, as a load balancer would."""
         with harness.socket.socket() as relay:
             relay.bind(("127.0.0.1", 0))
             relay.listen()
             port = relay.getsockname()[1]
             proxy = self.proxy(["127.0.0.1:%d" % port])
 
-            def carry():
+            def accept_loop():
                 while True:
                     try:
                         one = relay.accept()[0]
@@ -128,34 +129,34 @@ class Strangers(unittest.TestCase):
                 except OSError:
                     pass
 
-            wait_until(proxy._answers, 10, "the proxy")
-            harness.threading.Thread(target=carry, daemon=True).start()
-            self.left_out(proxy, "127.0.0.1:%d, which is this keyway-proxy itself, not a Redis node" % port)
+            wait_until(proxy._responds, 10, "the proxy")
+            harness.threading.Thread(target=accept_loop, daemon=True).start()
+            self.assert_seed_rejected(proxy, "127.0.0.1:%d, which is this keyway-proxy itself, not a Redis node" % port)
 
-    def test_a_sentinel(self):
-        folder = harness.temp_dir("sentinel")
+    def test_sentinel(self):
+        directory = harness.temp_dir("sentinel")
         port = free_port()
-        with open(os.path.join(folder, "conf"), "w") as f:
+        with open(os.path.join(directory, "conf"), "w") as f:
             f.write("port %d\nbind 127.0.0.1\nsentinel monitor m 127.0.0.1 1 1\n" % port)
-        with open(os.path.join(folder, "log"), "wb") as log:
-            sentinel = spawn([harness.redis_server(), os.path.join(folder, "conf"), "--sentinel"], log, log, cwd=folder)
-        self.addCleanup(harness.end_process, sentinel)
-        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a Sentinel, not a Redis node" % port)
+        with open(os.path.join(directory, "log"), "wb") as log:
+            sentinel = spawn([harness.redis_server(), os.path.join(directory, "conf"), "--sentinel"], log, log, cwd=directory)
+        self.addCleanup(harness.stop_process, sentinel)
+        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a Sentinel, not a Redis node" % port)
 
-    def test_a_metadata_node(self):
-        folder = harness.temp_dir("meta")
+    def test_metadata_node(self):
+        directory = harness.temp_dir("meta")
         port = free_port()
-        data = os.path.join(folder, "data")
+        data = os.path.join(directory, "data")
         os.mkdir(data)
         peers = "1=127.0.0.1:%d:%d" % (port, free_port())
         argv = [harness.bin_path("keyway-meta"), "--port", str(port), "--dir", data, "--peers", peers]
-        with open(os.path.join(folder, "log"), "wb") as log:
-            meta = spawn(argv, log, log, cwd=folder)
-        self.addCleanup(harness.end_process, meta)
-        self.left_out(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a metadata node" % port)
+        with open(os.path.join(directory, "log"), "wb") as log:
+            meta = spawn(argv, log, log, cwd=directory)
+        self.addCleanup(harness.stop_process, meta)
+        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a metadata node" % port)
 
-    def test_beside_real_nodes(self):
-        """The others serve; a plain server among them is left out as well, and alone it is the only shard."""
+    def test_invalid_seeds_among_cluster_nodes(self):
+        """Cluster nodes are used and the other seeds are ignored, including a standalone server."""
         cluster = Cluster(1)
         self.addCleanup(cluster.stop)
         with Server() as plain:

@@ -1,6 +1,6 @@
-"""
-Commands that the proxy splits over slots: merged in order, and an error as a whole when any part fails; never a nil
-and never a short count for what was not read. One shard is killed (no replica) for that.
+"""Multi-key commands that the proxy splits by slot.
+
+Replies are merged in key order. If any part fails, the command fails instead of returning nil or a short count.
 """
 
 
@@ -56,7 +56,7 @@ class Split(harness.ProxyTest):
         self.assertEqual(c("DEL").text, "ERR wrong number of arguments for 'del' command")
 
     def test_many_keys(self):
-        """10,000 keys over all slots; also quick (not quadratic)."""
+        """10,000 keys across all slots must not take quadratic time."""
         c = self.client()
         keys = ["many:%d" % i for i in range(10000)]
         self.assertEqual(c("MSET", *[x for k in keys for x in (k, k)]), b"OK")
@@ -66,7 +66,7 @@ class Split(harness.ProxyTest):
         self.assertEqual(c("EXISTS", *keys), 10000)
         self.assertEqual(c("DEL", *keys), 10000)
 
-    def test_order_with_neighbours_in_a_pipeline(self):
+    def test_order_within_pipeline(self):
         c = self.client()
         for round_ in range(50):
             v = b"%d" % round_
@@ -109,7 +109,7 @@ class FailedPart(harness.ProxyTest):
         reply = c(*command)
         self.assertIsInstance(reply, harness.ReplyError, "a part failed, and the reply was %r" % (reply,))
         c.ok("CONFIG", "SET", "request-timeout", 20000)
-        # The connection is fit for use, and what lives is served.
+        # The connection remains usable, and the live shards still serve requests.
         self.assertEqual(c("GET", self.keys[0]), b"v")
         self.assertEqual(c("MGET", self.keys[0], self.keys[2]), [b"v", b"v"])
 
@@ -128,7 +128,7 @@ class FailedPart(harness.ProxyTest):
         self.check("MSET", *[x for k in self.keys for x in (k, "v")])
 
     def test_del_and_unlink(self):
-        """On keys of their own: the parts that live do run."""
+        """Uses separate keys, because the parts on live shards do run."""
         keys = [self.cluster.key(i % 3, "gone%d" % i, n=i) for i in range(6)]
         self.check("DEL", *keys)
         self.check("UNLINK", *keys)
@@ -136,8 +136,8 @@ class FailedPart(harness.ProxyTest):
     def test_cluster_wide_counts(self):
         self.check("DBSIZE")
 
-    def test_pipeline_goes_on(self):
-        """Errors of the dead shard stand exactly at their places."""
+    def test_pipeline_continues_after_error(self):
+        """Only the commands that touch the dead shard fail."""
         c = self.client()
         c.ok("CONFIG", "SET", "request-timeout", 3000)  # the live shards must reply within it
         replies = c.pipeline([("MGET", *self.keys), ("GET", self.keys[0]), ("EXISTS", *self.keys), ("GET", self.keys[2])])

@@ -1,7 +1,6 @@
-"""
-The bundled functions (lua/library/), loaded by keyway-cli and called through the proxy over three shards.
+"""The bundled functions (lua/library/), loaded by keyway-cli and called through the proxy on three shards.
 
-Each subject is tried by several clients at once and judged by what must hold whatever their order was. After each test the
+Concurrent clients exercise each feature, and the tests check invariants that hold in any order. After each test, the
 replicas must have the same data as their primaries.
 """
 
@@ -20,7 +19,7 @@ CLIENTS = 6
 
 
 def usages():
-    """What the library in keyway-cli says of its functions, by name: (number of keys, arguments)."""
+    """Maps each function in keyway-cli's library to (number of keys, arguments)."""
     text = subprocess.run([harness.bin_path("keyway-cli"), "library", "print"], stdout=subprocess.PIPE, check=True, text=True).stdout
     found = re.findall(r"^define\('(\w+)', '([^']*)', '([^']*)'", text, re.M)
     return {name: (len(keys.split()), args.split()) for name, keys, args in found}
@@ -54,20 +53,20 @@ class Library(harness.ProxyTest):
             wait_until(lambda: primary("DEBUG", "DIGEST") == replica("DEBUG", "DIGEST"), 15, "the same data at the replica")
 
     def call(self, name, keys, *args, client=None):
-        """The reply of a function, which must not be an error. `keys`: words."""
+        """Calls a function that must succeed and returns its reply. `keys` is a space-separated string."""
         keys = keys.split()
         return (client or self.c).ok("FCALL", name, len(keys), *keys, *args)
 
-    def at_once(self, work):
-        """What work(client, number) answers for each of CLIENTS clients that run at the same time."""
+    def run_concurrently(self, work):
+        """Runs work(client, number) on CLIENTS concurrent clients and returns the results."""
         clients = [self.client() for _ in range(CLIENTS)]
         return [worker.finish() for worker in [Worker(work, client, n) for n, client in enumerate(clients)]]
 
     def tags(self):
-        """A hash tag on each shard."""
+        """Returns a hash tag for each shard."""
         return [self.cluster.tag(shard) for shard in range(self.PRIMARIES)]
 
-    # ---- all of them
+    # ---- general
 
     def test_cli(self):
         self.assertIn("FCALL kw_limit_window 1 key limit window_ms [cost]", self.cli("list"))
@@ -81,8 +80,8 @@ class Library(harness.ProxyTest):
         for tag in self.tags():
             self.assertEqual(self.call("kw_limit_fixed", "{%s}once" % tag, 1, 60000), [1, 0, 0])
 
-    def test_wrong_calls_are_told_how(self):
-        """Each function refuses too few and too many arguments, and what is no number, with its usage."""
+    def test_invalid_calls_return_usage(self):
+        """Each function rejects a wrong argument count and invalid numbers with its usage."""
         for name, (key_count, args) in usages().items():
             keys = ["{t}%d" % n for n in range(key_count)]
             needed = [arg for arg in args if arg[0] not in "[."]
@@ -94,8 +93,8 @@ class Library(harness.ProxyTest):
                 calls.append([key_count, *keys, *good, *["1"] * (len(args) - len(needed) + 1)])
             for n, arg in enumerate(needed):
                 if ":" in arg:
-                    least = arg.split(":")[1]
-                    for bad in ["", "x", "1.5", "1e3", "0x1", "nan", "9007199254740992"] + ([] if least == "any" else [int(least) - 1]):
+                    minimum = arg.split(":")[1]
+                    for bad in ["", "x", "1.5", "1e3", "0x1", "nan", "9007199254740992"] + ([] if minimum == "any" else [int(minimum) - 1]):
                         calls.append([key_count, *keys, *good[:n], bad, *good[n + 1 :]])
             for call in calls:
                 reply = self.c("FCALL", name, *call)
@@ -104,10 +103,10 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.c.ok("KEYS", "{t}*"), [])
 
     @pytest.mark.core
-    def test_page(self):
-        """docs/develop/functions.md has each call as the library describes it, and no other."""
-        told = set(re.findall(r"^\| `(FCALL kw_.*?)`", docs.read("develop/functions.md"), re.M))
-        self.assertEqual(told | {"FCALL kw_help 0"}, {usage.decode() for usage in self.call("kw_help", "")})
+    def test_docs_match_library(self):
+        """docs/develop/functions.md lists exactly the calls that the library describes."""
+        documented = set(re.findall(r"^\| `(FCALL kw_.*?)`", docs.read("develop/functions.md"), re.M))
+        self.assertEqual(documented | {"FCALL kw_help 0"}, {usage.decode() for usage in self.call("kw_help", "")})
 
     def test_keys_of_one_call_share_a_slot(self):
         one, two, _ = self.tags()
@@ -117,7 +116,7 @@ class Library(harness.ProxyTest):
     # ---- leaderboards
 
     def rows(self, board):
-        """The model's page: members by score, then by who came first."""
+        """Returns the model's rows, ordered by score and then by arrival."""
         order = sorted(board, key=lambda m: (-board[m][0], board[m][1]))
         return [[rank, member, board[member][0]] for rank, member in enumerate(order, 1)]
 
@@ -147,8 +146,8 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_board_top", "{t}none", 3), [])
         self.assertEqual(self.call("kw_board_range", "{t}none", 0, 1, 3), [])
 
-    def test_board_places_run_out_at_huge_scores(self):
-        """At 2^50 there are four places; whoever comes later shares the last, and every score is still exact."""
+    def test_board_tie_breaking_at_huge_scores(self):
+        """At 2^50 there are only four tie-break positions. Later members share the last, and scores stay exact."""
         members = [b"z", b"y", b"x", b"c", b"b", b"a"]
         for member in members:
             self.call("kw_board_set", "{t}huge", member, 2**50)
@@ -160,14 +159,14 @@ class Library(harness.ProxyTest):
         self.assertEqual({row[2] for row in self.call("kw_board_top", "{t}most", 20)}, {2**53 - 1})
         self.assertError(self.c("FCALL", "kw_board_add", 1, "{t}most", "a", 1), "ERR The score would be out of range")
 
-    def test_board_of_many_at_once(self):
+    def test_board_with_concurrent_writers(self):
         keys = ["{%s}shared" % tag for tag in self.tags()]
 
         def play(client, number):
             for n in range(150):
                 self.call("kw_board_add", keys[n % 3], "m%d" % (n % 10), 1 + number, client=client)
 
-        self.at_once(play)
+        self.run_concurrently(play)
         for key in keys:
             rows = self.call("kw_board_top", key, 100)
             self.assertEqual([row[0] for row in rows], list(range(1, 11)))
@@ -177,14 +176,14 @@ class Library(harness.ProxyTest):
 
     @pytest.mark.core
     def test_limit_is_exact(self):
-        """However many ask at once, and whatever each of them wants."""
+        """The limit is exact for concurrent clients with different costs."""
         for name, more in (("fixed", [600000]), ("window", [600000]), ("bucket", [1, 600000])):
             keys = ["{%s}%s" % (tag, name) for tag in self.tags()]
 
-            def ask(client, number):
+            def request(client, number):
                 return sum(1 + n % 2 for n in range(90) if self.call("kw_limit_" + name, keys[n % 3], 50, *more, 1 + n % 2, client=client)[0])
 
-            self.assertEqual(sum(self.at_once(ask)), 150)
+            self.assertEqual(sum(self.run_concurrently(request)), 150)
             for key in keys:
                 allowed, remaining, retry_ms = self.call("kw_limit_" + name, key, 50, *more)
                 self.assertEqual((allowed, remaining), (0, 0))
@@ -194,19 +193,19 @@ class Library(harness.ProxyTest):
             self.assertError(self.c("FCALL", "kw_limit_" + name, 1, keys[0], 50, *more, 51), "ERR The cost of 51 exceeds the limit of 50")
 
     def test_limit_holds_in_every_window(self):
-        """Times as the client saw them: of any limit + 1 allowed calls the last was answered a window after the first was sent."""
+        """By the client's clock, any limit + 1 allowed calls span at least one window."""
         for limit, window_ms in ((5, 60), (150, 200)):
             key, times = "{t}sliding%d" % limit, []
 
-            def ask(client, number):
+            def request(client, number):
                 until = time.monotonic() + 0.9
                 # A busy host needs longer to make enough calls.
                 while time.monotonic() < until + (30 if len(times) <= 2 * limit else 0):
-                    began = time.monotonic()
+                    started = time.monotonic()
                     if self.call("kw_limit_window", key, limit, window_ms, client=client)[0]:
-                        times.append((began, time.monotonic()))
+                        times.append((started, time.monotonic()))
 
-            self.at_once(ask)
+            self.run_concurrently(request)
             times.sort()
             self.assertGreater(len(times), 2 * limit, "the window does not slide")
             ends = sorted(end for _, end in times)
@@ -219,12 +218,12 @@ class Library(harness.ProxyTest):
             for _ in range(12):
                 allowed, _, retry_ms = self.call("kw_limit_" + name, key, *args)
                 if not allowed:
-                    time.sleep(retry_ms / 1000)  # the promise is about time
+                    time.sleep(retry_ms / 1000)  # retry_ms itself is under test
                     self.assertEqual(self.call("kw_limit_" + name, key, *args)[0], 1, name)
-            wait_until(lambda: self.c.ok("EXISTS", key) == 0, what="a limiter that nobody uses to be gone")
+            wait_until(lambda: self.c.ok("EXISTS", key) == 0, what="the idle limiter to expire")
 
-    def test_limit_of_many_requests_is_small(self):
-        """In half a second there are hundreds of different times; nearly all lie in one hundredth of the window."""
+    def test_limit_state_stays_small(self):
+        """Half a second yields hundreds of timestamps, nearly all within one hundredth of the window."""
         sent, until = 0, time.monotonic() + 0.5
         while sent < 400 or time.monotonic() < until:
             self.assertEqual(self.call("kw_limit_window", "{t}large", 1000000, 600000)[0], 1)
@@ -237,26 +236,26 @@ class Library(harness.ProxyTest):
     def queue(self, tag):
         return "{%s}jobs {%s}due {%s}dead" % (tag, tag, tag)
 
-    def test_jobs_end_once(self):
-        """Workers that finish, fail and die: each job is done once, or given up after its last try."""
+    def test_jobs_complete_once(self):
+        """Workers succeed, fail and die. Each job completes once or is dead-lettered after its last attempt."""
         total, tries = 240, 3
         queues = [self.queue(tag) for tag in self.tags()]
         for n in range(total):
             self.call("kw_job_add", queues[n % 3].split()[0], "job-%d" % n)
 
         def work(client, number):
-            chance, done = random.Random(harness.SEED + number), []
+            rng, done = random.Random(harness.SEED + number), []
             while any(client.ok("XLEN", queue.split()[0]) for queue in queues):
-                queue = chance.choice(queues)
+                queue = rng.choice(queues)
                 for job_id, this_try, job in self.call("kw_job_claim", queue, 5, 60, tries, client=client):
-                    fate = chance.random()
+                    fate = rng.random()
                     if fate < 0.7 and self.call("kw_job_ack", queue.rsplit(" ", 1)[0], job_id, this_try, client=client):
                         done.append(job)
                     elif fate < 0.85:
                         self.call("kw_job_retry", queue, job_id, this_try, tries, 5, client=client)
             return done
 
-        done = sum(self.at_once(work), [])
+        done = sum(self.run_concurrently(work), [])
         dead = [dict(zip(f[::2], f[1::2])) for q in queues for _, f in self.c.ok("XRANGE", q.split()[2], "-", "+")]
         self.assertEqual(sorted(done + [entry[b"job"] for entry in dead]), sorted(b"job-%d" % n for n in range(total)))
         self.assertEqual({int(entry[b"tries"]) for entry in dead}, {tries})
@@ -272,7 +271,7 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_job_claim", queue, 5, 60000, 2), [[first, 1, b"a"]])
         self.assertEqual(self.call("kw_job_claim", queue, 5, 60000, 2), [])
         self.assertEqual(self.call("kw_job_extend", "%s %s" % (jobs, due), first, 1, 1), 1)
-        again = wait_until(lambda: self.call("kw_job_claim", queue, 5, 60000, 2), what="the lease to end")
+        again = wait_until(lambda: self.call("kw_job_claim", queue, 5, 60000, 2), what="the lease to expire")
         self.assertEqual(again, [[first, 2, b"a"]])
         for name in ("ack", "extend"):
             self.assertEqual(self.call("kw_job_" + name, "%s %s" % (jobs, due), first, 1, *[9][: name == "extend"]), 0, "the first worker is late")
@@ -283,7 +282,7 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.c.ok("XRANGE", dead, "-", "+")[0][1], [b"job", b"a", b"id", first, b"tries", b"2"])
         self.assertEqual(self.call("kw_job_ack", "%s %s" % (jobs, due), first, 2), 0)
 
-    def test_job_queue_that_somebody_deleted(self):
+    def test_deleted_job_queue(self):
         queue = self.queue("gone")
         jobs = queue.split()[0]
         self.call("kw_job_add", jobs, "a")
@@ -303,19 +302,19 @@ class Library(harness.ProxyTest):
             self.assertEqual(self.call("kw_stock_add", key, 100), 100)
 
         def buy(client, number):
-            chance, sold = random.Random(harness.SEED + number), 0
+            rng, sold = random.Random(harness.SEED + number), 0
             for n in range(120):
-                key, name, quantity = keys[n % 3], "%d-%d" % (number, n), chance.randrange(1, 5)
+                key, name, quantity = keys[n % 3], "%d-%d" % (number, n), rng.randrange(1, 5)
                 reserved, free = self.call("kw_stock_reserve", key, name, quantity, 10 + 60000 * (n % 2), client=client)
                 self.assertGreaterEqual(free, 0)
                 if reserved:
-                    if chance.random() < 0.3:
+                    if rng.random() < 0.3:
                         self.call("kw_stock_release", key, name, client=client)
-                    elif chance.random() < 0.7:
+                    elif rng.random() < 0.7:
                         sold += quantity * self.call("kw_stock_confirm", key, name, client=client)
             return sold
 
-        sold = sum(self.at_once(buy))
+        sold = sum(self.run_concurrently(buy))
         self.assertGreater(sold, 100)
 
         def left():
@@ -326,7 +325,7 @@ class Library(harness.ProxyTest):
     def test_stock_reservation(self):
         key = "{t}stock {t}holds"
         self.call("kw_stock_add", key, 5)
-        for _ in range(2):  # sent again, as after a lost answer
+        for _ in range(2):  # a retry, as after a lost reply
             self.assertEqual(self.call("kw_stock_reserve", key, "a", 3, 60000), [1, 2])
         self.assertEqual(self.call("kw_stock_reserve", key, "b", 3, 60000), [0, 2])
         self.assertError(self.c("FCALL", "kw_stock_add", 2, *key.split(), -3), "ERR Cannot remove 3 from the stock: only 2 available")
@@ -335,7 +334,7 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_stock_release", key, "a"), 0)
         self.assertEqual(self.call("kw_stock_count", key), [2, 0])
         self.assertEqual(self.call("kw_stock_reserve", key, "c", 2, 1), [1, 0])
-        wait_until(lambda: self.call("kw_stock_reserve", key, "d", 2, 60000) == [1, 0], what="the reservation to end")
+        wait_until(lambda: self.call("kw_stock_reserve", key, "d", 2, 60000) == [1, 0], what="the reservation to expire")
         self.assertEqual(self.call("kw_stock_confirm", key, "c"), 0)
         self.assertEqual(self.call("kw_stock_release", key, "d"), 1)
         self.assertEqual(self.call("kw_stock_count", key), [2, 0])
@@ -349,7 +348,7 @@ class Library(harness.ProxyTest):
         def pay(client, number):
             return [self.call("kw_once_begin", key, "w%d" % number, 60000, client=client)[0] for key in keys]
 
-        for states in zip(*self.at_once(pay)):
+        for states in zip(*self.run_concurrently(pay)):
             self.assertEqual(sorted(states), [b"busy"] * (CLIENTS - 1) + [b"run"])
         key = "{t}order"
         self.assertEqual(self.call("kw_once_begin", key, "a", 60000), [b"run", 60000])
@@ -374,18 +373,18 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_delete_if", "lease", "mine"), 0)
 
     def test_fenced(self):
-        """The last value is that of the highest token, whoever came last."""
+        """The value written with the highest token wins, regardless of arrival order."""
         key = "{t}balance {t}fence"
 
         def write(client, number):
-            chance = random.Random(harness.SEED + number)
-            tokens = [chance.randrange(1, 10**6) for _ in range(60)]
+            rng = random.Random(harness.SEED + number)
+            tokens = [rng.randrange(1, 10**6) for _ in range(60)]
             for token in tokens:
                 reply = client("FCALL", "kw_fenced", 2, *key.split(), token, "SET", token)
                 self.assertTrue(reply == b"OK" or reply.code == "STALETOKEN", reply)
             return max(tokens)
 
-        highest = max(self.at_once(write))
+        highest = max(self.run_concurrently(write))
         self.assertEqual(self.c.ok("GET", "{t}balance"), b"%d" % highest)
         self.assertEqual(self.call("kw_fenced", key, highest, "INCRBY", 5), highest + 5)
         reply = self.c("FCALL", "kw_fenced", 2, *key.split(), highest + 1, "LPUSH", "x")

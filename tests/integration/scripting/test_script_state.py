@@ -15,7 +15,7 @@ def sha1(text):
 
 
 @pytest.mark.core
-class ScriptState(harness.JudgedTest):
+class ScriptState(harness.ReferenceTest):
     DIRECTIVES = {"workers": 1}
 
     def setUp(self):
@@ -29,31 +29,31 @@ class ScriptState(harness.JudgedTest):
     def test_shards_draw_different_numbers(self):
         self.client().ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=dice\nredis.register_function('draw', function() %s end)" % DRAW)
         self.addCleanup(self.client().ok, "FUNCTION", "FLUSH")
-        ways = (
+        variants = (
             lambda key: [("EVAL", DRAW, 1, key)],
             lambda key: [("FCALL", "draw", 1, key)],
             lambda key: [("MULTI",), ("EVAL", DRAW, 1, key), ("EXEC",)],
             lambda key: [("EVAL", "redis.call('GET', ARGV[1]) " + DRAW, 1, key, key)],
         )
         drawn = []
-        for way in ways:
+        for variant in variants:
             for node in self.cluster.nodes:  # the state after a restart: a fixed seed, and no connections
                 node("EVAL", SEED, 0)
             with self.start_proxy(self.DIRECTIVES).client() as c:
-                drawn += [c.pipeline(way(key))[-1] for key in self.keys]
+                drawn += [c.pipeline(variant(key))[-1] for key in self.keys]
         self.assertDistinct(drawn)
 
     def test_a_seed_stays_on_the_last_shard_only(self):
         c, key = self.client(), self.keys[-1]
-        first = self.judge("EVAL", SEED, 0)
+        first = self.reference("EVAL", SEED, 0)
         self.assertEqual([c("EVAL", SEED, 1, key) for key in self.keys], [first] * len(self.keys))
         drawn = [c("EVAL", DRAW, 1, key) for key in self.keys]
         self.assertDistinct(drawn)
-        self.assertEqual(drawn[-1], self.judge("EVAL", DRAW, 0))
+        self.assertEqual(drawn[-1], self.reference("EVAL", DRAW, 0))
         c.ok("HELLO", 3)  # another backend connection
-        self.assertEqual(c("EVAL", DRAW, 1, key), self.judge("EVAL", DRAW, 0))
+        self.assertEqual(c("EVAL", DRAW, 1, key), self.reference("EVAL", DRAW, 0))
 
-    def test_evicted_scripts_run_in_their_place(self):
+    def test_evicted_scripts_run_in_order(self):
         c, key = self.client(), self.keys[0]
         others = [("EVAL", "return %d" % n, 1, key) for n in range(501)]
         for text, database in (("return redis.call('INCR', KEYS[1])", 0), ("return redis.call('INCR', ARGV[1])", 3)):
@@ -81,18 +81,18 @@ class ScriptState(harness.JudgedTest):
         c.ok("ACL", "SETUSER", "limited", "on", "nopass", "~*", "+@all", "-lpush")
         for user in ("default", "limited"):
             c.ok("AUTH", user, "")
-            for words in (["FLUSHDB"], ["flushall"], ["KEYS", "*"], ["SCAN", "0"], ["DBSIZE"], ["RANDOMKEY"], ["KW.SLOTS", "0"]):
-                text = "\nreturn redis.call(%s)" % ", ".join(map(repr, words))
-                replies = [c("EVAL", text, 0), c("EVALSHA", sha1(text), 0), c("FCALL", "any", 1, self.keys[0], *words)]
+            for args in (["FLUSHDB"], ["flushall"], ["KEYS", "*"], ["SCAN", "0"], ["DBSIZE"], ["RANDOMKEY"], ["KW.SLOTS", "0"]):
+                text = "\nreturn redis.call(%s)" % ", ".join(map(repr, args))
+                replies = [c("EVAL", text, 0), c("EVALSHA", sha1(text), 0), c("FCALL", "any", 1, self.keys[0], *args)]
                 replies += c.pipeline([("MULTI",), ("EVAL", text, 1, self.keys[1]), ("EXEC",)])[-1]
                 for reply in replies:
-                    self.assertError(reply, "ERR Unknown" if words[0] == "KW.SLOTS" else "ERR A script that is confined")
+                    self.assertError(reply, "ERR Unknown" if args[0] == "KW.SLOTS" else "ERR A script that is confined")
         self.assertEqual((c("DBSIZE"), other("GET", "kept")), (len(self.keys), b"1"))
 
     def test_the_guard_of_a_confined_script_is_invisible(self):
         c = self.single_slot_client()
         text = "local call = redis.call\ncall('SET', KEYS[1], 'x')\nlocal reply = call(ARGV[1], KEYS[1])\nreturn reply"
-        plain = self.judge.client()
+        plain = self.reference.client()
         self.addCleanup(plain.close)
         for name in ("GET", "INCR"):
             self.assertEqual(c("EVAL", text, 1, "k", name), plain("EVAL", text, 1, "k", name))

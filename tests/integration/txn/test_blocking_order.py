@@ -14,7 +14,7 @@ class BlockingOrder(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 2, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
@@ -62,14 +62,14 @@ class BlockingOrder(harness.ProxyTest):
         self.assertEqual([client.read() for client in first + second], elements * 2)
         self.assertEqual(self.c.ok("LRANGE", c, 0, -1), elements)
 
-    def test_clients_that_leave_give_up_their_place(self):
+    def test_disconnected_clients_leave_queue(self):
         a, b, _ = self.keys
         self.block(self.proxy, a, "BLPOP", a, b, 0).close()
         wait_until(lambda: self.queue_length(a) == 0, what="the client to leave the queue")
         self.assertIsNone(self.c("BLPOP", a, b, 0.05))
         wait_until(lambda: self.queue_length(a) == 0, what="the client to leave the queue")
         self.block(self.second, a, "BLPOP", a, b, 0)
-        harness.end_process(self.second.proc)
+        harness.stop_process(self.second.proc)
         self.second.proc = None
         wait_until(lambda: self.queue_length(a) == 0, what="the dead proxy's client to leave the queue")
 

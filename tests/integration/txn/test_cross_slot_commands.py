@@ -7,7 +7,7 @@ import threading
 import pytest
 
 import harness
-from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, EventLog, multi, take_invalidations, words
+from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, EventLog, multi, take_invalidations, to_argv
 from harness import wait_until
 from meta_harness import pairs
 
@@ -15,7 +15,7 @@ CALL = "return redis.call(unpack(ARGV))"
 
 
 def in_script(step):
-    return ("EVAL", CALL, 0, *words(step))
+    return ("EVAL", CALL, 0, *to_argv(step))
 
 
 class Commands(ComparisonTest):
@@ -26,7 +26,7 @@ class Commands(ComparisonTest):
     @pytest.mark.core
     def test_pipeline_order(self):
         steps = ["MSET a 1 b 5", ("EVAL", TRANSFER, 2, "a", "b", 1), "GET a", "RENAME a b", "GET b"]
-        self.assertEqual(self.c.pipeline([words(step) for step in steps]), [b"OK", 6, b"0", b"OK", b"0"])
+        self.assertEqual(self.c.pipeline([to_argv(step) for step in steps]), [b"OK", 6, b"0", b"OK", b"0"])
 
     @pytest.mark.core
     def test_multi_key_commands(self):
@@ -87,12 +87,12 @@ class Commands(ComparisonTest):
         moves = [("MOVE", "a", 1), ("SELECT", 1), ("MOVE", "a", 0), ("SELECT", 0)] * 30
         mover = harness.Worker(self.client().pipeline, moves)
         for _ in range(60):
-            replies = self.c.pipeline([words(step) for step in multi("EXISTS a", "SELECT 1", "EXISTS a", "SELECT 0")])[-1]
+            replies = self.c.pipeline([to_argv(step) for step in multi("EXISTS a", "SELECT 1", "EXISTS a", "SELECT 0")])[-1]
             self.assertEqual(replies[0] + replies[2], 1)
         self.assertEqual(mover.finish(), [1, b"OK"] * 60)
 
     def test_a_command_for_all_shards_cannot_be_between_writes(self):
-        replies = self.c.pipeline([words(step) for step in multi("SET a 1", "DBSIZE", "SET b 1")])
+        replies = self.c.pipeline([to_argv(step) for step in multi("SET a 1", "DBSIZE", "SET b 1")])
         self.assertError(replies[-2], "ERR 'dbsize' is not supported through Keyway in the middle")
         self.assertError(replies[-1], "EXECABORT")
 
@@ -103,13 +103,13 @@ class Commands(ComparisonTest):
             "HEXPIREAT b 4000000000 FIELDS 1 f", "HEXPIRETIME b FIELDS 2 f none", "HGETEX b PERSIST FIELDS 2 none f", "HGETDEL b FIELDS 1 f",
             "DELIFEQ c 1", "DELEX c IFEQ 1", "SET c 2 IFEQ 1", "MSETEX 2 a 1 c 2 EXAT 4000000000", "MSETEX 2 x 1 c 2 NX", "BITOP DIFF x a c",
         ):  # fmt: skip
-            script = ("EVAL", "redis.call('INCR', KEYS[1]) return redis.pcall(unpack(ARGV))", 1, "a", *words(command))
+            script = ("EVAL", "redis.call('INCR', KEYS[1]) return redis.pcall(unpack(ARGV))", 1, "a", *to_argv(command))
             setup, check = ("HSET b f 1", "SET c 1"), ("MGET a c x", "HGETALL b", "EXPIRETIME c")
             self.assertSameReplies(*setup, *multi("INCR a", command), *check, "FLUSHALL", *setup, script, *check)
 
     def test_sort_with_patterns(self):
         self.assertSameReplies(
-            ("RPUSH", "a", *range(200)), ("MSET", *[word for i in range(199) for word in ("w%d" % i, i * 7 % 1009 + 1)]), "HSET h5 f five",
+            ("RPUSH", "a", *range(200)), ("MSET", *[arg for i in range(199) for arg in ("w%d" % i, i * 7 % 1009 + 1)]), "HSET h5 f five",
             "SORT a BY w* DESC LIMIT 0 80", "SORT_RO a GET # GET h*->f LIMIT 3 4", "SORT a BY w* GET w* STORE b", "LRANGE b 0 -1", "DBSIZE",
         )  # fmt: skip
 
@@ -160,7 +160,7 @@ class Commands(ComparisonTest):
         self.c.ok("XGROUP", "CREATE", "b", "g", 0, "MKSTREAM")
         consumer = self.block("XREADGROUP", "GROUP", "g", "me", "BLOCK", 0, "STREAMS", "b", ">")
         wait_until(lambda: self.node_of("b").info("clients")["blocked_clients"] == "1", 10, "the client to block on its node")
-        self.c.pipeline([words(step) for step in multi("INCR a", "XADD b 1 f v")])
+        self.c.pipeline([to_argv(step) for step in multi("INCR a", "XADD b 1 f v")])
         self.assertEqual(consumer.read(), [[b"b", [[b"1-0", [b"f", b"v"]]]]])
 
     # ---- Blocking commands
@@ -182,7 +182,7 @@ class Commands(ComparisonTest):
         self.assertEqual([c.read() for c in clients[:2]], [[b"b", b"1"], [b"b", b"2"]])
         self.c.ok("RPUSH", "a", 3)
         self.assertEqual(clients[2].read(), [b"a", b"3"])
-        self.c.pipeline([words(step) for step in multi("RPUSH a 4", "RPUSH b 5")])
+        self.c.pipeline([to_argv(step) for step in multi("RPUSH a 4", "RPUSH b 5")])
         self.assertEqual(clients[3].read(), [b"a", b"4"])
         self.assertEqual(self.c("LRANGE", "b", 0, -1), [b"5"])
 
@@ -264,8 +264,8 @@ class Commands(ComparisonTest):
 
     @pytest.mark.core
     def test_keyspace_events(self):
-        self.configure(self.judge, "notify-keyspace-events", "EA")
-        logs = EventLog(self, self.proxy), EventLog(self, self.judge)
+        self.configure(self.reference, "notify-keyspace-events", "EA")
+        logs = EventLog(self, self.proxy), EventLog(self, self.reference)
         with self.both(2) as clients:
             for steps in (
                 multi("SET a 1 EX 50", "INCR b"), [("EVAL", TRANSFER, 2, "a", "b", 1)], ["RENAME a c"], ["COPY c b REPLACE"], ["BITOP OR a b c"],
@@ -296,16 +296,16 @@ class Commands(ComparisonTest):
     def test_mset_atomic(self):
         self.configure(self.proxy, "mset-atomic", "yes")
         self.c.ok("MSET", "a", 0, "b", 0, "c", 0)
-        writes = [command for i in range(30) for command in (("MSET", "a", i, "b", i, "c", i), *map(words, multi("INCR c", "INCR b", "INCR a")))]
+        writes = [command for i in range(30) for command in (("MSET", "a", i, "b", i, "c", i), *map(to_argv, multi("INCR c", "INCR b", "INCR a")))]
         writer = harness.Worker(self.client().pipeline, writes)
         while writer.is_alive():
             self.assertEqual(len(set(self.c.ok("MGET", "a", "b", "c"))), 1)
-            self.assertEqual(len(set(self.c.pipeline([words(step) for step in multi("GET a", "GET b", "GET c")])[-1])), 1)
+            self.assertEqual(len(set(self.c.pipeline([to_argv(step) for step in multi("GET a", "GET b", "GET c")])[-1])), 1)
         self.assertNoErrors(writer.finish())
         self.assertSameReplies("MSET a 1 b", "MSET a 1 b 2 a 3", "RPUSH c 1", "MGET a none b c a")
 
     def test_a_transaction_on_many_busy_keys_does_not_starve(self):
-        """There is no moment at which all of the keys are unlocked."""
+        """The keys are never all unlocked at the same time."""
         accounts, stop = ["account:%d" % i for i in range(8)], threading.Event()
         other = self.start_proxy(self.DIRECTIVES)
 
@@ -330,7 +330,7 @@ class Commands(ComparisonTest):
         self.c.ok("MSET", "a", os.urandom(200000), "b", os.urandom(200000))
         self.assertEqual(self.c("EVAL", "return redis.call('APPEND', KEYS[1], 'x') + redis.call('APPEND', KEYS[2], 'x')", 2, "a", "b"), 400002)
         for command in ("RENAME a c", "COPY a c", "BITOP OR c a b"):
-            self.assertIn("exceeds 'cross-slot-max-bytes'", self.c(*words(command)).text)
+            self.assertIn("exceeds 'cross-slot-max-bytes'", self.c(*to_argv(command)).text)
         self.assertEqual(sorted(self.c("KEYS", "*")), [b"a", b"b"])
 
     def test_advice(self):

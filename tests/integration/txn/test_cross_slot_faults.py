@@ -107,7 +107,7 @@ class FaultTest(harness.ProxyTest):
         self.reset()
 
     def reset(self):
-        self.c.ok("DEL", self.a, *self.c.ok("KEYS", "*"))  # FLUSHALL would hold up new transactions for a while
+        self.c.ok("DEL", self.a, *self.c.ok("KEYS", "*"))  # FLUSHALL would briefly delay new transactions
         self.c.ok("MSET", self.a, 100, self.b, 100)
 
     def coordinator_client(self, **directives):
@@ -119,7 +119,7 @@ class FaultTest(harness.ProxyTest):
     def kill_coordinator(self):
         if self.coordinator:
             self.assertTrue(self.coordinator.alive(), self.coordinator.log()[-3000:])
-            harness.end_process(self.coordinator.proc)
+            harness.stop_process(self.coordinator.proc)
         self.coordinator = None
 
     def freeze(self, *primaries):
@@ -149,7 +149,7 @@ class FaultTest(harness.ProxyTest):
             wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
             if has_record(self.home):
                 return reply
-            # On a slow machine, the first attempt can miss its deadline, and then waits without having committed.
+            # On a slow host, the first attempt can miss its deadline and then waits without having committed.
             self.thaw(self.home)
             reply()
             self.reset()
@@ -182,7 +182,7 @@ class FaultTest(harness.ProxyTest):
         self.wait_for_replicas()
 
     def balances(self):
-        """Waits until no transaction is left, and returns the balances."""
+        """Waits until all transactions have finished, and returns the balances."""
 
         def finished():
             primaries = [self.cluster.primary_of(shard) for shard in range(3)]
@@ -305,7 +305,7 @@ class HeldTransactions(FaultTest):
         self.assertEqual((reply(), pushed(), worker.read()), ([101, b"job1", 1], 1, b"job3"))
         self.assertEqual(self.c("LRANGE", active, 0, -1), [b"job2", b"job3"])
 
-    def test_flush_does_not_leave_half(self):
+    def test_flush_does_not_split_transaction(self):
         reply = self.hold_after_commit(self.transfers["MULTI"])
         self.assertNoErrors([self.release_after_rejection(self.c, [("FLUSHALL",)])])
         self.assertEqual(reply(), [70, 130])
@@ -338,7 +338,7 @@ class HeldTransactions(FaultTest):
         self.assertEqual(winner, 102)
         self.assertEqual(sorted(self.balances()), [101, 102])
 
-    def test_a_wait_that_has_ended_is_not_part_of_a_deadlock(self):
+    def test_finished_wait_is_not_part_of_deadlock(self):
         lock = (lock_hash(self.b), self.b)
         self.participant("EVAL", ENTER_AND_CALL, 0, "HSET", *lock, "holder")
         self.addCleanup(self.participant, "EVAL", ENTER_AND_CALL, 0, "HDEL", *lock)

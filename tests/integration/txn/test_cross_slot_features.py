@@ -7,12 +7,12 @@ import meta_harness
 WRITE_BOTH = "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1) "
 
 
-class CrossSlotFeatures(harness.JudgedTest):
+class CrossSlotFeatures(harness.ReferenceTest):
     NODE_TIMEOUT = 60000
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         cls.DIRECTIVES = {
@@ -28,7 +28,7 @@ class CrossSlotFeatures(harness.JudgedTest):
     def setUp(self):
         super().setUp()
         self.a, self.b = self.cluster.key(0), self.cluster.key(1)
-        self.c, self.plain = self.client(), self.judge.client()
+        self.c, self.plain = self.client(), self.reference.client()
         self.addCleanup(self.plain.close)
         self.check("FLUSHALL")
         harness.wait_until(lambda: self.c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
@@ -96,7 +96,7 @@ class CrossSlotFeatures(harness.JudgedTest):
                     self.assertError(self.c("EVAL", "return redis.call(ARGV[1])", 1, self.a, name), "ERR Unknown")
 
     def test_a_script_cannot_pretend_to_be_suspended(self):
-        """One of the calls has the name in the error, because the proxy numbers them. The ID is invalid."""
+        """The proxy numbers its calls, so one of them matches the ID in the forged error. That ID is invalid."""
         proxy = self.start_proxy(self.DIRECTIVES)
         script = "redis.call('GET', ARGV[2]) return {err = ARGV[1]}"
         with proxy.client() as c:

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, words
+from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, to_argv
 from harness import slot_of, wait_until
 from meta_harness import pairs
 
@@ -31,15 +31,15 @@ WRITES = (
 
 class LimitsTest(ComparisonTest):
     def run_steps(self, steps):
-        return self.c.pipeline([words(step) for step in steps])[-1]
+        return self.c.pipeline([to_argv(step) for step in steps])[-1]
 
     def fill_keys(self):
-        for c in (self.c, self.judge):
+        for c in (self.c, self.reference):
             c("MSET", "a", 5, "b", 5)
             c("RPUSH", "{a}list", "a", "b")
 
     def assertReadsWork(self):
-        with self.judge.client() as plain:
+        with self.reference.client() as plain:
             self.assertEqual(self.compare(self.c, plain, [step for steps in READS for step in steps]), [])
 
     def assertRejected(self, writes, code, fix=""):
@@ -53,7 +53,7 @@ class LimitsTest(ComparisonTest):
 
 class WithModule(LimitsTest):
     def work_of(self, steps):
-        """Returns how often the nodes run each command, and the bytes that they send. Polling inflates only some rounds."""
+        """Returns the nodes' command counts and output bytes. Takes the minimum of three rounds to exclude polling."""
 
         def totals():
             counts = collections.Counter()
@@ -142,7 +142,7 @@ class Colocation(ComparisonTest):
     def test_a_slow_pair_of_slots_moves_to_one_shard(self):
         """A frozen node stands in for network latency. The pair qualifies with fewer than 200 transactions in 10 seconds."""
 
-        def are_together():
+        def are_colocated():
             owners = {next(r[2][1] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS") if r[0] <= slot <= r[1]) for slot in slots}
             return len(owners) == 1
 
@@ -153,7 +153,7 @@ class Colocation(ComparisonTest):
             time.sleep(0.06)
             node.thaw()
             self.assertEqual(self.c.read(), 5)
-            return are_together() and self.meta.leader().keyway("OPS") == []
+            return are_colocated() and self.meta.leader().keyway("OPS") == []
 
         slots = [slot_of(key) for key in "ab"]
         self.c.ok("MSET", "a", 5, "b", 5)
@@ -166,11 +166,11 @@ class Colocation(ComparisonTest):
             (leg,) = self.meta.leader().keyway("RESHARD", 1, "FROM", source.addr, "TO", destination.addr, "DRYRUN")
             self.assertEqual(str(pairs(leg)["slots"]), "5460")
             leader.config_set("move-together-for", 0)
-        wait_until(lambda: not are_together() and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
+        wait_until(lambda: not are_colocated() and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
         self.assertEqual(self.c("MGET", "a", "b"), [b"5", b"5"])
 
     def test_scripts_whose_keys_overlap_agree_on_one_shard(self):
-        """Like a queue's scripts, these two share a key, and each has another key in a lower slot than that one."""
+        """Like a queue's scripts, the two calls share a key, and each has another key in a lower slot."""
         first, second, shared = sorted("abc", key=slot_of)
         calls = [("EVAL", TRANSFER, 2, key, shared, 0) for key in (first, second)] * 20
 
@@ -178,7 +178,7 @@ class Colocation(ComparisonTest):
             ranges = self.cluster.nodes[0]("CLUSTER", "SLOTS")
             return {r[2][1] for r in ranges for key in "abc" if r[0] <= slot_of(key) <= r[1]}
 
-        def are_together():
+        def are_colocated():
             self.assertNoErrors(self.c.pipeline(calls))
             return len(owners()) == 1
 
@@ -186,7 +186,7 @@ class Colocation(ComparisonTest):
         self.assertEqual(len(owners()), 3)
         with self.meta.leader().client() as leader:
             leader.config_set("move-together-for", 600)
-            wait_until(are_together, 90, "all slots to be on one shard")
+            wait_until(are_colocated, 90, "all slots to be on one shard")
             leader.config_set("move-together-for", 0)
         wait_until(lambda: len(owners()) == 3 and self.meta.leader().keyway("OPS") == [], 30, "the slots to move back")
 
@@ -244,7 +244,7 @@ class EndlessScripts(ComparisonTest):
             self.assertError(self.c("EVAL", text, 2, "a", "b"), "ERR The script switched between shards more often")
             self.assertEqual(self.c("SET", "b", 1), b"OK")
 
-    def test_script_kill_stops_one_that_has_not_written(self):
+    def test_script_kill_stops_script_that_has_not_written(self):
         # The second script takes locks, because it could write.
         for text in (self.READS, self.READS + " redis.call('SET', KEYS[1], 1)"):
             self.c.cmd("EVAL", text, 2, "a", "b")
@@ -252,7 +252,7 @@ class EndlessScripts(ComparisonTest):
             wait_until(lambda: killer("SCRIPT", "KILL") == b"OK", 30, "the script to be killable")
             self.assertError(self.c.read(), "ERR Script killed by user")
 
-    def test_shutdown_leaves_it_to_another_proxy(self):
+    def test_shutdown_hands_script_to_another_proxy(self):
         self.configure(self.proxy, "cross-slot-max-hops", 20)
         proxy = self.start_proxy({**self.DIRECTIVES, "shutdown-timeout": 1, "cross-slot-max-hops": 0})
         wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")

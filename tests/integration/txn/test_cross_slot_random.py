@@ -16,7 +16,7 @@ from harness import slot_of
 
 COMMANDS = int(os.environ.get("KEYWAY_RANDOM_COMMANDS", "4000"))
 
-# The proxy words its own errors as Redis 7.0 does.
+# The proxy's own errors use the wording of Redis 7.0.
 VERSION_SPECIFIC = re.compile(rb", with args beginning with: (?=\r)| Please use EVAL\.")
 
 # Runs the commands in ARGV, each preceded by its number of arguments. Their keys are undeclared, except for KEYS.
@@ -45,7 +45,7 @@ class Generator(random_commands.Generator):
         return None
 
     def multi_key(self):
-        return [self.key() if word == "odd" else word for word in super().multi_key()]
+        return [self.key() if arg == "odd" else arg for arg in super().multi_key()]
 
     def cross_slot(self):
         k, other, third = self.key(), self.key(), self.key()
@@ -72,7 +72,7 @@ class Generator(random_commands.Generator):
         """These values outgrow the compact encodings. Sets of integers keep their order."""
         k, many = self.key(), range(self.r.randrange(100), 300)
         return self.pick(
-            ["RPUSH", k, *many], ["ZADD", k, *[word for i in many for word in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 1000], ["DEL", k], ["DEL", k],
+            ["RPUSH", k, *many], ["ZADD", k, *[arg for i in many for arg in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 1000], ["DEL", k], ["DEL", k],
         )  # fmt: skip
 
     def declared_keys(self):
@@ -82,7 +82,7 @@ class Generator(random_commands.Generator):
         k, other = self.key(), self.key()
         calls = [self.scriptable() for _ in range(self.r.randint(1, 5))]
         declared = self.declared_keys()
-        run_all = [RUN_ALL, len(declared), *declared, *[word for call in calls for word in (len(call), *call)]]
+        run_all = [RUN_ALL, len(declared), *declared, *[arg for call in calls for arg in (len(call), *call)]]
         return self.pick(
             super().scripts(), ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", *run_all], ["EVAL", COUNT, 2, k, other],
             ["EVAL_RO", "return redis.call('SET', KEYS[1], 1)", 2, k, other], ["EVAL_RO", "return redis.call('GET', KEYS[2])", 2, k, other],
@@ -150,7 +150,7 @@ class RandomTest(ComparisonTest, random_commands.DifferentialTest):
 
     def one_client(self, number, count):
         generator, history = self.GENERATOR(harness.SEED, number, self.keys_for(number)), []
-        with self.proxy.client() as proxy, self.judge.client() as plain:
+        with self.proxy.client() as proxy, self.reference.client() as plain:
             for c in (proxy, plain):
                 c("HELLO", 2 + number % 2)
             while count > 0:
@@ -160,7 +160,7 @@ class RandomTest(ComparisonTest, random_commands.DifferentialTest):
         clients = [harness.Worker(self.one_client, i, count // random_commands.CLIENTS) for i in range(random_commands.CLIENTS)]
         for client in clients:
             client.finish(3000)
-        self.assertEqual(sorted(self.c.ok("KEYS", "*")), sorted(self.judge("KEYS", "*")))
+        self.assertEqual(sorted(self.c.ok("KEYS", "*")), sorted(self.reference("KEYS", "*")))
 
 
 class WithModule(RandomTest):
@@ -172,9 +172,9 @@ class WithModule(RandomTest):
 
     def test_notifications_and_invalidations(self):
         """Keyway may invalidate more keys than a plain server, but never fewer."""
-        self.configure(self.judge, "notify-keyspace-events", "EA")
+        self.configure(self.reference, "notify-keyspace-events", "EA")
         generator = Generator(harness.SEED, 9, self.keys_for(9)[:12])
-        servers, results = (self.proxy, self.judge), []
+        servers, results = (self.proxy, self.reference), []
         batches = [[[generator.unit() for _ in range(5)] for _ in "rw"] for _ in range(COMMANDS // 100)]
         for server in servers:
             log, results = EventLog(self, server), results + [[]]

@@ -3,7 +3,7 @@
 import pytest
 
 import harness
-from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, words
+from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, to_argv
 from harness import wait_until
 
 LIBRARY = """#!lua name=bank
@@ -62,7 +62,7 @@ class Scripts(ComparisonTest):
                         "multi": multi("INCR a", local, remote, "GET a"),
                     }[form]
                     with self.both(resp) as clients:
-                        got, want = [c.pipeline([words(step) for step in steps]) + [c("MGET", "a", "b")] for c in clients]
+                        got, want = [c.pipeline([to_argv(step) for step in steps]) + [c("MGET", "a", "b")] for c in clients]
                     self.assertEqual(got, want, (resp, script, form))
 
     def test_a_pipelined_command_sees_the_writes_of_a_forwarded_script(self):
@@ -89,8 +89,8 @@ class Scripts(ComparisonTest):
     def test_a_script_publishes_once(self):
         listener = self.client()
         listener("SUBSCRIBE", "news")
-        for word in ("first", "last"):
-            self.c.ok("EVAL", "redis.call('PUBLISH', 'news', ARGV[1]) redis.call('INCR', 'a') redis.call('INCR', 'b')", 0, word)
+        for arg in ("first", "last"):
+            self.c.ok("EVAL", "redis.call('PUBLISH', 'news', ARGV[1]) redis.call('INCR', 'a') redis.call('INCR', 'b')", 0, arg)
         self.assertEqual([message[2] for message in listener.read_n(2)], [b"first", b"last"])
 
     def test_a_loop_that_moves_elements(self):
@@ -132,7 +132,7 @@ class Scripts(ComparisonTest):
     @pytest.mark.core
     def test_deleting_leaves_other_databases_alone(self):
         """Database 1 is spread across the shards, and database 2 is in one slot."""
-        fill = [step for db in (2, 1, 0) for step in (("SELECT", db), ("MSET", *[word for i in range(12) for word in ("k%d" % i, db)]))]
+        fill = [step for db in (2, 1, 0) for step in (("SELECT", db), ("MSET", *[arg for i in range(12) for arg in ("k%d" % i, db)]))]
         sizes = [step for db in (2, 1, 0) for step in (("SELECT", db), "DBSIZE")]
         flush = "return redis.call('FLUSHDB')"
         for db, call in (
@@ -182,7 +182,7 @@ class Scripts(ComparisonTest):
     def test_scripts_cannot_administer_a_node(self):
         for command in ("CONFIG GET port", "ACL LIST", "CLUSTER FORGET x", "DEBUG SLEEP 0", "KW.ENTER", "kw.slots 0"):
             for function in ("call", "pcall"):
-                self.assertError(self.c("EVAL", "return redis.%s(unpack(ARGV))" % function, 2, "a", "b", *words(command)), ("ERR", "NOPERM"))
+                self.assertError(self.c("EVAL", "return redis.%s(unpack(ARGV))" % function, 2, "a", "b", *to_argv(command)), ("ERR", "NOPERM"))
 
     @pytest.mark.core
     def test_type_conversions(self):
@@ -265,8 +265,8 @@ class Scripts(ComparisonTest):
             self.assertEqual(ann("EVAL", TRANSFER, 2, "a", "b", 1), 2 * call + 2)
             self.assertIsNone(ann("EVAL", script, 2, "a", "b", "GET", "c"))
             for command in ("INCR c", "GET d", "DEL b", "RENAME b d", "MGET a d"):
-                self.assertError(ann("EVAL", script, 2, "a", "b", *words(command)), "ERR The user executing the script")
-            self.assertError(ann("EVAL", script, 2, "a", "b", *words("SORT a BY d*")), "ERR BY option of SORT denied")
+                self.assertError(ann("EVAL", script, 2, "a", "b", *to_argv(command)), "ERR The user executing the script")
+            self.assertError(ann("EVAL", script, 2, "a", "b", *to_argv("SORT a BY d*")), "ERR BY option of SORT denied")
             self.assertError(ann("EVAL", TRANSFER, 2, "a", "d", 1), "NOPERM")
         self.assertEqual(self.c("MGET", "b", "c", "d"), [b"6", None, None])
 

@@ -1,6 +1,5 @@
-"""
-With 'cross-slot' off, a multi-slot command that cannot be split gets -CROSSSLOT. The error names two of the keys, their
-slots, and a hash tag that would bring them together. Single-slot scripts run on the node that owns their slot.
+"""With 'cross-slot' off, a multi-slot command that cannot be split fails with -CROSSSLOT. The error includes two of the
+keys, their slots, and a hash tag that would co-locate them. Single-slot scripts run on the slot's owner.
 """
 
 import hashlib
@@ -19,14 +18,14 @@ class CrossSlot(harness.ProxyTest):
         self.a, self.b = "user:1", "order:7"
         self.assertNotEqual(harness.slot_of(self.a), harness.slot_of(self.b))
 
-    def refused(self, *command):
+    def assert_rejected(self, *command):
         reply = self.client()(*command)
         self.assertError(reply, "CROSSSLOT")
-        for word in (self.a, self.b, str(harness.slot_of(self.a)), str(harness.slot_of(self.b)), "{"):
-            self.assertIn(word, reply.text)
+        for arg in (self.a, self.b, str(harness.slot_of(self.a)), str(harness.slot_of(self.b)), "{"):
+            self.assertIn(arg, reply.text)
         return reply
 
-    def test_names_keys_slots_and_a_tag(self):
+    def test_error_includes_keys_slots_and_tag(self):
         a, b = self.a, self.b
         for command in (
             ["SINTERSTORE", a, b, a],
@@ -49,16 +48,16 @@ class CrossSlot(harness.ProxyTest):
             ["LCS", a, b],
         ):
             with self.subTest(command=command):
-                self.refused(*command)
+                self.assert_rejected(*command)
 
     def test_the_suggested_tag_helps(self):
-        reply = self.refused("RENAME", self.a, self.b)
+        reply = self.assert_rejected("RENAME", self.a, self.b)
         tag = harness.re.findall(r"\{([^{}]+)\}", reply.text)[0]
         c = self.client()
         c.ok("SET", "{%s}%s" % (tag, self.a), "v")
         self.assertEqual(c("RENAME", "{%s}%s" % (tag, self.a), "{%s}%s" % (tag, self.b)), b"OK")
 
-    def test_one_line_whatever_the_keys_hold(self):
+    def test_error_is_one_line_for_any_keys(self):
         c = self.client()
         for a, b in ((b"a\r\nb", b"\x00\xff"), (b"x" * 5000, b"y" * 5000), (b"{}", b"}{")):
             reply = c("RENAME", a, b)
@@ -67,14 +66,14 @@ class CrossSlot(harness.ProxyTest):
             self.assertLess(len(c.raw), 2000)
             self.assertEqual(c("PING"), b"PONG")
 
-    def test_nothing_was_done(self):
+    def test_rejected_command_has_no_effect(self):
         c = self.client()
         c.ok("MSET", self.a, "1", self.b, "2")
-        self.refused("RENAME", self.a, self.b)
-        self.refused("MSETNX", self.a, "x", self.b, "y")
+        self.assert_rejected("RENAME", self.a, self.b)
+        self.assert_rejected("MSETNX", self.a, "x", self.b, "y")
         self.assertEqual(c("MGET", self.a, self.b), [b"1", b"2"])
 
-    def test_refusal_keeps_its_place_in_a_pipeline(self):
+    def test_rejection_keeps_pipeline_order(self):
         c = self.client()
         replies = c.pipeline([("SET", self.a, "1"), ("RENAME", self.a, self.b), ("GET", self.a), ("GET", self.b)])
         self.assertEqual([replies[0], replies[2], replies[3]], [b"OK", b"1", None])
@@ -96,12 +95,12 @@ class Scripts(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.judge = harness.Server().start()
+        cls.reference = harness.Server().start()
         cls.sha = hashlib.sha1(cls.SCRIPT.encode()).hexdigest()
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()
 
     def test_eval_on_every_shard(self):
@@ -132,50 +131,50 @@ class Scripts(harness.ProxyTest):
         self.cluster.nodes[0]("SCRIPT", "LOAD", self.SCRIPT)
         self.assertEqual(c("SCRIPT", "EXISTS", self.sha), [0])
 
-    def test_a_text_that_never_ran_is_not_known(self):
-        """What Redis refuses, or forgets, before it looks at the script: EVALSHA finds nothing afterwards."""
+    def test_script_that_never_ran_is_not_cached(self):
+        """A script that Redis rejects or discards before compiling it is not cached, so EVALSHA does not find it."""
         text = "return redis.pcall('GET', KEYS[1])"
         sha = hashlib.sha1(text.encode()).hexdigest()
         c = self.client()
-        ways = [[[name, text, keys]] for name in ("EVAL", "EVAL_RO", "eval") for keys in ("-1", "x", "1", "9223372036854775807")]
-        ways += [[["MULTI"], ["EVAL", text, "1", "k"], ["DISCARD"]]]
-        ways += [[["MULTI"], ["EVAL", text, "1", "k"], ["NOSUCH"], ["EXEC"]]]
-        ways += [[["MULTI"], ["EVAL_RO", text, "-1"], ["EXEC"]], [["SCRIPT", "LOAD", text, "x"]]]
-        with self.judge.client() as j:
-            for way in ways:
+        variants = [[[name, text, keys]] for name in ("EVAL", "EVAL_RO", "eval") for keys in ("-1", "x", "1", "9223372036854775807")]
+        variants += [[["MULTI"], ["EVAL", text, "1", "k"], ["DISCARD"]]]
+        variants += [[["MULTI"], ["EVAL", text, "1", "k"], ["NOSUCH"], ["EXEC"]]]
+        variants += [[["MULTI"], ["EVAL_RO", text, "-1"], ["EXEC"]], [["SCRIPT", "LOAD", text, "x"]]]
+        with self.reference.client() as j:
+            for variant in variants:
                 for side in (c, j):
                     side.ok("SCRIPT", "FLUSH")
-                    for command in way:
+                    for command in variant:
                         side(*command)
-                with self.subTest(way=way):
+                with self.subTest(variant=variant):
                     for command in (["EVALSHA", sha, "1", "k"], ["SCRIPT", "EXISTS", sha]):
                         self.assertEqual((c(*command), c.raw), (j(*command), j.raw))
         self.assertEqual(c("SCRIPT", "EXISTS", sha), [0])
 
-    def test_what_is_no_script_is_not_known(self):
+    def test_invalid_script_is_not_cached(self):
         c = self.client()
-        with self.judge.client() as j:
-            for way in (["EVAL", "return ((", "0"], ["EVAL_RO", "return ((", "1", "k"], ["SCRIPT", "LOAD", "return (("]):
+        with self.reference.client() as j:
+            for variant in (["EVAL", "return ((", "0"], ["EVAL_RO", "return ((", "1", "k"], ["SCRIPT", "LOAD", "return (("]):
                 sha = hashlib.sha1(b"return ((").hexdigest()
-                for command in (["SCRIPT", "FLUSH"], way, ["SCRIPT", "EXISTS", sha], ["EVALSHA", sha, "0"], way):
-                    with self.subTest(way=way, command=command):
+                for command in (["SCRIPT", "FLUSH"], variant, ["SCRIPT", "EXISTS", sha], ["EVALSHA", sha, "0"], variant):
+                    with self.subTest(variant=variant, command=command):
                         self.assertEqual((str(c(*command)), c.raw), (str(j(*command)), j.raw))
 
-    def test_a_text_further_on_in_a_pipeline_is_not_known_yet(self):
+    def test_script_later_in_pipeline_is_not_cached_yet(self):
         text = "return {KEYS[1], 'further on'}"
         sha = hashlib.sha1(text.encode()).hexdigest()
         c = self.client()
-        with self.judge.client() as j:
+        with self.reference.client() as j:
             for first, then in (("k", "k"), ("k", "other"), ("other", "k")):
                 program = [["EVALSHA", sha, "1", first], ["EVAL", text, "1", then]]
                 for side in (c, j):
                     side.ok("SCRIPT", "FLUSH")
-                ours, theirs = c.pipeline(program), j.pipeline(program)
-                self.assertEqual([str(r) for r in ours], [str(r) for r in theirs])
-                self.assertError(ours[0], "NOSCRIPT")
+                got, want = c.pipeline(program), j.pipeline(program)
+                self.assertEqual([str(r) for r in got], [str(r) for r in want])
+                self.assertError(got[0], "NOSCRIPT")
                 self.assertEqual(c("EVALSHA", sha, "1", first), [first.encode(), b"further on"])
 
-    def test_a_text_of_a_transaction_is_known(self):
+    def test_script_in_transaction_is_cached(self):
         text = "return 'of a transaction'"
         sha = hashlib.sha1(text.encode()).hexdigest()
         c = self.client()
@@ -188,9 +187,9 @@ class Scripts(harness.ProxyTest):
             for i in range(3):
                 self.assertEqual(c("EVALSHA", sha, 1, self.cluster.key(i)), b"of a transaction")
 
-    def test_errors_are_those_of_redis(self):
+    def test_errors_match_redis(self):
         c = self.client()
-        with self.judge.client() as j:
+        with self.reference.client() as j:
             for command in (
                 ["EVAL", "return 1", "x"],
                 ["EVAL", "return 1", "-1"],
@@ -215,7 +214,7 @@ class Scripts(harness.ProxyTest):
 
     def test_results_of_every_shape(self):
         c = self.client()
-        with self.judge.client() as j:
+        with self.reference.client() as j:
             for text in (
                 "return 1",
                 "return 'x'",

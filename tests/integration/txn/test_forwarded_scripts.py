@@ -31,12 +31,12 @@ table.insert(items, rcall('LLEN', list))
 return items"""
 
 
-class ForwardedScripts(harness.JudgedTest):
+class ForwardedScripts(harness.ReferenceTest):
     NODE_TIMEOUT = 60000
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
@@ -49,7 +49,7 @@ class ForwardedScripts(harness.JudgedTest):
         self.leave_the_fast_path(self.cluster.key(0, "a"), self.cluster.key(0, "b", 1))
 
     def count_steps(self, c, *call):
-        """Returns how many scripts the nodes run for the call. A background step can only add to that, so it takes the minimum."""
+        """Returns how many scripts the nodes run per call. Takes the minimum to exclude background steps."""
 
         def total():
             stats = b"".join(node("INFO", "commandstats") for node in self.cluster.nodes[:3])
@@ -85,8 +85,8 @@ class ForwardedScripts(harness.JudgedTest):
         harness.wait_until(lambda: c("SMOVE", key, remote, "x") == 0, what="cross-slot writes to be enabled")
         # The proxy forwards a script after eight calls on one shard, and stops when it uses another one.
         modes = ["plain"] * 10 + ["failed call", "caught call", "pcall", "random", "many calls", "plain", "other shard", "plain"]
-        with self.judge.client() as judge:
+        with self.reference.client() as reference:
             for mode in modes:
                 call = ("EVAL", SCRIPT, len(keys), *keys, mode, remote)
-                self.assertEqual(c(*call), judge(*call), mode)
-            self.assertEqual(c("MGET", *keys, remote), judge("MGET", *keys, remote))
+                self.assertEqual(c(*call), reference(*call), mode)
+            self.assertEqual(c("MGET", *keys, remote), reference("MGET", *keys, remote))

@@ -1,5 +1,4 @@
-"""
-Ordinary requests that meet the key locks of cross-slot transactions. The tests take the locks by hand on the nodes.
+"""Ordinary requests that hit the key locks of cross-slot transactions. The tests take the locks directly on the nodes.
 
 Clients must not see a rejection before `request-timeout`, and pipelines and blocked clients must keep their order.
 """
@@ -27,7 +26,7 @@ INSIDE = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
 
 @functools.cache
 def lock_hash(slot):
-    """The name that the proxy watches on Redis 7.0, with the tag of kw_slot_tag()."""
+    """Returns the name of the lock hash that the proxy watches on Redis 7.0, using the tag from kw_slot_tag()."""
     letters = bytes(range(ord("@"), ord("O") + 1))
     tags = (bytes(tag) for tag in itertools.product(letters[:4], letters, letters, letters))
     return next(b"keyway:{%s}locks" % tag for tag in tags if binascii.crc_hqx(tag, 0) % harness.SLOTS == slot)
@@ -51,7 +50,7 @@ class LockTest(harness.ProxyTest):
         self.a, self.b = self.cluster.key(0, "a"), self.cluster.key(0, "b")
         self.slot = slot_of(self.a)
 
-    def inside(self, *command):
+    def as_lock_holder(self, *command):
         """Runs a command as the transaction that holds the locks."""
         return self.node("EVAL", INSIDE, 0, *command)
 
@@ -66,14 +65,14 @@ class LockTest(harness.ProxyTest):
         goal = error_replies(self.node) + 4
         wait_until(lambda: error_replies(self.node) >= goal, 15, "the proxy to retry")
 
-    def through_lock(self, key, *commands, client=None, meanwhile=None):
+    def through_lock(self, key, *commands, client=None, while_locked=None):
         """Sends a pipeline while the key is locked, unlocks it after a few rejections, and returns the replies."""
         client = client or self.c
         self.lock(key)
         sender = harness.Worker(lambda: client.send(b"".join(encode(*command) for command in commands)))
         self.await_retries()
-        if meanwhile:
-            self.inside(*meanwhile)
+        if while_locked:
+            self.as_lock_holder(*while_locked)
         self.unlock(key)
         sender.finish()
         return client.read_n(len(commands))
@@ -121,7 +120,7 @@ class Retries(LockTest):
                 (("DEL", self.a, far), 1),
             ):
                 with self.subTest(command=command[0], protocol=protocol):
-                    self.assertEqual(self.through_lock(self.a, command, meanwhile=("SET", self.a, 7)), [reply])
+                    self.assertEqual(self.through_lock(self.a, command, while_locked=("SET", self.a, 7)), [reply])
         self.assertEqual(self.proxy.log().count(" # "), warnings)
 
     def test_other_keys_of_the_slot_do_not_wait(self):
@@ -193,7 +192,7 @@ class Retries(LockTest):
             self.c.ok("HELLO", protocol)
             self.c.ok("DEL", self.b)
             commands = ("MULTI",), ("INCR", self.b), ("INCR", self.a), ("EXEC",)
-            self.assertEqual(self.through_lock(self.a, *commands, meanwhile=("SET", self.a, 7))[-1], [1, 8])
+            self.assertEqual(self.through_lock(self.a, *commands, while_locked=("SET", self.a, 7))[-1], [1, 8])
 
     def test_a_lock_taken_between_queuing_and_exec(self):
         for protocol in (2, 3):
@@ -212,7 +211,7 @@ class Retries(LockTest):
                 self.node.thaw()
                 holder.read()
             self.await_retries()
-            self.inside("SET", self.a, 7)
+            self.as_lock_holder("SET", self.a, 7)
             self.unlock(self.a)
             self.assertEqual(self.c.read()[0], 8)
 
@@ -232,7 +231,7 @@ class Retries(LockTest):
         self.c.ok("HELLO", 3)
         self.c.ok("CLIENT", "TRACKING", "ON", "OPTIN")
         commands = ("CLIENT", "CACHING", "YES"), ("SSCAN", self.a, 0), ("GET", self.b)
-        self.assertEqual(self.through_lock(self.a, *commands, meanwhile=("SADD", self.a, "x")), [b"OK", [b"0", [b"x"]], None])
+        self.assertEqual(self.through_lock(self.a, *commands, while_locked=("SADD", self.a, "x")), [b"OK", [b"0", [b"x"]], None])
         self.node("DEL", self.a)
         self.assertEqual(self.c.read(), [b"invalidate", [self.a.encode()]])
 
@@ -263,7 +262,7 @@ class Retries(LockTest):
                 self.assertEqual(self.through_lock(self.a, (command,), ("SET", self.b, 1)), [b"OK", b"OK"])
                 self.assertEqual(self.c("KEYS", "*"), [self.b.encode()])
 
-    def test_a_script_that_meets_a_lock_halfway_is_not_repeated(self):
+    def test_script_that_hits_lock_midway_is_not_repeated(self):
         other = self.cluster.key(0, "other", 1)
         self.lock(other)
         for runs, call in enumerate(("call", "pcall"), 1):
@@ -283,7 +282,7 @@ class Retries(LockTest):
                 # A slow host can also time out while the node has the command.
                 reply = wait_until(lambda: [r for r in c.pipeline(commands)[-1:] if r.code == "TRYAGAIN"], 30, "TRYAGAIN")[0]
                 self.assertIn("The command did not run", reply.text)
-        self.assertEqual(self.inside("EXISTS", self.a), 0)
+        self.assertEqual(self.as_lock_holder("EXISTS", self.a), 0)
 
     def test_a_starving_command_reserves_its_slot(self):
         self.lock(self.a)
@@ -302,7 +301,7 @@ class BlockedClients(LockTest):
 
     def evict(self, key, role="SOURCE"):
         self.lock(key)
-        self.inside("KW.UNBLOCK", role, key)
+        self.as_lock_holder("KW.UNBLOCK", role, key)
         self.assertEqual(blocked_clients(self.node), 0)
         self.await_retries()
 
@@ -320,7 +319,7 @@ class BlockedClients(LockTest):
         c = self.block("BLMOVE", self.a, self.b, "LEFT", "RIGHT", 0)
         self.evict(self.b, "DESTINATION")
         self.c.ok("RPUSH", self.a, "job")
-        self.inside("RPUSH", self.b, "first")
+        self.as_lock_holder("RPUSH", self.b, "first")
         self.unlock(self.b)
         self.assertEqual(c.read(), b"job")
         self.assertEqual(self.c("LRANGE", self.b, 0, -1), [b"first", b"job"])
@@ -330,7 +329,7 @@ class BlockedClients(LockTest):
         for key in (self.a, self.b):
             c = self.block("XREAD", "BLOCK", 0, "STREAMS", self.a, self.b, "$", "$")
             self.evict(key)
-            self.inside("XADD", key, "2-1", "new", "1")
+            self.as_lock_holder("XADD", key, "2-1", "new", "1")
             self.unlock(key)
             self.assertEqual(c.read(), [[key.encode(), [[b"2-1", [b"new", b"1"]]]]])
 
@@ -345,7 +344,7 @@ class BlockedClients(LockTest):
         self.c.ok("RPUSH", self.a, "x")
         self.assertEqual(c.read()[1], b"x")
 
-    def test_client_unblock_still_ends_the_command(self):
+    def test_client_unblock_still_cancels_command(self):
         c = self.client()
         number = c.ok("CLIENT", "ID")
         self.block("BLPOP", self.a, 0, client=c)
@@ -357,10 +356,10 @@ class BlockedClients(LockTest):
         with proxy.client() as c:
             self.assertIsNone(c("BLPOP", self.a, 0.01))
             self.block("WAIT", 1, 0, client=c)
-            self.inside("KW.UNBLOCK", "SOURCE", self.a)
+            self.as_lock_holder("KW.UNBLOCK", "SOURCE", self.a)
             self.assertEqual(blocked_clients(self.node), 1)
 
-    def test_an_element_is_put_back_after_the_lock_is_released(self):
+    def test_element_is_requeued_after_lock_is_released(self):
         c = self.block("BLPOP", self.a, 0)
         with self.node.client() as holder:
             holder.ok("PING")

@@ -95,7 +95,7 @@ class ModuleTest(unittest.TestCase):
         self.assertRegex(reply.text, pattern)
 
     def assertEnforces(self, node, locked, free):
-        """The node rejects one key at once. It accepts the other as soon as it has checked the lock hash."""
+        """Checks that `locked` is rejected immediately, and that `free` is accepted once the lock hash is checked."""
         client = self.connect(node)
         self.assertRejected(client("SET", locked, "overwritten"))
         wait_until(lambda: client("SET", free, 1) == b"OK")
@@ -304,7 +304,7 @@ class PipelineOrder(ModuleTest):
         self.assertEqual(tagged, self.c.pipeline(commands))
         self.assertError(tagged[1], "^MOVED %d " % slot_of(remote))
 
-    def test_tagged_commands_still_meet_locks_and_acls(self):
+    def test_tagged_commands_still_respect_locks_and_acls(self):
         lock(self.c, self.a)
         self.assertRejected(self.c(after(self.a, 2**63), "GET", self.a))
         self.assertError(self.c(after(self.a, 2**63), "KEYS", "*"), "^NOPERM")
@@ -410,9 +410,9 @@ class Commands(ModuleTest):
         """Returns the status of KW.ENTER right after a command. Repeats both if the reservation may have expired."""
 
         def attempt():
-            began = time.monotonic()
+            started = time.monotonic()
             replies = self.admin.pipeline([command, ("EVAL", CALL, 0, "KW.ENTER", since_ms, 0, slot)])
-            return replies[1] if time.monotonic() - began < 0.09 else None
+            return replies[1] if time.monotonic() - started < 0.09 else None
 
         return wait_until(attempt)
 
@@ -426,7 +426,7 @@ class Commands(ModuleTest):
         # A younger request does not displace the reservation, and an older one does.
         self.assertEqual(statuses("50, 1000, 1", "60, 1000, 1", "55, 0, 1", "40, 1000, 1", "50, 0, 1"), b"OK RESERVED RESERVED OK RESERVED")
         self.assertEqual(statuses("0, 0, 1", "40, 0, 1", "60, 0, 1"), b"OK OK OK")
-        # The prefix of a slot's internal keys names the same slot as its number.
+        # The prefix of a slot's internal keys is equivalent to the slot number.
         slot = self.c("CLUSTER", "KEYSLOT", "a")
         self.assertEqual(statuses("50, 1000, 'keyway:{a}'", "60, 0, %d" % slot, "50, 0, %d" % slot), b"OK RESERVED OK")
 
@@ -686,7 +686,7 @@ class AtomicMigration(ModuleTest):
                 node("CLUSTER", "MIGRATION", "CANCEL", "ALL")
         self.assertRejected(self.c("GET", key))
         unlock(self.c, key)
-        # The servers refuse SETSLOT until they have cleaned up.
+        # The servers reject SETSLOT until they have cleaned up.
         wait_until(lambda: self.cluster.migrate_slot(slot_of(key), target), 30)
         lock(self.connect(target), key)
         self.assertEnforces(target, key, key + "free")
@@ -732,7 +732,7 @@ class AtomicMigration(ModuleTest):
 
         client = self.connect(target)
         wait_until(lambda: not redirected(), 60)
-        wait_until(lambda: self.cluster.owner_told(self.slot, source)[0] is target)
+        wait_until(lambda: self.cluster.owner_reported(self.slot, source)[0] is target)
         self.assertError(self.c("GET", a), "^MOVED")
         self.assertEqual(self.c("KW.SLOTS", 0), [])
         self.assertEqual(self.c("GET", staying), b"stays")
@@ -750,7 +750,7 @@ class AtomicMigration(ModuleTest):
 
         check(target)
         wait_until(lambda: harness.replicas_online([target]) == 1)
-        wait_until(lambda: self.cluster.owner_told(self.slot, standby)[0] is target)
+        wait_until(lambda: self.cluster.owner_reported(self.slot, standby)[0] is target)
         standby("CLUSTER", "FAILOVER", "TAKEOVER")
         check(standby)
         wait_until(lambda: self.admin("FLUSHALL") == b"OK", what="the source to forget its locks")

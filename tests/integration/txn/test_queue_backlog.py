@@ -33,7 +33,7 @@ class QueueBacklog(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         # Co-location would move the queues' keys to one shard.
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
@@ -46,7 +46,7 @@ class QueueBacklog(harness.ProxyTest):
                 harness.wait_until(lambda: c("SMOVE", *keys, "x") == 0, what="cross-slot writes to be enabled")
 
     def drain(self, program, jobs, pending_keys, *arguments):
-        """`pending_keys` hold the jobs that are waiting or running. They must be on several shards, and be gone at the end."""
+        """`pending_keys` hold waiting and running jobs. They must span several shards and be gone afterward."""
         jobs *= SCALE
         c = self.client()
         c.ok("FLUSHALL")
@@ -74,7 +74,7 @@ class QueueBacklog(harness.ProxyTest):
             pass  # The assertions below report what is missing.
         statuses = [worker.poll() for worker in workers]
         for worker in workers:
-            harness.end_process(worker)
+            harness.stop_process(worker)
 
         log = errors.read_text()[-3000:]
         self.assertEqual(statuses, [None, None], log + output.read_text()[-1000:])

@@ -1,6 +1,5 @@
-"""
-Job queues with their ordinary names in database 0: the programs of tests/compat, which use database 3 there. With cross-slot they
-work as they are, and KEYWAY ADVICE says what would make it free. With the family that it names they need no cross-slot.
+"""Runs the job queue programs from tests/compat in database 0 instead of database 3. They work unchanged with
+cross-slot execution. KEYWAY ADVICE suggests a key family, which then removes the cross-slot overhead.
 """
 
 import os
@@ -24,15 +23,15 @@ class Queues(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.CALM})
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 2, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
         harness.wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
 
-    def passes(self, *argv):
-        """Answers the advice."""
+    def run_and_get_advice(self, *argv):
+        """Runs a program that must succeed, and returns the resulting advice."""
         c = self.client()
         c.ok("KEYWAY", "ADVICE", "RESET")
         ports = {"KEYWAY_" + name: str(self.proxy.port) for name in ("PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
@@ -42,22 +41,22 @@ class Queues(harness.ProxyTest):
         c.ok("FLUSHALL")
         return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
 
-    def advised(self, family, *argv):
+    def check_advised_family(self, family, *argv):
         advice = "KEYWAY FAMILY SET " + family
-        self.assertIn(advice, self.passes(*argv))
+        self.assertIn(advice, self.run_and_get_advice(*argv))
         self.client().ok(*advice.split())
         self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", family.split()[0], "FORCE")
-        self.assertEqual(self.passes(*argv), [])
+        self.assertEqual(self.run_and_get_advice(*argv), [])
 
     def test_bullmq(self):
         if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
             self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
-        self.advised("BullMQ-5 {BullMQ-5}:*", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
+        self.check_advised_family("BullMQ-5 {BullMQ-5}:*", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
 
     def test_rq(self):
-        self.advised("rq {rq}:*", sys.executable, "-B", "rq_database.py")
+        self.check_advised_family("rq {rq}:*", sys.executable, "-B", "rq_database.py")
 
-    def test_names_with_nothing_in_common(self):
+    def test_keys_without_common_prefix(self):
         for program in ("celery_database.py", "sidekiq_database.py"):
-            self.assertIn("SELECT 1", self.passes(sys.executable, "-B", program))
+            self.assertIn("SELECT 1", self.run_and_get_advice(sys.executable, "-B", program))

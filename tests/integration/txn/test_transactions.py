@@ -1,4 +1,5 @@
-"""MULTI/EXEC on one slot: the same replies as a single Redis, one unit under concurrency, whole through a slot move."""
+"""Single-slot MULTI/EXEC: replies match a single Redis, and transactions stay atomic under concurrency and migration.
+"""
 
 import pytest
 
@@ -7,13 +8,13 @@ from harness import encode
 
 
 @pytest.mark.core
-class Transactions(harness.JudgedTest):
-    def same(self, *commands):
-        """One pipeline to both; the raw bytes of the replies must be equal."""
+class Transactions(harness.ReferenceTest):
+    def assert_same_replies(self, *commands):
+        """Sends one pipeline to the proxy and to the reference server, and compares the raw replies."""
         data = b"".join(encode(*c) for c in commands)
-        with self.proxy.client() as ours, self.judge.client() as theirs:
+        with self.proxy.client() as proxy, self.reference.client() as reference:
             got, want = [], []
-            for c, raw in ((ours, got), (theirs, want)):
+            for c, raw in ((proxy, got), (reference, want)):
                 c.send(data)
                 for _ in commands:
                     c.read()
@@ -21,33 +22,33 @@ class Transactions(harness.JudgedTest):
         self.assertEqual(got, want, repr(commands))
 
     def test_same_as_redis(self):
-        self.same(["MULTI"], ["SET", "{a}1", "x"], ["INCR", "{a}2"], ["GET", "{a}1"], ["EXEC"], ["GET", "{a}2"])
-        self.same(["MULTI"], ["EXEC"])
-        self.same(["EXEC"], ["DISCARD"], ["MULTI"], ["MULTI"], ["SET", "{a}1", "y"], ["DISCARD"], ["GET", "{a}1"])
-        self.same(["MULTI"], ["NOSUCH", "x"], ["SET", "{a}1", "z"], ["EXEC"], ["GET", "{a}1"])
-        self.same(["MULTI"], ["GET"], ["EXEC"], ["PING"])
-        self.same(["MULTI"], ["SET", "{a}s", "text"], ["LPUSH", "{a}s", "x"], ["GET", "{a}s"], ["EXEC"])
-        self.same(["MULTI"], ["PING"], ["ECHO", "hi"], ["EVAL", "return KEYS[1]", "1", "{a}k"], ["EXEC"])
-        self.same(["MULTI"], ["BLPOP", "{a}none", "0"], ["EXEC"])
-        self.same(["MULTI"], ["SET", "{a}1", "q"], ["RESET"], ["EXEC"])
-        self.same(["MULTI"], ["MGET", "{a}1", "{a}2"], ["DEL", "{a}1", "{a}2"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["SET", "{a}1", "x"], ["INCR", "{a}2"], ["GET", "{a}1"], ["EXEC"], ["GET", "{a}2"])
+        self.assert_same_replies(["MULTI"], ["EXEC"])
+        self.assert_same_replies(["EXEC"], ["DISCARD"], ["MULTI"], ["MULTI"], ["SET", "{a}1", "y"], ["DISCARD"], ["GET", "{a}1"])
+        self.assert_same_replies(["MULTI"], ["NOSUCH", "x"], ["SET", "{a}1", "z"], ["EXEC"], ["GET", "{a}1"])
+        self.assert_same_replies(["MULTI"], ["GET"], ["EXEC"], ["PING"])
+        self.assert_same_replies(["MULTI"], ["SET", "{a}s", "text"], ["LPUSH", "{a}s", "x"], ["GET", "{a}s"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["PING"], ["ECHO", "hi"], ["EVAL", "return KEYS[1]", "1", "{a}k"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["BLPOP", "{a}none", "0"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["SET", "{a}1", "q"], ["RESET"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["MGET", "{a}1", "{a}2"], ["DEL", "{a}1", "{a}2"], ["EXEC"])
 
     def test_readonly_inside_multi(self):
-        self.same(["MULTI"], ["READONLY"], ["EXEC"], ["PING"])
+        self.assert_same_replies(["MULTI"], ["READONLY"], ["EXEC"], ["PING"])
 
-    def test_cluster_commands_are_refused_at_exec(self):
-        """As by a Redis without cluster mode, which looks at them when they run."""
+    def test_cluster_commands_are_rejected_at_exec(self):
+        """Matches a standalone Redis, which rejects them only when they run."""
         cluster = [["CLUSTER", "INFO"], ["CLUSTER", "COUNTKEYSINSLOT", "1"], ["CLUSTER", "ADDSLOTS", "1"], ["ASKING"]]
-        self.same(["MULTI"], *cluster, ["EXEC"], ["PING"])
-        self.same(["MULTI"], ["SET", "{a}1", "x"], ["CLUSTER", "NODES"], ["GET", "{a}1"], ["EXEC"], ["GET", "{a}1"])
-        self.same(["MULTI"], ["CLUSTER", "INFO"], ["DISCARD"], ["GET", "{a}1"])
-        self.same(["MULTI"], ["CLUSTER", "NOSUCH"], ["EXEC"])
+        self.assert_same_replies(["MULTI"], *cluster, ["EXEC"], ["PING"])
+        self.assert_same_replies(["MULTI"], ["SET", "{a}1", "x"], ["CLUSTER", "NODES"], ["GET", "{a}1"], ["EXEC"], ["GET", "{a}1"])
+        self.assert_same_replies(["MULTI"], ["CLUSTER", "INFO"], ["DISCARD"], ["GET", "{a}1"])
+        self.assert_same_replies(["MULTI"], ["CLUSTER", "NOSUCH"], ["EXEC"])
 
     def test_large_values_inside(self):
         value = "v" * 3000000
-        self.same(["MULTI"], ["SET", "{a}big", value], ["STRLEN", "{a}big"], ["APPEND", "{a}big", "w" * 100000], ["EXEC"])
+        self.assert_same_replies(["MULTI"], ["SET", "{a}big", value], ["STRLEN", "{a}big"], ["APPEND", "{a}big", "w" * 100000], ["EXEC"])
 
-    def test_over_slots_is_refused_as_a_whole(self):
+    def test_cross_slot_transaction_is_rejected_entirely(self):
         c = self.single_slot_client()
         self.assertEqual(c("MULTI"), b"OK")
         self.assertEqual(c("SET", "one", "1"), b"QUEUED")
@@ -58,8 +59,8 @@ class Transactions(harness.JudgedTest):
         self.assertError(c("MSET", "one", "1", "two", "2"), "CROSSSLOT")
         self.assertEqual(c("DISCARD"), b"OK")
 
-    def test_nobody_comes_between(self):
-        """Two counters that are only ever changed together: no reader sees them differ."""
+    def test_transactions_are_isolated(self):
+        """Two counters always change together, so no reader may see them differ."""
 
         def write(worker):
             c = self.proxy.client()
@@ -82,8 +83,8 @@ class Transactions(harness.JudgedTest):
             worker.finish()
         self.assertEqual(c("GET", "{t}a"), c("GET", "{t}b"))
 
-    def test_whole_through_a_slot_move(self):
-        """Transactions while their slot moves to and fro: none lost, none twice, no error."""
+    def test_atomic_during_slot_migration(self):
+        """While the slot migrates back and forth, no transaction is lost, repeated or fails."""
         c = self.client()
         c("SET", "{move}a", "0")
 
@@ -102,7 +103,7 @@ class Transactions(harness.JudgedTest):
         slot = harness.slot_of("{move}a")
         for _ in range(4):
             before = worker.done
-            harness.wait_until(lambda: worker.done > before + 50 or worker.error, 30, "transactions to go on")
+            harness.wait_until(lambda: worker.done > before + 50 or worker.error, 30, "more transactions")
             src = self.cluster.owner(slot)
             dst = next(n for n in self.cluster.nodes if n is not src)
             self.cluster.move(slot, dst).begin().move_all().finish()
@@ -119,7 +120,7 @@ class Looper(harness.threading.Thread):
     def run(self):
         try:
             self.work(self)
-        except BaseException as e:  # handed to the test
+        except BaseException as e:  # re-raised by finish()
             self.error = e
 
     def finish(self):

@@ -1,6 +1,5 @@
-"""
-WATCH through the proxy: what a single Redis does, plus what a cluster adds: the node that watches dies, its slot moves,
-keys of two slots. Links are private only while something is watched, and come back to a warm pool.
+"""WATCH through the proxy: single-Redis behavior, plus node failures, slot migrations and keys in two slots. A
+dedicated backend connection is held only while keys are watched, and then returns to a pool.
 """
 
 import pytest
@@ -10,28 +9,28 @@ from harness import parse_info, wait_until
 
 
 @pytest.mark.core
-class Watch(harness.JudgedTest):
+class Watch(harness.ReferenceTest):
     DIRECTIVES = {"workers": 1}
 
-    def both(self, *steps):
-        """Runs steps (who, command...) by two clients of each side; compares every reply's bytes."""
+    def compare(self, *steps):
+        """Runs (client, *command) steps on the proxy and on the reference server, and compares the raw replies."""
         sides = []
-        for port in (self.proxy.port, self.judge.port):
+        for port in (self.proxy.port, self.reference.port):
             with harness.Client(port) as a, harness.Client(port) as b:
                 replies = []
-                for who, *command in steps:
-                    c = a if who == "a" else b
+                for client_name, *command in steps:
+                    c = a if client_name == "a" else b
                     c(*command)
-                    if command[0] != "HELLO":  # tells the connection's number
+                    if command[0] != "HELLO":  # its reply contains the client ID
                         replies.append((command, c.raw))
                 sides.append(replies)
         self.assertEqual(sides[0], sides[1])
         return sides[0]
 
-    def test_as_a_single_redis(self):
+    def test_matches_single_redis(self):
         for resp in ("2", "3"):
             hello = [("a", "HELLO", resp)]
-            self.both(("b", "DEL", "{w}k", "{w}l"))
+            self.compare(("b", "DEL", "{w}k", "{w}l"))
             for steps in (
                 [("a", "WATCH", "{w}k"), ("a", "MULTI"), ("a", "SET", "{w}k", "1"), ("a", "EXEC"), ("a", "GET", "{w}k")],
                 [("a", "WATCH", "{w}k"), ("b", "SET", "{w}k", "2"), ("a", "MULTI"), ("a", "SET", "{w}k", "3"), ("a", "EXEC"),
@@ -54,20 +53,20 @@ class Watch(harness.JudgedTest):
                 [("a", "WATCH"), ("a", "UNWATCH", "x"), ("a", "UNWATCH")],
                 [("a", "WATCH", "{w}k"), ("a", "MULTI"), ("a", "HSET", "{w}k", "f", "v"), ("a", "INCR", "{w}k"), ("a", "EXEC")],
             ):
-                self.both(*hello, *steps)
+                self.compare(*hello, *steps)
 
     def test_pipelined_in_one_write(self):
         commands = [("WATCH", "{p}k"), ("GET", "{p}k"), ("MULTI",), ("INCR", "{p}k"), ("EXEC",), ("GET", "{p}k"),
                     ("WATCH", "{p}k"), ("SET", "{p}k", "7"), ("MULTI",), ("INCR", "{p}k"), ("EXEC",), ("GET", "{p}k")]
         replies = []
-        for port in (self.proxy.port, self.judge.port):
+        for port in (self.proxy.port, self.reference.port):
             with harness.Client(port) as c:
                 replies.append(c.pipeline(commands))
         self.assertEqual(replies[0], replies[1])
         self.assertIsNone(replies[0][10])
 
     def test_a_counter_loses_nothing(self):
-        """Optimistic increments from many threads: each success counts once."""
+        """Each successful optimistic increment from concurrent threads counts exactly once."""
 
         def work():
             done = 0
@@ -84,8 +83,8 @@ class Watch(harness.JudgedTest):
             w.finish()
         self.assertEqual(self.client()("GET", "{cas}n"), b"160")
 
-    def test_links_are_reused(self):
-        """A thousand transactions with WATCH open a handful of connections at the node, not a thousand."""
+    def test_connections_are_reused(self):
+        """1,000 transactions with WATCH open only a few backend connections."""
         node = self.cluster.owner(harness.slot_of("{reuse}k"))
         before = int(parse_info(node("INFO", "stats"))["total_connections_received"])
         c = self.client()
@@ -109,7 +108,7 @@ class Watch(harness.JudgedTest):
         self.assertEqual(c("WATCH", b), b"OK")
         self.assertEqual(c("UNWATCH"), b"OK")
 
-    def test_a_client_that_leaves_watches_nothing(self):
+    def test_disconnect_clears_watch(self):
         node = self.cluster.owner(harness.slot_of("{gone}k"))
 
         def watching():
@@ -123,7 +122,7 @@ class Watch(harness.JudgedTest):
 
 
 @pytest.mark.asan
-class WatchAndTrouble(harness.ProxyTest):
+class WatchDuringFailures(harness.ProxyTest):
     NODE_TIMEOUT = 1000
     REPLICAS = 1
     DIRECTIVES = {"workers": 1}
@@ -139,7 +138,7 @@ class WatchAndTrouble(harness.ProxyTest):
         self.assertEqual(c("INCR", key), b"QUEUED")
         return c("EXEC")
 
-    def test_the_slot_moves_away(self):
+    def test_migration_aborts_transaction(self):
         key = self.cluster.key(0, "moved", 3)
         slot = harness.slot_of(key)
         c = self.watch(key)
@@ -148,8 +147,8 @@ class WatchAndTrouble(harness.ProxyTest):
         self.assertEqual(c("GET", key), b"1")
         self.assertEqual(self.exec_of(c, key), [2])
 
-    def test_the_slot_moves_while_nothing_is_there(self):
-        """An absent key is watched too: nobody may set it at the new node unseen."""
+    def test_migration_of_missing_key_aborts_transaction(self):
+        """A missing key is watched too, so creating it on the new owner must abort the transaction."""
         key = self.cluster.key(0, "absent", 5)
         c = self.client()
         c.ok("WATCH", key)
@@ -158,7 +157,7 @@ class WatchAndTrouble(harness.ProxyTest):
         self.assertIsNone(self.exec_of(c, key))
         self.assertEqual(c("GET", key), b"other")
 
-    def test_a_failover_between(self):
+    def test_failover_aborts_transaction(self):
         key = self.cluster.key(2, "failover")
         c = self.watch(key)
         self.cluster.failover(2)
@@ -166,7 +165,7 @@ class WatchAndTrouble(harness.ProxyTest):
         wait_until(lambda: self.exec_of(c, key) == [2], what="the transaction to work again")
 
     def test_nothing_is_watched_after_an_exec_in_doubt(self):
-        """Sent, and then the node dies. (It is silent for too long: test_deadlines.py.)"""
+        """The node dies after EXEC is sent. test_deadlines.py covers a node that times out."""
         key, other = self.cluster.key(0, "doubt"), self.cluster.key(1, "other")
         old = self.cluster.primary_of(0)
         c = self.watch(key)
@@ -184,7 +183,7 @@ class WatchAndTrouble(harness.ProxyTest):
             self.cluster.wait_promoted(0, old)
             self.cluster.heal()
 
-    def test_the_node_dies_between(self):
+    def test_node_crash_aborts_transaction(self):
         key = self.cluster.key(1, "killed")
         c = self.watch(key)
         old = self.cluster.primary_of(1)

@@ -1,7 +1,7 @@
 /*
  * What lock libraries send, as the state machine carries it out: time, what is refused, what is taken back, the budget
  * of scripts, and that every member comes to the same bytes. That replies are those of Redis is judged by
- * tests/integration/locks/test_recipes.py.
+ * tests/integration/locks/test_lock_emulation.py.
  */
 #include <setjmp.h>
 #include <stdarg.h>

@@ -9,9 +9,9 @@ set -eu
 node=$1
 note=$2
 
-ask() { eval "$REDIS_CLI" '"$@"' 2>/dev/null; }
-is() { ask INFO replication | tr -d '\r' | grep -qx "$1"; }
-is_in_cluster() { ask CLUSTER INFO | tr -d '\r' | grep -qx 'cluster_state:ok'; }
+redis_query() { eval "$REDIS_CLI" '"$@"' 2>/dev/null; }
+is() { redis_query INFO replication | tr -d '\r' | grep -qx "$1"; }
+is_in_cluster() { redis_query CLUSTER INFO | tr -d '\r' | grep -qx 'cluster_state:ok'; }
 
 if is role:master && ! is connected_slaves:0 && is_in_cluster; then
     keyway-cli failover "$node" --meta "$KEYWAY_META"

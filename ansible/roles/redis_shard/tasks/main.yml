@@ -1,5 +1,5 @@
 - name: Check memory and disk capacity
-  ansible.builtin.import_tasks: room.yml
+  ansible.builtin.import_tasks: check_capacity.yml
 
 - name: Install keyway-cli
   ansible.builtin.include_role:

@@ -1,6 +1,6 @@
 # Changes the passwords of a running node without restarting it.
 - name: Check memory and disk capacity
-  ansible.builtin.import_tasks: room.yml
+  ansible.builtin.import_tasks: check_capacity.yml
 
 - name: Write the passwords to the Redis configuration
   block:

@@ -1,7 +1,5 @@
-"""
-Lock libraries on the lock prefix, through two proxies: their commands are answered by the metadata service as Redis would
-answer, no lock has two holders, whoever dies, and what is not served is refused. tests/compat/lock_libraries.* run the libraries
-themselves.
+"""Lock emulation on the lock prefix, through two proxies. The metadata service replies as Redis would, no failure gives
+a lock two holders, and unsupported commands are rejected. tests/compat/lock_libraries.* run the real libraries.
 """
 
 import hashlib
@@ -20,19 +18,19 @@ from meta_harness import SECRET, MetaTest
 
 PREFIX = "lock: *:lock"
 LONG = 60000  # ms; a lease that no test outlives
-# Programs of tests/compat, and the libraries that each runs.
+# The libraries that each program in tests/compat runs.
 LIBRARIES = {
     "js": {"redlock4", "redlock5", "sesamecare", "universal", "ioredisLock", "warlock", "redisLock", "mutex", "semaphore",
            "redisson", "simple"},
     "py": {"django", "django_add", "kombu", "rq"},
     "php": {"symfony", "laravel"},
 }
-RUN_BY = {"js": ["node"], "py": ["/usr/bin/python3", "-B"], "php": ["php"]}
+INTERPRETERS = {"js": ["node"], "py": ["/usr/bin/python3", "-B"], "php": ["php"]}
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 
 
-class RecipeTest(MetaTest):
-    """One cluster of Redis nodes and two proxies for all tests of the file."""
+class LockEmulationTest(MetaTest):
+    """One Redis cluster and two proxies per test class."""
 
     DIRECTIVES = {"election-timeout": 300, "down-after": 60000}
 
@@ -65,14 +63,14 @@ class RecipeTest(MetaTest):
         self.addCleanup(c.close)
         return c
 
-    def assertRefused(self, reply, text):
+    def assertRejected(self, reply, text):
         self.assertIsInstance(reply, ReplyError)
         self.assertIn(text, str(reply))
 
 
-class Commands(RecipeTest):
+class Commands(LockEmulationTest):
     @pytest.mark.core
-    def test_one_holder_whatever_the_proxy(self):
+    def test_one_holder_across_proxies(self):
         other = self.client(1)
         self.assertEqual(self.c("SET", "lock:a", "ann", "NX", "PX", LONG), b"OK")
         self.assertIsNone(other("SET", "lock:a", "bob", "NX", "PX", LONG))
@@ -80,13 +78,13 @@ class Commands(RecipeTest):
         self.assertEqual(self.c("EVALSHA", hashlib.sha1(RELEASE.encode()).hexdigest(), 1, "lock:a", "ann"), 1)
         self.assertEqual(other("SET", "lock:a", "bob", "NX", "PX", LONG), b"OK")
 
-    def test_a_lease_ends(self):
-        began = time.monotonic()
+    def test_lease_expires(self):
+        started = time.monotonic()
         self.c.ok("SET", "lock:b", "ann", "NX", "PX", 150)
-        wait_until(lambda: self.c("SET", "lock:b", "bob", "NX", "PX", LONG) == b"OK", 10, "the lease to end")
-        self.assertGreater(time.monotonic() - began, 0.14)
+        wait_until(lambda: self.c("SET", "lock:b", "bob", "NX", "PX", LONG) == b"OK", 10, "the lease to expire")
+        self.assertGreater(time.monotonic() - started, 0.14)
 
-    def test_each_database_has_its_own(self):
+    def test_locks_are_per_database(self):
         other = self.client(1)
         other.ok("SELECT", 3)
         self.assertEqual(self.c("SET", "lock:db", "ann", "NX", "PX", LONG), b"OK")
@@ -97,25 +95,25 @@ class Commands(RecipeTest):
         script = "return redis.call('set', KEYS[1], ARGV[1], 'PX', 60000)"
         sha1 = self.c.ok("SCRIPT", "LOAD", script)
         self.assertEqual(self.c("EVALSHA", sha1, 1, "lock:c", "ann"), b"OK")
-        self.assertRefused(self.c("EVALSHA", "0" * 40, 1, "lock:c", "ann"), "NOSCRIPT")
+        self.assertRejected(self.c("EVALSHA", "0" * 40, 1, "lock:c", "ann"), "NOSCRIPT")
 
-    def test_what_is_not_served(self):
-        for words in (("XADD", "lock:x", "*", "a", "b"), ("LPUSH", "lock:x", "a"), ("BLPOP", "lock:x", 0),
+    def test_rejects_unsupported_commands(self):
+        for args in (("XADD", "lock:x", "*", "a", "b"), ("LPUSH", "lock:x", "a"), ("BLPOP", "lock:x", 0),
                       ("GET", "a:lock", "b"), ("WATCH", "lock:x"), ("DEL", "stock", "lock:x"), ("DEL", "lock:x", "stock"),
                       ("EVAL", "return redis.call('xadd', KEYS[1], '*', 'a', 'b')", 1, "lock:x"),
                       ("EVAL", "return redis.call('get', KEYS[2])", 2, "lock:x", "stock"),
                       ("SET", "lock:x", "y" * 200000)):
-            self.assertIsInstance(self.c(*words), ReplyError, words[:2])
-        self.assertRefused(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not supported on the lock prefix 'lock: *:lock'")
+            self.assertIsInstance(self.c(*args), ReplyError, args[:2])
+        self.assertRejected(self.c("XADD", "lock:x", "*", "a", "b"), "'xadd' is not supported on the lock prefix 'lock: *:lock'")
         self.c.ok("MULTI")
-        self.assertRefused(self.c("SET", "lock:x", "1"), "MULTI cannot contain")
-        self.assertRefused(self.c("EXEC"), "EXECABORT")
+        self.assertRejected(self.c("SET", "lock:x", "1"), "MULTI cannot contain")
+        self.assertRejected(self.c("EXEC"), "EXECABORT")
         self.assertEqual(self.c("EXISTS", "lock:x"), 0)
 
-    def test_other_names_stay_at_the_shards(self):
+    def test_other_keys_stay_on_shards(self):
         self.c.ok("SET", "block:x", "1")
         self.assertEqual(self.c("GET", "block:x"), b"1")
-        self.assertRefused(self.c("EVAL", "return redis.call('get', KEYS[2])", 2, "block:x", "lock:x"), "lock prefix")
+        self.assertRejected(self.c("EVAL", "return redis.call('get', KEYS[2])", 2, "block:x", "lock:x"), "lock prefix")
 
     def test_messages_reach_subscribers(self):
         listener = self.client(1)
@@ -124,7 +122,7 @@ class Commands(RecipeTest):
             self.assertEqual(self.c("EVAL", "redis.call('publish', KEYS[2], ARGV[1]) return 7", 2, "lock:m", "released", text), 7)
             self.assertEqual(listener.read(10), [b"message", b"released", text])
 
-    def test_a_proxy_with_another_prefix_ends(self):
+    def test_proxy_with_different_prefix_exits(self):
         for prefix in ("locks:", ""):
             log = os.path.join(harness.temp_dir("prefix"), "log")
             settings = dict(self.settings(prefix), port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()})
@@ -134,9 +132,9 @@ class Commands(RecipeTest):
             with open(log, encoding="utf-8") as text:
                 self.assertIn("but 'lock: *:lock' in the cluster", text.read())
 
-    def test_a_grant_whose_client_has_left_is_taken_back(self):
+    def test_grant_to_disconnected_client_is_withdrawn(self):
         leader = self.meta.leader()
-        leader.stop()  # frozen: the request is on its way when the client leaves
+        leader.stop()  # keeps the request in flight while the client disconnects
         with Client(self.proxies[0].port) as gone:
             gone.cmd("SET", "lock:t", "ann", "NX")
             gone.cmd("PING")
@@ -144,8 +142,8 @@ class Commands(RecipeTest):
         other = self.client(1)
         wait_until(lambda: other("SET", "lock:t", "bob", "NX") == b"OK", 20, "the lock to be free again")
 
-    def test_no_leader_is_missed(self):
-        """A counter that only the holder raises, while leaders die: no step is lost, and no client sees an error."""
+    def test_leader_failures_are_transparent(self):
+        """Holders increment a counter while leaders are killed. No two overlap, and no client sees an error."""
         errors, stop = [], threading.Event()
 
         def hold(nth):
@@ -158,16 +156,16 @@ class Commands(RecipeTest):
                     if taken != b"OK":
                         time.sleep(0.002)
                         continue
-                    inside.append(nth)
-                    if len(inside) != 1:
-                        errors.append("%s are inside" % inside)
+                    holders.append(nth)
+                    if len(holders) != 1:
+                        errors.append("%s hold the lock" % holders)
                     counted[0] += 1
-                    inside.remove(nth)
+                    holders.remove(nth)
                     released = c("EVAL", RELEASE, 1, "lock:n", owner)
                     if released != 1:
                         errors.append("released %r" % released)
 
-        inside, counted = [], [0]
+        holders, counted = [], [0]
         workers = [harness.Worker(hold, nth) for nth in range(4)]
         for _ in range(2):
             before = counted[0]
@@ -184,37 +182,37 @@ class Commands(RecipeTest):
 
     @pytest.mark.core
     def test_redis_py(self):
-        """Its Lock is that of django-redis and Celery, too."""
-        ours, other = (redis.Redis(port=proxy.port, socket_timeout=20) for proxy in self.proxies)
-        lock = ours.lock("lock:py", timeout=60)
+        """django-redis and Celery use the same Lock class."""
+        client, other = (redis.Redis(port=proxy.port, socket_timeout=20) for proxy in self.proxies)
+        lock = client.lock("lock:py", timeout=60)
         self.assertTrue(lock.acquire())
         self.assertFalse(other.lock("lock:py", timeout=60).acquire(blocking=False))
         self.assertTrue(lock.extend(30) and lock.reacquire() and lock.owned())
         lock.release()
         with self.assertRaises(redis.exceptions.LockError):
             lock.release()
-        endless = other.lock("lock:py")  # without a timeout, the default
+        endless = other.lock("lock:py")  # no timeout, which is the default
         self.assertTrue(endless.acquire(blocking=False))
-        self.assertEqual(ours.pttl("lock:py"), -1)
+        self.assertEqual(client.pttl("lock:py"), -1)
         endless.release()
-        ours.close()
+        client.close()
         other.close()
 
     def test_libraries(self):
-        """Five clients of each library in turn, while the leader dies; a lock that is not given back is free in time."""
+        """Five clients per library contend while the leader is killed. A lock that is not released expires on time."""
         harness.ensure_node_packages()
         ports = [str(proxy.port) for proxy in self.proxies]
         program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
         with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
-            running = [harness.spawn([*RUN_BY[kind], program + kind, *ports, "6"], log, log, env=os.environ) for kind in LIBRARIES]
+            running = [harness.spawn([*INTERPRETERS[kind], program + kind, *ports, "6"], log, log, env=os.environ) for kind in LIBRARIES]
             wait_until(lambda: self.c("INCR", "lock:steps") > 20, 20, "the libraries to begin")
             leader = self.meta.leader()
             leader.kill()
             leader.restart()
-            ended = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
+            statuses = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
             log.seek(0)
             lines = log.read().decode().splitlines()
-        self.assertEqual(ended, [0] * len(running), lines)
+        self.assertEqual(statuses, [0] * len(running), lines)
         counts = [json.loads(line) for line in lines]
         self.assertEqual({count["library"] for count in counts}, set().union(*LIBRARIES.values()))
         for count in counts:
@@ -222,7 +220,7 @@ class Commands(RecipeTest):
             self.assertTrue(count["expired"] >= 1000 or count["library"] == "rq", count)
 
 
-class RestrictedUser(RecipeTest):
+class RestrictedUser(LockEmulationTest):
     """The proxy prepends its ACL checks to the scripts of a restricted user, and they share the script's budget."""
 
     def test_libraries_stay_within_the_budget(self):
@@ -234,7 +232,7 @@ class RestrictedUser(RecipeTest):
             wait_until(lambda c=c: c("ACL", "DRYRUN", "default", "flushall") != b"OK", what="the rule to reach the proxy")
         program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
         with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
-            running = [harness.spawn([*RUN_BY[kind], program + kind, *ports, "2"], log, log, env=os.environ) for kind in RUN_BY]
+            running = [harness.spawn([*INTERPRETERS[kind], program + kind, *ports, "2"], log, log, env=os.environ) for kind in INTERPRETERS]
             statuses = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
             log.seek(0)
             lines = log.read().decode().splitlines()

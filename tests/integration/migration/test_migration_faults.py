@@ -1,4 +1,4 @@
-"""Slots move while primaries and the leader of the metadata service die: bounded runs of `./dev chaos moves` and `steps`."""
+"""Slot migration while primaries and the metadata leader die: bounded runs of the migration and step chaos tests."""
 
 import os
 import unittest
@@ -20,17 +20,17 @@ class CrashRun(chaos.Run):
 
 
 class Faults(unittest.TestCase):
-    def test_every_key_is_there_once(self):
+    def test_every_key_exists_exactly_once(self):
         run = CrashRun(harness.SEED, 1)
         try:
             run.start_load()
             for change, fault in (("reshard", "nothing"), ("reshard", "kill_primary"), ("reshard", "kill_leader")):
-                run.one_change(change, fault)
-            run.verdict()
+                run.migrate_with_fault(change, fault)
+            run.final_check()
         finally:
             run.close()
-        self.assertEqual(run.judge.failures, [])
-        self.assertGreater(run.judge.scans, 5)
+        self.assertEqual(run.checker.failures, [])
+        self.assertGreater(run.checker.scans, 5)
 
     def test_failovers_just_before_the_slot_changes_its_owner(self):
         if os.geteuid() != 0:
@@ -40,7 +40,7 @@ class Faults(unittest.TestCase):
             run.start_load()
             for fault in ("replace_source", "freeze_target"):
                 run.fault_after(steps.STEPS.index("take"), fault)
-            run.verdict()
+            run.final_check()
         finally:
             run.close()
-        self.assertEqual(run.judge.failures, [])
+        self.assertEqual(run.checker.failures, [])

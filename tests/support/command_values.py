@@ -1,8 +1,8 @@
-"""
-Words for the arguments of commands, by their names and types in COMMAND DOCS. Small worlds: few members, few groups,
-small numbers, so that commands meet what others left; among them words that are wrong.
+"""Generates argument values from the argument names and types in COMMAND DOCS.
 
-Nothing here lets a key expire, or a command block, while a test runs: times are far away or past, time-outs are short.
+The value pools are small, so that commands often find the members and groups that earlier commands created. Some values
+are invalid on purpose. Expiration times are in the past or the distant future and timeouts are short, so that no key
+expires during a test and no command blocks for long.
 """
 
 INTEGERS = ["0", "1", "2", "3", "4", "7", "-1", "-2", "10"]
@@ -15,23 +15,23 @@ LEXES = ["-", "+", "[m1", "[m5", "(m2", "(m7", "[", "(", "[zz"]
 MEMBERS = ["m%d" % i for i in range(10)] + ["1", "2", "30", "-4", "", "7.5"]
 VALUES = ["", "v", "text", "12", "-7", "3.25", "some longer value of 44 or more characters....", "\x00\r\n\xff", "10", "nan"]
 IDS = ["0", "1", "1-1", "2-1", "3", "5-1", "0-0", "9-9", "1-*", "20-1", "18446744073709551615-18446744073709551615"]
-FAR_SECONDS = (200000, 90000000)  # relative times: as milliseconds still more than any test takes
+FAR_SECONDS = (200000, 90000000)  # range of TTLs; outlasts any test even if read as milliseconds
 
 
-def pool(*words):
-    return lambda g: g.r.choice(words)
+def pool(*choices):
+    return lambda g: g.r.choice(choices)
 
 
 def mixed(good, bad, large=()):
-    """Mostly good words."""
+    """Returns a generator that usually picks a valid value, and sometimes an invalid or extreme one."""
 
-    def word(g):
+    def generate(g):
         x = g.r.random()
         if x < 0.94:
             return g.r.choice(good)
         return g.r.choice(bad if x < 0.98 or not large else large)
 
-    return word
+    return generate
 
 
 integer = mixed(INTEGERS, BAD_INTEGERS, LARGE_INTEGERS)
@@ -62,9 +62,9 @@ def milliseconds(g):
     return g.r.choice(["0", "-1", "-100000"] if x < 0.93 else BAD_INTEGERS + LARGE_INTEGERS[:2])
 
 
-def near_future(word):
-    """Whether a word, as a relative time, may come while a test runs."""
-    return word.isdigit() and 0 < int(word) < FAR_SECONDS[0]
+def near_future(text):
+    """Returns True if the value, used as a TTL, could expire during a test."""
+    return text.isdigit() and 0 < int(text) < FAR_SECONDS[0]
 
 
 def unix_seconds(g):
@@ -83,7 +83,7 @@ def unix_milliseconds(g):
 
 def restore_ttl(g):
     ttl = g.r.choice(["0", "0", "0", milliseconds(g), unix_milliseconds(g), "-1"])
-    return "0" if near_future(ttl) else ttl  # past as a point in time, but not without ABSTTL
+    return "0" if near_future(ttl) else ttl  # without ABSTTL, a small timestamp is a short TTL
 
 
 def new_stream_id(g):
@@ -142,7 +142,7 @@ LATITUDE = mixed(["38.115556", "37.502669", "48.85", "37.8", "0", "-84"], ["86",
 DISTANCE = mixed(["200", "1", "5000", "100.5", "0", "30000"], ["-1", "abc", "", "nan"])
 SHA = ["0" * 40, "f" * 40, "short"]
 
-# By (command, argument), then by argument, then by the type of the argument.
+# Lookup order: EXACT by (command, argument name), NAMED by argument name, and TYPED by argument type.
 EXACT = {
     ("xadd", "id"): new_stream_id,
     ("xsetid", "last-id"): new_stream_id,
@@ -255,10 +255,10 @@ NAMED = {
 TYPED = {"integer": integer, "double": double, "string": value, "pattern": NAMED["pattern"], "unix-time": unix_seconds}
 
 
-def word(g, arg):
-    """A word for an argument of COMMAND DOCS."""
+def argument_value(g, arg):
+    """Returns a random value for an argument from COMMAND DOCS."""
     name = arg["name"].decode()
-    make = EXACT.get((g.spec.name, name)) or NAMED.get(name) or TYPED[arg["type"].decode()]
-    if make is range_end and arg["type"] == b"integer":
-        make = integer
-    return make(g)
+    generate = EXACT.get((g.spec.name, name)) or NAMED.get(name) or TYPED[arg["type"].decode()]
+    if generate is range_end and arg["type"] == b"integer":
+        generate = integer
+    return generate(g)

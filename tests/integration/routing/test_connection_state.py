@@ -1,11 +1,11 @@
-"""
-Clients share the links to the nodes, so no client may leave one in another state than it was: in another database,
-silent, for replicas. In front of a plain redis-server, where other databases exist.
+"""Clients share backend connections, so no client may change their state (database, reply mode, READONLY and so on).
+
+The backend is a standalone redis-server, because it has multiple databases.
 """
 
 import harness
 
-# What would change the connection at the node. In a transaction, a script and a function.
+# Commands that would change connection state. Each is tried in a transaction, a script and a function.
 CHANGES = [
     ["SELECT", 1],
     ["CLIENT", "REPLY", "OFF"],
@@ -28,7 +28,7 @@ CHANGES = [
 ]
 
 
-class LinkState(harness.ProxyTest):
+class ConnectionState(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.node = harness.Server().start()
@@ -39,34 +39,34 @@ class LinkState(harness.ProxyTest):
         cls.proxy.stop()
         cls.node.kill()
 
-    def links(self):
-        """What the node knows of each link, but for counters and ages."""
+    def backend_connections(self):
+        """Returns each connection's CLIENT LIST fields on the node, without counters and ages."""
         wanted = ("addr", "name", "flags", "db", "resp", "redir", "user", "lib-name", "sub", "psub")
         lines = self.node("CLIENT", "LIST").decode().splitlines()
         fields = [dict(f.split("=", 1) for f in line.split()) for line in lines]
         return {f["addr"]: {k: f.get(k) for k in wanted} for f in fields if f["cmd"] != "client|list"}
 
-    def unharmed(self, what, other):
-        """Another client reads what it wrote, in database 0."""
+    def assert_state_unchanged(self, what, other):
+        """Asserts that another client still writes to database 0 and that no connection has changed state."""
         self.assertEqual(other("SET", "witness", str(what)), b"OK", what)
         with self.node.client() as direct:
             self.assertEqual(direct("GET", "witness"), str(what).encode(), what)
-        for addr, link in self.links().items():
+        for addr, link in self.backend_connections().items():
             name = self.before.get(addr, link)["name"]  # the proxy may have opened another connection
             self.assertEqual((link["db"], link["name"], link["flags"].strip("N")), ("0", name, ""), what)
             self.assertNotEqual(link["name"], "mine", what)
 
-    def check(self, make):
+    def check(self, run_change):
         other = self.client()
         other.ok("SET", "witness", "0")
-        self.before = self.links()
+        self.before = self.backend_connections()
         for change in CHANGES:
             c = self.client()
-            make(c, change)
-            self.unharmed(change, other)
+            run_change(c, change)
+            self.assert_state_unchanged(change, other)
             c.close()
 
-    def test_by_a_transaction(self):
+    def test_transaction_cannot_change_state(self):
         """With 'cross-slot' on, the proxy runs these commands itself, outside the transaction."""
         admin = self.client()
         admin.ok("CONFIG", "SET", "cross-slot", "no")
@@ -82,11 +82,11 @@ class LinkState(harness.ProxyTest):
 
         self.check(transaction)
 
-    def test_by_a_script(self):
+    def test_script_cannot_change_state(self):
         text = "redis.pcall(unpack(ARGV)) return 1"
         self.check(lambda c, change: self.assertEqual(c("EVAL", text, 0, *change), 1))
 
-    def test_by_a_function(self):
+    def test_function_cannot_change_state(self):
         self.client().ok("FUNCTION", "LOAD", "#!lua name=t\nredis.register_function('t', function(k, a) redis.pcall(unpack(a)) return 1 end)")
         self.check(lambda c, change: self.assertEqual(c("FCALL", "t", 0, *change), 1))
 

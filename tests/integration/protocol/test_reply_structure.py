@@ -1,12 +1,10 @@
-"""
-The shape of every reply that the proxy writes or merges itself is that of a plain server of the same version: types,
-nesting, counts, names of fields and their order, words of errors; in RESP2 and RESP3, in front of Redis and of Valkey.
-Clients take a reply apart by its shape: one field more in SLOWLOG GET, and the rest of it is the next command's answer.
+"""Every reply that the proxy builds or merges has the same structure as on a standalone server of the same version.
 
-Which commands these are is what `keyway-proxy --commands` says, so that a new one cannot be forgotten. What Keyway has
-to say beyond Redis is in commands of its own, whose HELP is tried line by line.
+Compares types, nesting, counts, field names and order, and error texts, in RESP2 and RESP3, on Redis and Valkey.
+Clients depend on this: one extra field in SLOWLOG GET would be read as the next command's reply.
 
-KEYWAY_SHAPES_SERVERS names further server programs, separated by colons.
+The list of commands comes from `keyway-proxy --commands`, so a new one cannot be missed. KEYWAY_SHAPES_SERVERS lists
+additional server binaries, separated by colons.
 """
 
 import itertools
@@ -20,11 +18,10 @@ from harness import encode
 from command_reference import ROW, printed
 
 END = b"this is the end"
-OURS = ("Proxy", "All shards", "Split by slot", "Shard of the channel")
-TODAY = "0" * 40
+PROXY_HANDLED = ("Proxy", "All shards", "Split by slot", "Shard of the channel")
+ZERO_ID = "0" * 40
 
-# What is sent on a connection of its own, by command. A string is one program of one command; a list is a program of
-# several. Every reply is compared.
+# The calls for each command, each on a new connection. A string is one command and a list is a sequence.
 CALLS = {
     "DEL": ["DEL a b nokey"],
     "EXISTS": ["EXISTS a b c"],
@@ -41,7 +38,7 @@ CALLS = {
     "SAVE": ["SAVE x"],
     "CLIENT CAPA": ["CLIENT CAPA redirect"],
     "CLIENT NO-TOUCH": ["CLIENT NO-TOUCH ON", "CLIENT NO-TOUCH x"],
-    "SCRIPT SHOW": ["SCRIPT SHOW " + TODAY],
+    "SCRIPT SHOW": ["SCRIPT SHOW " + ZERO_ID],
     "MGET": ["MGET a nokey l", "MGET a"],
     "MSET": ["MSET a 1 b 2", "MSET a 1 b"],
     "SUBSCRIBE": [["SUBSCRIBE c d", "PING", "UNSUBSCRIBE"]],
@@ -68,7 +65,7 @@ CALLS = {
     "FUNCTION RESTORE": ["FUNCTION RESTORE x"],
     "FUNCTION STATS": ["FUNCTION STATS"],
     "SCRIPT DEBUG": ["SCRIPT DEBUG NO", "SCRIPT DEBUG x"],
-    "SCRIPT EXISTS": ["SCRIPT EXISTS %s %s" % (TODAY, TODAY)],
+    "SCRIPT EXISTS": ["SCRIPT EXISTS %s %s" % (ZERO_ID, ZERO_ID)],
     "SCRIPT FLUSH": ["SCRIPT FLUSH", "SCRIPT FLUSH x"],
     "SCRIPT KILL": ["SCRIPT KILL"],
     "SCRIPT LOAD": [["SCRIPT LOAD 1", "SCRIPT LOAD (("]],
@@ -160,7 +157,7 @@ CALLS = {
     "ASKING": ["ASKING"],
     "READONLY": ["READONLY"],
     "READWRITE": ["READWRITE"],
-    "CLUSTER COUNT-FAILURE-REPORTS": ["CLUSTER COUNT-FAILURE-REPORTS " + TODAY],
+    "CLUSTER COUNT-FAILURE-REPORTS": ["CLUSTER COUNT-FAILURE-REPORTS " + ZERO_ID],
     "CLUSTER HELP": ["CLUSTER HELP"],
     "CLUSTER INFO": ["CLUSTER INFO"],
     "CLUSTER KEYSLOT": ["CLUSTER KEYSLOT a"],
@@ -168,14 +165,14 @@ CALLS = {
     "CLUSTER MYID": ["CLUSTER MYID"],
     "CLUSTER MYSHARDID": ["CLUSTER MYSHARDID"],
     "CLUSTER NODES": ["CLUSTER NODES"],
-    "CLUSTER REPLICAS": ["CLUSTER REPLICAS " + TODAY],
+    "CLUSTER REPLICAS": ["CLUSTER REPLICAS " + ZERO_ID],
     "CLUSTER SHARDS": ["CLUSTER SHARDS"],
-    "CLUSTER SLAVES": ["CLUSTER SLAVES " + TODAY],
+    "CLUSTER SLAVES": ["CLUSTER SLAVES " + ZERO_ID],
     "CLUSTER SLOTS": ["CLUSTER SLOTS"],
 }  # fmt: skip
 
-NOSUB = "only Valkey 8.0 refuses to unsubscribe who does not subscribe; the versions before and after answer as Redis"
-# Commands whose shape differs in front of a server of that version, with the reason. One without need is a failure.
+NOSUB = "only Valkey 8.0 rejects UNSUBSCRIBE from a client without subscriptions"
+# Known differences by (command, server version), with the reason. An obsolete entry fails the test.
 EXCEPTIONS = {
     ("UNSUBSCRIBE", "valkey 8.0"): NOSUB,
     ("PUNSUBSCRIBE", "valkey 8.0"): NOSUB,
@@ -188,14 +185,13 @@ def catalog(table):
         return f.read()
 
 
-# Learned from the nodes, not in the table of commands, and yet answered by the proxy.
+# Commands that the proxy learns from the nodes but handles locally.
 LEARNED = re.findall(r'^ANSWERED\("(commandlog\|\w+)"', catalog("serve_table.inc"), re.M)
-# Commands that no plain server has.
-OWN = re.findall(r'^COMMAND\(\d+, "([\w|]+)".*, OWN\)$', catalog("command_table.inc"), re.M)
-# A container has no row of its own.
-NOT_REDIS = {name.upper().replace("|", " ") for name in OWN if not any(other.startswith(name + "|") for other in OWN)}
-# Lists with as many elements as there happen to be, in any order: what counts is which shapes these have. Down to which
-# depth that holds.
+# Commands that only Keyway has.
+KEYWAY_ONLY = re.findall(r'^COMMAND\(\d+, "([\w|]+)".*, OWN\)$', catalog("command_table.inc"), re.M)
+# Container commands have no row.
+NOT_REDIS = {name.upper().replace("|", " ") for name in KEYWAY_ONLY if not any(other.startswith(name + "|") for other in KEYWAY_ONLY)}
+# Replies with lists of variable length and order, and the depth to which those lists are compared as sets.
 LISTS = {"ACL CAT": 1, "COMMAND": 9, "CONFIG GET": 9, "LATENCY HISTOGRAM": 9, "LATENCY HISTORY": 1, "LATENCY LATEST": 1}
 
 
@@ -206,7 +202,7 @@ def number_form(text):
 
 
 def field_form(line):
-    """A line of INFO: its name, and what its value looks like."""
+    """Returns an INFO line's field name and the format of its value."""
     name, _, value = line.partition(":")
     name = re.sub(r"^(cmdstat|errorstat|latency_percentiles_usec)_.*", r"\1", name)
     if "=" in value:
@@ -215,18 +211,19 @@ def field_form(line):
 
 
 def text_shape(text):
-    """Names of fields where a text has them, in order."""
+    """Returns the field names of an INFO or CLIENT LIST text, in order."""
     text = text.decode("latin1")
     lines = [line for line in re.split(r"\r?\n", text) if line]
     if lines and lines[0].startswith("# ") and "\r\n" in text:
         return [key for key, _ in itertools.groupby(x if x.startswith("# ") else field_form(x) for x in lines)]
     if lines and all(re.fullmatch(r"\S+=\S*( \S+=\S*)+", line) for line in lines):
-        return sorted({tuple(word.split("=")[0] for word in line.split(" ")) for line in lines})
+        return sorted({tuple(field.split("=")[0] for field in line.split(" ")) for line in lines})
     return "text"
 
 
 class Shapes:
-    """Shapes of parsed replies. `names` are the keys of maps, by which RESP2's flat lists are told apart from values."""
+    """Computes the structure of parsed replies. `names` holds map keys, to tell keys from values in flat RESP2 lists.
+    """
 
     def __init__(self):
         self.names = set()
@@ -260,9 +257,9 @@ class Shapes:
 
 
 def replies(server, protocol, program):
-    """
-    Parsed replies to the commands of a program, sent at once; b"closed" at the end where the server closed. The last is
-    that of a PING, which a monitor is shown, too.
+    """Pipelines the commands and returns the parsed replies, followed by b"closed" if the server closed the connection.
+
+    A final PING marks the end. In MONITOR mode, it appears twice.
     """
     with server.client(timeout=20) as c:
         c.ok("HELLO", protocol)
@@ -279,9 +276,9 @@ def replies(server, protocol, program):
     return command_rules.values(bytes(raw))
 
 
-def answered_here():
-    """Names of all commands that the proxy answers or merges: rows of the page, and what is learned."""
-    rows = {name for name, _, served, _ in ROW.findall(printed()) if served.startswith(OURS)}
+def proxy_handled_commands():
+    """Returns the names of all commands that the proxy handles or merges, including learned ones."""
+    rows = {name for name, _, served, _ in ROW.findall(printed()) if served.startswith(PROXY_HANDLED)}
     return rows | {name.upper().replace("|", " ") for name in LEARNED}
 
 
@@ -291,7 +288,7 @@ def programs_of(name):
 
 
 class ShapesTest:
-    """In front of servers of one kind, beside one of them alone."""
+    """Compares a proxied cluster with a standalone server that runs the same binary."""
 
     PROGRAM = None
 
@@ -299,30 +296,30 @@ class ShapesTest:
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 0, program=cls.PROGRAM, config={"latency-monitor-threshold": 1})
         cls.proxy = harness.Proxy(cls.cluster, {"workers": 2})
-        cls.judge = harness.Server(cls.PROGRAM, config={"latency-monitor-threshold": 1}).start()
+        cls.reference = harness.Server(cls.PROGRAM, config={"latency-monitor-threshold": 1}).start()
 
     @classmethod
     def tearDownClass(cls):
-        cls.judge.kill()
+        cls.reference.kill()
         super().tearDownClass()
 
     def prepare(self):
-        """The same data and history on both sides: a slow command, a moment when each server stood still."""
-        for side in (self.judge, self.proxy):
+        """Gives both sides the same data, slow log entries and latency events."""
+        for side in (self.reference, self.proxy):
             with side.client() as c:
                 for command in ("FLUSHALL", "MSET a 1 b 2 c 3", "SETEX e 1000 x", "RPUSH l 1", "NOSUCH", "SLOWLOG RESET",
                                 "CONFIG SET slowlog-log-slower-than 0", "GET a", "GET b", "CONFIG SET slowlog-log-slower-than 1000000"):  # fmt: skip
                     c(*command.split())
-        for server in [self.judge] + self.cluster.nodes:
+        for server in [self.reference] + self.cluster.nodes:
             server("DEBUG", "SLEEP", "0.002")
-            server("GET", self.cluster.key(self.cluster.nodes.index(server)) if server is not self.judge else "a")
+            server("GET", self.cluster.key(self.cluster.nodes.index(server)) if server is not self.reference else "a")
 
     def differences(self, name):
-        """(program, protocol, what a plain server's shape is, ours) of each call where they are not the same."""
+        """Returns (program, protocol, expected, actual) for each call whose reply structure differs."""
         found, shapes = [], Shapes()
         lists = LISTS.get(name) or LISTS.get(name.split()[0], 0)
         for program in programs_of(name):
-            theirs = {protocol: replies(self.judge, protocol, program) for protocol in (3, 2)}
+            theirs = {protocol: replies(self.reference, protocol, program) for protocol in (3, 2)}
             ours = {protocol: replies(self.proxy, protocol, program) for protocol in (3, 2)}
             for value in theirs[3] + ours[3]:
                 shapes.learn(value)
@@ -333,14 +330,14 @@ class ShapesTest:
         return found
 
     def known_commands(self):
-        """Names of the page's rows that we answer or merge, and that these servers have."""
-        with self.judge.client() as c:
-            for name in sorted(answered_here() - NOT_REDIS):
+        """Yields the commands that the proxy handles or merges and that these servers support."""
+        with self.reference.client() as c:
+            for name in sorted(proxy_handled_commands() - NOT_REDIS):
                 if c.ok("COMMAND", "INFO", name.replace(" ", "|"))[0]:
                     yield name
 
-    def test_the_reply_behind_is_the_next_one(self):
-        """What go-redis reads of SLOWLOG GET: six fields an entry. Then comes the balance, and nothing of the entry."""
+    def test_slowlog_entry_has_six_fields(self):
+        """go-redis reads six fields per SLOWLOG GET entry, so an extra field would corrupt the next reply."""
         self.prepare()
         with self.proxy.client() as c:
             c.ok("SET", "balance", 100)
@@ -349,7 +346,7 @@ class ShapesTest:
             self.assertRegex(c.raw, rb"^\*1\r\n\*6\r\n(:\d+\r\n){3}\*2\r\n\$3\r\nGET\r\n\$1\r\nb\r\n\$\d+\r\n\S+:\d+\r\n\$0\r\n\r\n$")
             self.assertEqual((c.read(), c.raw), (b"100", b"$3\r\n100\r\n"))
 
-    def test_what_is_ours_has_a_form_of_its_own(self):
+    def test_timing_fields_only_in_keyway_commands(self):
         self.prepare()
         with self.proxy.client() as c:
             c.ok("HELLO", 3)
@@ -361,18 +358,18 @@ class ShapesTest:
             for section, ours in (("default", False), ("all", False), ("everything", True), ("keyway", True)):
                 self.assertEqual(b"# Keyway\r\n" in c.ok("INFO", section), ours)
 
-    def test_every_command_is_here(self):
-        self.assertEqual(sorted(answered_here() ^ (set(CALLS) | NOT_REDIS)), [])
+    def test_every_command_is_covered(self):
+        self.assertEqual(sorted(proxy_handled_commands() ^ (set(CALLS) | NOT_REDIS)), [])
 
-    def test_shapes(self):
+    def test_reply_structure(self):
         self.prepare()
-        with self.judge.client() as c:
+        with self.reference.client() as c:
             hello = c.ok("HELLO")
             version = "%s %s" % (hello[1].decode(), hello[3].decode().rsplit(".", 1)[0])
         for name in self.known_commands():
             found = self.differences(name)
             if (name, version) in EXCEPTIONS:
-                self.assertTrue(found, "%s is an exception without need" % name)
+                self.assertTrue(found, "the exception for %s is obsolete" % name)
                 continue
             for program, protocol, want, got in found:
                 with self.subTest(program=program, resp=protocol):
@@ -381,23 +378,23 @@ class ShapesTest:
             if name.startswith(("FLUSH", "DEL", "UNLINK", "SLOWLOG RESET", "CONFIG RESETSTAT")):
                 self.prepare()
 
-    def test_wrong_words(self):
-        """Too few arguments, too many, a subcommand that there is not."""
-        with self.judge.client() as c:
+    def test_wrong_arguments(self):
+        """Tries too few arguments, too many, and an unknown subcommand."""
+        with self.reference.client() as c:
             calls = {(name.split()[0] + " NOSUCH",) for name in CALLS if " " in name}
             for name in self.known_commands():
                 arity = c.ok("COMMAND", "INFO", name.replace(" ", "|"))[0][1]
-                words = name.count(" ") + 1
-                if abs(arity) > words:
+                name_parts = name.count(" ") + 1
+                if abs(arity) > name_parts:
                     calls.add((name,))
                 if arity > 0:
-                    calls.add((name + " x" * (arity - words + 1),))
+                    calls.add((name + " x" * (arity - name_parts + 1),))
         for program in sorted(calls):
             with self.subTest(program):
-                self.assertEqual(replies(self.proxy, 2, program), replies(self.judge, 2, program))
+                self.assertEqual(replies(self.proxy, 2, program), replies(self.reference, 2, program))
 
 
-class BeforeRedis(ShapesTest, harness.ProxyTest):
+class OnRedis(ShapesTest, harness.ProxyTest):
     pass
 
 
@@ -405,9 +402,9 @@ VALKEY = shutil.which("valkey-server")
 
 
 @harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
-class BeforeValkey(ShapesTest, harness.ProxyTest):
+class OnValkey(ShapesTest, harness.ProxyTest):
     PROGRAM = VALKEY
 
 
 for _n, _program in enumerate(filter(None, os.environ.get("KEYWAY_SHAPES_SERVERS", "").split(":"))):
-    globals()["BeforeServer%d" % _n] = type("BeforeServer%d" % _n, (ShapesTest, harness.ProxyTest), {"PROGRAM": _program})
+    globals()["OnServer%d" % _n] = type("OnServer%d" % _n, (ShapesTest, harness.ProxyTest), {"PROGRAM": _program})

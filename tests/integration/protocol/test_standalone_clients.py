@@ -1,17 +1,15 @@
-"""
-An ordinary client is an ordinary client: what client libraries say while they connect is answered by the ordinary port as
-by one plain redis-server, byte for byte but for numbers that differ between any two servers. Many of them ask whether there
-is a cluster, and refuse commands over several slots by themselves when they are shown one.
+"""On the main port, client library handshakes get the same replies as from a standalone redis-server.
 
-The libraries' words are written down here, so that those count too which no test runs (.NET, Go, Java).
+Many libraries probe for a cluster and, if they find one, reject cross-slot commands on the client side. The handshakes
+are recorded here so that libraries that no test runs (.NET, Go, Java) are covered too.
 """
 
 import harness
-from harness import JudgedTest, ReplyError, parse_info
+from harness import ReferenceTest, ReplyError, parse_info
 
 DISABLED = "ERR This instance has cluster support disabled"
 
-# What each says on a new connection, in its order; {} stands for a value of its own.
+# The commands that each library sends on a new connection, in order.
 HANDSHAKES = {
     "StackExchange.Redis": [
         ["CLIENT", "SETNAME", "web-1"],
@@ -58,49 +56,49 @@ HANDSHAKES = {
     "redis-py": [["CLIENT", "SETINFO", "LIB-NAME", "redis-py"], ["INFO"], ["COMMAND", "COUNT"], ["CLUSTER", "SLOTS"]],
 }
 
-# What INFO says of the kind of server.
-KIND = ("redis_mode", "cluster_enabled", "role", "redis_version")
+# The INFO fields that identify the type of server.
+SERVER_TYPE_FIELDS = ("redis_mode", "cluster_enabled", "role", "redis_version")
 
 
-class OrdinaryClients(JudgedTest):
+class StandaloneClients(ReferenceTest):
     DIRECTIVES = {"cluster-port": harness.free_port()}
 
-    def test_what_libraries_say_while_they_connect(self):
+    def test_library_handshakes(self):
         for library, handshake in HANDSHAKES.items():
-            with self.judge.client() as theirs, self.client() as ours:
-                for words in handshake:
-                    with self.subTest(library=library, words=words):
-                        self.same(theirs, ours, words)
+            with self.reference.client() as theirs, self.client() as ours:
+                for args in handshake:
+                    with self.subTest(library=library, args=args):
+                        self.assert_same_reply(theirs, ours, args)
 
-    def same(self, theirs, ours, words):
-        wanted, got = theirs(*words), ours(*words)
-        if words[0] == "INFO":
-            facts = [{k: v for k, v in parse_info(text).items() if k in KIND} for text in (wanted, got)]
-            self.assertEqual(facts[1], facts[0])
+    def assert_same_reply(self, theirs, ours, args):
+        wanted, got = theirs(*args), ours(*args)
+        if args[0] == "INFO":
+            fields = [{k: v for k, v in parse_info(text).items() if k in SERVER_TYPE_FIELDS} for text in (wanted, got)]
+            self.assertEqual(fields[1], fields[0])
             return
-        if words[0] == "HELLO":
+        if args[0] == "HELLO":
             wanted, got = ([pair for pair in reply if pair[0] != b"id"] for reply in (wanted, got))
-        elif words == ["COMMAND", "COUNT"]:
+        elif args == ["COMMAND", "COUNT"]:
             self.assertIsInstance(got, int)
             return
         self.assertEqual(got, wanted)
 
-    def test_from_the_first_moment(self):
-        """Before any node has answered, when there is none, and on the very first connection."""
+    def test_standalone_mode_before_nodes_are_reachable(self):
+        """The first connection sees a standalone server, even if no node is reachable."""
         proxy = self.start_proxy(nodes=["127.0.0.1:%d" % harness.free_port()])
         with proxy.client() as c:
             info = parse_info(c.ok("INFO"))
             self.assertEqual((info["cluster_enabled"], info["redis_mode"]), ("0", "standalone"))
             self.assertEqual(c("CLUSTER", "NODES"), ReplyError(DISABLED))
 
-    def test_every_subcommand_of_cluster(self):
-        """With as many arguments as it takes, with one too few, and in the state of a subscriber."""
-        rows = self.judge("COMMAND", "INFO", "cluster")[0][9] + self.judge("COMMAND", "INFO", "asking", "readonly", "readwrite")
+    def test_every_cluster_subcommand(self):
+        """Calls each subcommand with the right number of arguments, one too few and one too many."""
+        rows = self.reference("COMMAND", "INFO", "cluster")[0][9] + self.reference("COMMAND", "INFO", "asking", "readonly", "readwrite")
         self.assertGreater(len(rows), 25)
-        with self.judge.client() as theirs, self.client() as ours:
+        with self.reference.client() as theirs, self.client() as ours:
             for name, arity, *_ in rows:
-                words = name.decode().split("|")
-                full = words + ["1"] * (abs(arity) - len(words))
+                args = name.decode().split("|")
+                full = args + ["1"] * (abs(arity) - len(args))
                 for call in (full, full[:-1], full + ["x"]):
                     if not call:
                         continue
@@ -108,20 +106,20 @@ class OrdinaryClients(JudgedTest):
                         self.assertEqual(ours(*call), theirs(*call))
             self.assertEqual(ours("CLUSTER", "NOSUCH"), theirs("CLUSTER", "NOSUCH"))
 
-    def test_in_a_transaction(self):
-        """They are queued, and refused at EXEC; what is queued beside them runs."""
+    def test_cluster_commands_in_transaction(self):
+        """Cluster commands are queued and fail at EXEC. The other queued commands run."""
         calls = (["CLUSTER", "SLOTS"], ["CLUSTER", "COUNTKEYSINSLOT", "1"], ["SET", "beside", "them"], ["CLUSTER", "RESET"], ["READONLY"])
-        with self.judge.client() as theirs, self.client() as ours:
+        with self.reference.client() as theirs, self.client() as ours:
             for call in (["MULTI"], *calls, ["EXEC"], ["GET", "beside"]):
                 self.assertEqual(ours(*call), theirs(*call), call)
 
-    def test_both_kinds_at_the_same_time(self):
-        """Whatever cluster clients ask at their port, the ordinary one stays what it is, and the other way round."""
+    def test_standalone_and_cluster_clients_together(self):
+        """Clients of the cluster port and of the main port do not affect each other."""
         keys = [self.cluster.key(shard) for shard in range(3)]
         with self.proxy.cluster_client() as cluster, self.client() as plain:
             self.assertEqual(len(cluster.ok("CLUSTER", "SLOTS")), 1)
             self.assertEqual(plain("CLUSTER", "SLOTS"), ReplyError(DISABLED))
-            plain.ok("MSET", *[word for key in keys for word in (key, "v")])
+            plain.ok("MSET", *[arg for key in keys for arg in (key, "v")])
             self.assertEqual(plain("MGET", *keys), [b"v"] * 3)
             self.assertEqual(cluster("MGET", *keys), [b"v"] * 3)
             self.assertEqual(plain("DEL", *keys), 3)

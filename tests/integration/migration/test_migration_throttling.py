@@ -1,6 +1,6 @@
-"""
-What holds a move back: clients whose requests get slow, a replica that lacks the keys, a node that is frozen or full.
-The nodes are Valkey, whose WAIT knows only the writes of its own connection, as that of Redis from 7.2 on.
+"""Migration throttling and stalls: slow client requests, a lagging replica, and a frozen or full node.
+
+The nodes run Valkey, whose WAIT covers only the writes of its own connection, as in Redis 7.2 and later.
 """
 
 import re
@@ -13,7 +13,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 KEYS = 30000
 
 
-class Pace(harness.ProxyTest):
+class Throttling(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 60000, program=shutil.which("valkey-server"))
@@ -25,13 +25,13 @@ class Pace(harness.ProxyTest):
         wait_until(lambda: harness.replicas_online(cls.cluster.nodes) == 2, 30, "the replicas")
 
     def begin(self, tag, full=False, hashes=False):
-        """The keys of one slot are on their way, slowly."""
+        """Starts a slow migration of one slot and waits for the first keys to arrive."""
         self.slot = harness.slot_of(tag)
         self.source = self.cluster.owner(self.slot)
         (self.target,) = set(self.cluster.nodes[:2]) - {self.source}
         with self.source.client() as c:
-            c.ok("MSET", *(word for i in range(KEYS) for word in ("{%s}%d" % (tag, i), "compressible" * 9)))
-            for i in range(0, KEYS, 10) if hashes else ():  # long values: each node has its own order of the fields
+            c.ok("MSET", *(arg for i in range(KEYS) for arg in ("{%s}%d" % (tag, i), "compressible" * 9)))
+            for i in range(0, KEYS, 10) if hashes else ():  # with long values, field order differs between nodes
                 c.pipeline([("DEL", "{%s}%d" % (tag, i)), ("HSET", "{%s}%d" % (tag, i), *("%70d" % n for n in range(40)))])
         self.expected = KEYS
         self.source("CONFIG", "SET", "maxmemory", int(full))
@@ -42,7 +42,7 @@ class Pace(harness.ProxyTest):
 
     def finish(self):
         self.leader("CONFIG", "SET", "move-share", 100)
-        wait_until(lambda: not self.detail(), 60, "the end of the move")
+        wait_until(lambda: not self.detail(), 60, "the migration to finish")
         self.assertEqual(self.arrived(), self.expected)
         self.assertEqual(self.source("CONFIG", "GET", "rdbcompression")[1], b"yes")
 
@@ -52,18 +52,18 @@ class Pace(harness.ProxyTest):
     def detail(self):
         return " ".join(pairs(op)["detail"] for op in self.leader.keyway("OPS"))
 
-    def test_it_follows_the_clients_p99(self):
+    def test_throttles_on_client_p99(self):
         self.begin("paced")
         c = self.client()
         slow = [("GET", "{paced}absent"), ("EVAL", "for i = 1, 3e6 do end", 1, "other")] + [("GET", "other")] * 50
         self.assertNotIn("pace=", self.detail())
-        wait_until(lambda: c.pipeline(slow) and "pace=" in self.detail(), 20, "the move to slow down")
+        wait_until(lambda: c.pipeline(slow) and "pace=" in self.detail(), 20, "the migration to slow down")
         wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace")
 
-    def test_clients_that_wait_all_the_time_keep_most_of_a_node(self):
+    def test_throttles_when_clients_saturate_node(self):
         self.begin("crowded")
         (replica,) = self.cluster.replicas_of(self.target)
-        replica.freeze()  # so that the move lasts
+        replica.freeze()  # keeps the migration from finishing
         self.addCleanup(replica.thaw)
         self.addCleanup(self.leader, "CONFIG", "SET", "move-max-p99-ms", 3)
         self.leader("CONFIG", "SET", "move-share", 100, "move-max-p99-ms", 60000)
@@ -79,16 +79,17 @@ class Pace(harness.ProxyTest):
         replica.freeze()
         self.addCleanup(replica.thaw)
         before = self.arrived()
-        wait_until(lambda: "no replica with the latest keys" in self.detail() or self.arrived() > before + 1000, 30, "the move to wait")
+        wait_until(lambda: "no replica with the latest keys" in self.detail() or self.arrived() > before + 1000, 30, "the migration to wait")
         self.assertLessEqual(self.arrived(), before + 1000, "more than two batches have no second copy")
 
-    def test_keys_that_arrived_too_late_do_not_come_back(self):
-        """The source gives up on a frozen target, which takes the batch when it thaws. Meanwhile these keys are deleted."""
+    def test_late_batch_does_not_resurrect_deleted_keys(self):
+        """The source times out on a frozen target, which applies the batch on resuming. By then the keys are deleted.
+        """
         self.begin("late", hashes=True)
         self.addCleanup(self.source.thaw)
         self.addCleanup(self.target.thaw)
 
-        def given_up():
+        def batch_timed_out():
             # Each batch contacts the target first. Its script reaches the source only while the target responds.
             with self.source.receiving(1000):
                 self.source.freeze()
@@ -103,21 +104,21 @@ class Pace(harness.ProxyTest):
                 return False
 
         self.source("CONFIG", "RESETSTAT")
-        wait_until(given_up, 60, "a batch to fail")
+        wait_until(batch_timed_out, 60, "a batch to fail")
         names = self.source("CLUSTER", "GETKEYSINSLOT", self.slot, KEYS)
         self.expected -= self.source("DEL", *(name for name in names if name.startswith(b"{late}")))
 
-    def test_values_travel_uncompressed(self):
+    def test_values_are_sent_uncompressed(self):
         self.begin("plain")
         (spare,) = self.source("KEYS", "keyway:*")
         self.assertIn(b"compressible" * 9, b"".join(self.source("HVALS", spare)))
 
-    def test_a_full_node_gives_its_keys_away(self):
+    def test_full_node_can_migrate_keys(self):
         self.addCleanup(lambda: self.source("CONFIG", "SET", "maxmemory", 0))
         self.begin("full", full=True)
         self.assertEqual(len(self.source("KEYS", "keyway:*")), 1, "it keeps no copies of what it has sent")
 
-    def test_a_node_that_may_not_be_configured(self):
+    def test_source_that_denies_config_set(self):
         self.addCleanup(lambda: self.source("ACL", "SETUSER", "default", "+@all"))
         self.begin("managed")
         self.source("ACL", "SETUSER", "default", "-config|set")
