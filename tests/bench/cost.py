@@ -59,7 +59,7 @@ def differences(figure, current, recorded):
     )
 
 
-def judge(name, figure, found, baseline, allowed):
+def check_cost(name, figure, found, baseline, allowed):
     """Compares a workload's results with its baseline. Returns (failure, note); each is '' if it does not apply."""
     row = cost_workloads.ROWS[name]
     if figure not in baseline:

@@ -16,7 +16,7 @@ import harness  # noqa: E402
 
 
 def known_names():
-    with open(os.path.join(harness.REPO, "cluster", "command_table.inc")) as table:
+    with open(os.path.join(harness.REPO, "cluster", "catalog", "command_table.inc")) as table:
         return set(re.findall(r'^COMMAND\(\d+, "([^"]+)"', table.read(), re.M))
 
 

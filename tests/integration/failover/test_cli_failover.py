@@ -106,7 +106,7 @@ class Warnings(FailoverTest):
         self.assertIn(second, warning)
         self.node(first)("CONFIG", "SET", "appendonly", "yes")
         self.node(second)("CONFIG", "SET", "save", "3600 1")
-        self.wait_no_warning("disk")
+        self.wait_no_warning("persistence disabled")
         self.node(second)("CONFIG", "SET", "save", "")
         self.wait_warning(second, "has persistence disabled")
         self.node(first)("CONFIG", "SET", "appendonly", "no")
@@ -141,7 +141,7 @@ class Warnings(FailoverTest):
             self.wait_warning("%s is still syncing from its primary" % replica)
         finally:
             primary("CONFIG", "SET", "rdb-key-save-delay", 0)
-        self.wait_no_warning("copying")
+        self.wait_no_warning("still syncing")
 
     def test_lagging_replica(self):
         primary, (address,) = self.primary(1)

@@ -176,9 +176,6 @@ class ThreeNodes(FollowTest):
     # If a failover's first election fails, the primary pauses its clients for five seconds.
     PROXY_DIRECTIVES = {"request-timeout": 15000}
 
-    def proxy_shards(self):
-        return {line.split(",")[0]: line for line in OneNode.shard_lines(self.proxy)}
-
     def test_slot_migration_reaches_proxy_as_map_update(self):
         slot = 100
         before = self.map_version()

@@ -292,7 +292,6 @@ class Kill(ClientTest):
                 with self.subTest(server=server, resp=resp):
                     c = self.open(server, resp)
                     client_id = c.ok("CLIENT", "ID")
-                    me = "%s:%d" % c.sock.getsockname()
                     self.assertEqual(c.pipeline([["CLIENT", "KILL", "ID", client_id], ["PING"]]), [0, b"PONG"])
                     c.send(encode("SET", "a", "1") + encode("CLIENT", "KILL", "ID", client_id, "SKIPME", "NO"))
                     c.send(encode("SET", "a", "2") + encode("PING"))
@@ -300,7 +299,6 @@ class Kill(ClientTest):
                     c = self.open(server, resp)
                     c.send(encode("CLIENT", "KILL", "%s:%d" % c.sock.getsockname()) + encode("SET", "a", "3"))
                     self.assertEqual(c.read_until_close(), b"+OK\r\n")
-                    self.assertNotEqual(me, "")
                     self.assertEqual(self.open(server)("GET", "a"), b"1")
 
     def test_kill_blocked_client(self):

@@ -13,7 +13,7 @@ import pytest
 import cost_meter
 import cost_workloads
 import harness
-from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, judge, load_baseline
+from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, check_cost, load_baseline
 
 pytestmark = pytest.mark.release_only
 
@@ -58,7 +58,7 @@ class Cost(harness.ProxyTest):
 
     def check_row(self, name):
         found = self.proxy.measure(cost_workloads.ROWS[name])
-        failure, note = judge(name, self.METER.FIGURE, found, self.baseline["rows"].get(name, {}), self.allowed)
+        failure, note = check_cost(name, self.METER.FIGURE, found, self.baseline["rows"].get(name, {}), self.allowed)
         if note:
             self.notes.append(note)
         if failure:
@@ -114,7 +114,7 @@ class BaselineComparison(harness.unittest.TestCase):
 
     def compare(self, factor, allowed=ALLOWED, baseline=BASELINE):
         found = {kind: n * factor for kind, n in self.BASELINE.items()}
-        return judge("get", "calls", found, baseline, allowed)
+        return check_cost("get", "calls", found, baseline, allowed)
 
     def test_regression_fails_with_details(self):
         failure, note = self.compare(1.11)

@@ -92,7 +92,7 @@ class Redirects(harness.ProxyTest):
         self.assertEqual(self.c.read_n(3), [[self.keys[0], self.keys[9]], b"OK", None])
 
     def other_slot_key(self):
-        return next(k for k in ("x%d" % i for i in range(100)) if self.cluster.owner(harness.slot_of(k)) is not None)
+        return next(k for k in ("x%d" % i for i in range(100)) if harness.slot_of(k) != harness.slot_of(self.keys[0]))
 
     def test_tryagain_is_bounded(self):
         proxy = self.start_proxy({"request-timeout": 800})
