@@ -17,7 +17,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/mapper.h"
-#include "proxy/commands/pause.h"
+#include "proxy/clients/pause.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

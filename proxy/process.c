@@ -36,7 +36,7 @@
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
-#include "proxy/commands/pause.h"
+#include "proxy/clients/pause.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/client_limit.h"
 #include "proxy/core/history.h"

@@ -3,7 +3,7 @@
  * no row. A container's row also holds for its subcommands that have none ("config|get" is a subcommand of "config").
  * Rows are macros: whoever includes this file defines those that it wants.
  *
- *   ANSWERED(name, function, when, traits)  the proxy answers: kw_cmd_FUNCTION() in proxy/commands/
+ *   ANSWERED(name, function, when, traits)  the proxy answers: kw_cmd_FUNCTION() (proxy/session/call.h)
  *   CONTAINER(name, traits)                 the proxy answers the subcommands that have a row, and refuses the others
  *   SHARDS(name, merge, traits)             sent to every shard; the replies become one
  *   SPLIT(name, merge)                      keys of several slots: a part to each; the replies become one

@@ -54,7 +54,7 @@ enum {
     KW_TRAIT_VALKEY_ONLY = 1 << 17,
 };
 
-/* Numbers for the functions of the rows ANSWERED. proxy/commands/handlers.c has the functions. */
+/* Numbers for the functions of the rows ANSWERED. proxy/dispatch/handlers.c has the functions. */
 enum kw_handler {
     KW_HANDLER_NONE,
 #define ANSWERED(name, function, when, traits) KW_HANDLER_##function,

@@ -12,6 +12,10 @@
 
 struct kw_session;
 
+/* Why a client is refused while the users are not final; behind the code of the error. */
+#define KW_USERS_UNKNOWN                                                                                               \
+    " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."
+
 /* Whether the command may run now. If not, `error` is the reply, and ACL LOG knows. */
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                       struct kw_str *error);

@@ -6,9 +6,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "proxy/acl/access.h"
 #include "proxy/acl/file.h"
+#include "proxy/acl/handlers.h"
 #include "proxy/acl/user_store.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"

@@ -14,8 +14,8 @@
 #include "base/clock.h"
 #include "base/warning.h"
 #include "proxy/acl/access.h"
-#include "proxy/commands/client_fields.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/acl/handlers.h"
+#include "proxy/clients/fields.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"
@@ -169,7 +169,7 @@ void kw_cmd_acl_log(struct kw_command_call *call) {
     long long count = SHOWN;
     bool reset = call->argc == 3 && kw_arg_is(&call->argv[2], "reset");
     if (call->argc > 3) {
-        kw_acl_too_many(call);
+        kw_command_too_many_args(call);
         return;
     }
     if (call->argc == 3 && !reset && !kw_arg_int(&call->argv[2], &count)) {

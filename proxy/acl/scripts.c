@@ -19,7 +19,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/request/elements.h"
-#include "proxy/scripting/registry.h"
+#include "proxy/request/script_reach.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 

@@ -8,7 +8,7 @@
 #include "cluster/acl/category.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/acl/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"
@@ -17,13 +17,6 @@ enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 1
 
 static int shown(size_t len) {
     return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
-}
-
-/* Writes Redis's error for too many arguments, for subcommands whose arity allows them. */
-void kw_acl_too_many(struct kw_command_call *call) {
-    const struct kw_arg *word = &call->argv[1];
-    kw_str_resp_error(call->out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try ACL HELP.",
-                      shown(word->len), word->data);
 }
 
 /* ---- Users */
@@ -128,7 +121,7 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
     const struct kw_arg *category = &call->argv[2];
     int number = call->argc == 3 ? kw_category_find(category->data, category->len) : -1;
     if (call->argc > 3) {
-        kw_acl_too_many(call);
+        kw_command_too_many_args(call);
     } else if (call->argc == 2) {
         list_categories(call);
     } else if (number >= KW_CATEGORY_KEYWAY) {
@@ -161,7 +154,7 @@ void kw_cmd_acl_genpass(struct kw_command_call *call) {
     char text[GENPASS_MAX_BITS / 4];
     long long bits = GENPASS_DEFAULT_BITS;
     if (call->argc > 3) {
-        kw_acl_too_many(call);
+        kw_command_too_many_args(call);
         return;
     }
     if (call->argc == 3 && !kw_arg_int(&call->argv[2], &bits)) {

@@ -36,23 +36,6 @@ static const struct kw_limits *limits_of(const struct kw_session *session) {
     return kw_server_limits(session->worker->server);
 }
 
-bool kw_cluster_is_shown(const struct kw_session *session) {
-    return session->by_cluster_port || limits_of(session)->cluster_emulation;
-}
-
-/* Whether the nodes' servers accept this command without cluster mode too. */
-static bool is_for_all(const struct kw_session *session, const struct kw_command *cmd) {
-    enum kw_generation servers = kw_topology_generation(session->worker->topology);
-    return (cmd->traits & KW_TRAIT_PLAIN_SINCE_8 && servers >= KW_VALKEY_8_0) ||
-           (cmd->traits & KW_TRAIT_PLAIN_SINCE_9 && servers >= KW_VALKEY_9_0);
-}
-
-bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
-    if (!(cmd->traits & KW_TRAIT_CLUSTER) || kw_cluster_is_shown(session) || is_for_all(session, cmd)) return false;
-    kw_str_resp_error(error, "ERR This instance has cluster support disabled");
-    return true;
-}
-
 /* The address that the client connected to. */
 static void local_address(struct kw_session *session, char *host, size_t size, unsigned *port) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);

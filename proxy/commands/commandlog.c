@@ -9,8 +9,8 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/session/gather.h"
 
 /* An entry of a node: [id, time, size, arguments, address, name]. */
 struct entry {

@@ -45,22 +45,6 @@ void kw_cmd_time(struct kw_command_call *call) {
     kw_str_resp_text(call->out, text);
 }
 
-bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
-                        struct kw_str *error) {
-    /* Cluster clients have one database, as in every cluster. */
-    unsigned databases = kw_cluster_is_shown(session) ? 1 : kw_server_limits(session->worker->server)->databases;
-    long long number;
-    if (!kw_arg_int(arg, &number)) {
-        kw_str_resp_error(error, "ERR value is not an integer or out of range");
-    } else if (number < 0 || number >= databases) {
-        kw_str_resp_error(error, "ERR DB index is out of range");
-    } else {
-        *database = (unsigned)number;
-        return true;
-    }
-    return false;
-}
-
 /* Outside of a transaction. */
 void kw_cmd_select(struct kw_command_call *call) {
     unsigned database;

@@ -1,49 +1,21 @@
-/*
- * Commands that the proxy answers itself. Each has a function kw_cmd_NAME(), which writes the reply or arranges that it
- * comes later.
- *
- * For a new command add a row ANSWERED("name", name, ...) to cluster/catalog/serve_table.inc, and its function to the
- * file with related commands.
- */
+/* Handlers for the commands that belong to no other feature. See proxy/session/call.h. */
 #ifndef KW_PROXY_COMMANDS_HANDLERS_H
 #define KW_PROXY_COMMANDS_HANDLERS_H
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "proxy/session/call.h"
 
-#include "base/arg.h"
-#include "base/str.h"
-#include "cluster/catalog/command.h"
-
-struct kw_session;
-struct kw_worker;
-struct kw_request;
-
-/* A call of such a command. */
-struct kw_command_call {
-    struct kw_session *session;
-    const struct kw_command *cmd;
-    const struct kw_arg *argv; /* borrowed for the length of the call */
-    size_t argc;
-    int resp;           /* the client's RESP version, 2 or 3 */
-    struct kw_str *out; /* the reply; left empty when it comes later */
-};
-
-typedef void kw_command_handler(struct kw_command_call *call);
-
-/* Runs the command. Its reply keeps its place in the pipeline. */
-void kw_command_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
-
-/* run.c: sends a reply of the proxy, in its place in the pipeline. */
-void kw_command_answer(struct kw_session *session, const struct kw_str *reply);
-
-/* cluster.c: whether INFO and HELLO tell this client that it is connected to a cluster. */
-bool kw_cluster_is_shown(const struct kw_session *session);
-/*
- * cluster.c: whether the command is refused because it is for cluster clients and this client is none. `error` is then
- * the reply.
- */
-bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+kw_command_handler kw_cmd_readonly, kw_cmd_readwrite, kw_cmd_asking, kw_cmd_cluster_slots, kw_cmd_cluster_shards,
+    kw_cmd_cluster_nodes, kw_cmd_cluster_info, kw_cmd_cluster_myid, kw_cmd_cluster_myshardid, kw_cmd_cluster_replicas,
+    kw_cmd_cluster_slaves, kw_cmd_cluster_count_failure_reports, kw_cmd_cluster_links, kw_cmd_cluster_keyslot,
+    kw_cmd_cluster_help, kw_cmd_command, kw_cmd_module_list, kw_cmd_commandlog_get, kw_cmd_commandlog_len,
+    kw_cmd_commandlog_reset, kw_cmd_config_get, kw_cmd_config_set, kw_cmd_config_rewrite, kw_cmd_config_resetstat,
+    kw_cmd_ping, kw_cmd_echo, kw_cmd_time, kw_cmd_select, kw_cmd_auth, kw_cmd_client_setname, kw_cmd_client_setinfo,
+    kw_cmd_hello, kw_cmd_reset, kw_cmd_quit, kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots, kw_cmd_info, kw_cmd_keyway,
+    kw_cmd_latency_latest, kw_cmd_latency_history, kw_cmd_latency_graph, kw_cmd_latency_doctor,
+    kw_cmd_latency_histogram, kw_cmd_memory_stats, kw_cmd_memory_doctor, kw_cmd_memory_malloc_stats, kw_cmd_monitor,
+    kw_cmd_role, kw_cmd_replicaof, kw_cmd_slaveof, kw_cmd_bgsave, kw_cmd_save, kw_cmd_hotkeys_start,
+    kw_cmd_hotkeys_stop, kw_cmd_hotkeys_get, kw_cmd_slowlog_get, kw_cmd_keyway_slowlog_get, kw_cmd_slowlog_len,
+    kw_cmd_slowlog_reset, kw_cmd_wait, kw_cmd_waitaof;
 
 struct kw_local_address {
     char host[64];
@@ -52,22 +24,5 @@ struct kw_local_address {
 
 /* cluster.c: returns the address that the client connected to. */
 void kw_local_address_of(struct kw_session *session, struct kw_local_address *address);
-
-/* Why a client is refused while the users are not final; behind the code of the error. */
-#define KW_USERS_UNKNOWN                                                                                               \
-    " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."
-
-/* connection.c: whether the argument is the number of a database. If not, `error` is the reply. */
-bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
-                        struct kw_str *error);
-
-/* The functions of all rows ANSWERED: kw_cmd_ping, kw_cmd_config_get... */
-#define ANSWERED(name, function, when, traits) kw_command_handler kw_cmd_##function;
-#include "cluster/catalog/serve_table.inc"
-
-/* Parts of other commands. The first two write the error for too many arguments. */
-kw_command_handler kw_client_too_many, kw_acl_too_many, kw_cmd_keyway_clients, kw_cmd_keyway_slowlog_get,
-    kw_cmd_keyway_databases, kw_cmd_keyway_scripts, kw_cmd_keyway_family_set, kw_cmd_keyway_family_del,
-    kw_cmd_keyway_family_stats, kw_cmd_keyway_family_list, kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots;
 
 #endif

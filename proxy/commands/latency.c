@@ -9,8 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/session/gather.h"
 
 /* ---- LATEST */
 

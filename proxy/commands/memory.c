@@ -9,8 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/session/gather.h"
 
 static bool name_is(const redisReply *name, const char *text) {
     return name->len == strlen(text) && memcmp(name->str, text, name->len) == 0;

@@ -9,8 +9,8 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/session/gather.h"
 
 static const redisReply *replicas_of(const redisReply *role) {
     return kw_reply_at(role, 2, REDIS_REPLY_ARRAY);

@@ -9,10 +9,10 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
+#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 
 void kw_cmd_bgsave(struct kw_command_call *call) {

@@ -10,8 +10,8 @@
 
 #include "base/alloc.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
+#include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };
 

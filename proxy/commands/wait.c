@@ -11,11 +11,11 @@
 #include <hiredis/hiredis.h>
 
 #include "base/dialect.h"
-#include "proxy/commands/gather.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
+#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/confirm.h"
 

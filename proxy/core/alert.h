@@ -1,5 +1,5 @@
 /*
- * Whether CLIENT PAUSE (commands/pause.h), MONITOR (commands/monitor.h) or a
+ * Whether CLIENT PAUSE (clients/pause.h), MONITOR (commands/monitor.h) or a
  * change of families (keyspace/family_barrier.h) is in force anywhere in the process. Every
  * command has to be checked for them. They share one word that is zero nearly
  * always, so that the data path pays one load and one branch.

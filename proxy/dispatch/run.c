@@ -18,29 +18,30 @@
 #include "lua/rewrite/analysis.h"
 #include "proxy/acl/access.h"
 #include "proxy/acl/scripts.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/monitor_scripts.h"
-#include "proxy/commands/pause.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/exec.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/family_barrier.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/emulation.h"
-#include "proxy/locks/fenced.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
+#include "proxy/request/script_reach.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/scripting/registry.h"
+#include "proxy/session/call.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
@@ -48,29 +49,6 @@
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/script_load.h"
-
-/* Sends a reply that is known now, in its place in the pipeline. */
-static void answer(struct kw_session *session, const struct kw_str *reply) {
-    struct kw_worker *worker = session->worker;
-    if (KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
-    if (!session->pipeline.queue_head && !(session->rare && session->pipeline.rare->gathers)) {
-        if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
-            kw_session_mark_dirty(session);
-        } else {
-            kw_session_close(session);
-        }
-        return;
-    }
-    struct kw_request *req = kw_request_new(worker);
-    req->flags |= KW_REQF_LOCAL;
-    kw_request_enqueue(&session->pipeline, req);
-    kw_request_reply_text(worker, req, reply->data, reply->len);
-    kw_request_complete(worker, req);
-}
-
-void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
-    if (reply->len) answer(session, reply);
-}
 
 /* An invalid EXEC ends its transaction. The reply says so. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
@@ -81,12 +59,12 @@ static void reject_exec(struct kw_session *session, const struct kw_str *reply) 
     kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %s", text.data);
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
-    answer(session, &line);
+    kw_command_answer(session, &line);
     kw_str_deinit(&line);
     kw_str_deinit(&text);
 }
 
-static void reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
+void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
     kw_stats_error(&worker->stats, reply->data, reply->len);
     if (cmd) kw_stats_rejected(&worker->stats, cmd);
@@ -96,11 +74,7 @@ static void reject(struct kw_session *session, const struct kw_command *cmd, con
         return;
     }
     kw_transaction_spoil(session);
-    answer(session, reply);
-}
-
-void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
-    reject(session, cmd, reply);
+    kw_command_answer(session, reply);
 }
 
 /* Fills worker->argv from the parsed request. False when memory is exhausted. */
@@ -135,7 +109,7 @@ static bool refuses_subscriber(struct kw_session *session, const struct kw_comma
                       "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
                       "allowed in this context",
                       cmd->name);
-    reject(session, cmd, text);
+    kw_command_reject(session, cmd, text);
     return true;
 }
 
@@ -145,7 +119,7 @@ __attribute__((noinline)) static void reject_invalid(struct kw_session *session,
     struct kw_str noauth = {0};
     bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
                   kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_is_open(session, &noauth);
-    reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
+    kw_command_reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
     kw_str_deinit(&noauth);
 }
 
@@ -185,7 +159,7 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
         return NULL;
     }
     if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) && !kw_access_is_open(session, text)) {
-        reject(session, cmd, text);
+        kw_command_reject(session, cmd, text);
         return NULL;
     }
     if (KW_UNLIKELY(session->subscribed) && !session->checked && refuses_subscriber(session, cmd)) return NULL;
@@ -428,7 +402,7 @@ static bool refuses_forward(struct kw_session *session, const struct kw_command 
     } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_refuses(session, cmd, error)) {
         return false;
     }
-    reject(session, cmd, error);
+    kw_command_reject(session, cmd, error);
     return true;
 }
 
@@ -436,7 +410,7 @@ __attribute__((noinline)) static bool refuses_names(struct kw_session *session, 
                                                     const struct kw_plan *plan, size_t argc) {
     struct kw_str error = {0};
     if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
-    reject(session, cmd, &error);
+    kw_command_reject(session, cmd, &error);
     kw_str_deinit(&error);
     return true;
 }
@@ -449,7 +423,7 @@ __attribute__((noinline)) static bool run_cross_slot(struct kw_session *session,
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
     if (kw_names_reserved_anywhere(session, cmd, worker->argv, argc, &worker->scratch)) {
-        reject(session, cmd, &worker->scratch);
+        kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
     if (session->pipeline.queue_head) {
@@ -502,7 +476,7 @@ __attribute__((noinline)) static bool run_refused(struct kw_session *session, co
         kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
     }
     if (plan->crosses) kw_cross_slot_note_rejected(session, worker->argv, plan);
-    reject(session, cmd, &worker->scratch);
+    kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }
 
@@ -517,7 +491,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
         if (cmd->serving->handler == KW_HANDLER_fenced) {
             *queued = session->transaction != NULL;
-            return kw_fenced_run(session, cmd, frame, argc);
+            return kw_transaction_run_fenced(session, cmd, frame, argc);
         }
         note_script(session, cmd, argc);
     }
@@ -585,7 +559,7 @@ __attribute__((noinline)) static bool run_renamed(struct kw_session *session, co
                                     : kw_copy_run(session, cmd, session->worker->argv, argc);
     }
     if (!kw_named_command_begin(session, cmd, frame, argc, &named, &error)) {
-        reject(session, cmd, &error);
+        kw_command_reject(session, cmd, &error);
         kw_str_deinit(&error);
         return true;
     }
@@ -615,7 +589,7 @@ __attribute__((noinline)) static bool run_restricted(struct kw_session *session,
     struct kw_str error = {0};
     if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
     if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
-        reject(session, cmd, &error);
+        kw_command_reject(session, cmd, &error);
         kw_str_deinit(&error);
         return true;
     }
@@ -631,7 +605,7 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
     if (kw_monitor_refuses(session, cmd)) {
         kw_str_clear(&worker->scratch);
         kw_str_resp_error(&worker->scratch, "ERR Replica can't interact with the keyspace");
-        reject(session, cmd, &worker->scratch);
+        kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
     if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
@@ -699,7 +673,7 @@ __attribute__((noinline)) static bool run_checked(struct kw_session *session, co
     kw_str_clear(&worker->scratch);
     if (!kw_access_allows(session, cmd, worker->argv, argc, &worker->scratch)) {
         kw_script_texts_taken(session);
-        reject(session, cmd, &worker->scratch);
+        kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
     if (session->subscribed && refuses_subscriber(session, cmd)) return true;

@@ -2,12 +2,10 @@
 #ifndef KW_PROXY_DISPATCH_RUN_H
 #define KW_PROXY_DISPATCH_RUN_H
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "proxy/session/call.h"
 
 struct kw_frame_source;
 struct kw_intake;
-struct kw_session;
 
 /* Runs a complete command. False when it must wait; the session has the reason. Call this again later then. */
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame);
@@ -15,8 +13,8 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
 /* Begins an upload, when a command with a large value is arriving. True when its bytes go to the node as they come. */
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
 
-struct kw_command;
-struct kw_str;
+/* handlers.c: runs a command that the proxy answers itself. Its reply keeps its place in the pipeline. */
+void kw_command_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /*
  * Runs the command in worker->argv on behalf of a command that wraps it. Its arity and the user's permissions must have

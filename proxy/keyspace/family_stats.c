@@ -16,10 +16,10 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/keyspace/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 

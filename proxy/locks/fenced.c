@@ -13,14 +13,13 @@
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/fence.h"
 #include "lua/rewrite/shebang.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/run.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/keyspace/reserved.h"
+#include "proxy/locks/handlers.h"
 #include "proxy/request/fence.h"
 #include "proxy/request/names.h"
 #include "proxy/session/session.h"
@@ -176,8 +175,8 @@ int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, con
     return obstacle ? -1 : plan.slot;
 }
 
-/* Validates FENCED's own arguments, and returns the wrapped command. Otherwise writes `error` and returns NULL. */
-static const struct kw_command *parse(struct kw_worker *worker, size_t argc, long long *token, struct kw_str *error) {
+const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token,
+                                         struct kw_str *error) {
     const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_WORDS;
     size_t inner_argc = argc - KW_FENCED_WORDS;
     const struct kw_command *inner = kw_command_resolve(inner_argv, inner_argc);
@@ -197,9 +196,8 @@ static const struct kw_command *parse(struct kw_worker *worker, size_t argc, lon
     return error->len ? NULL : inner;
 }
 
-/* Removes FENCED's own arguments from worker->argv and from the frame. The caller ends `out` if this succeeds. */
-static bool unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
-                   size_t argc, struct kw_named_command *out, struct kw_str *error) {
+bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
+                      size_t argc, struct kw_named_command *out, struct kw_str *error) {
     struct kw_mapping mapping = {
         .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
     struct kw_str text = {0};
@@ -211,29 +209,10 @@ static bool unwrap(struct kw_worker *worker, const struct kw_command *inner, con
     return false;
 }
 
-bool kw_fenced_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                   size_t argc) {
-    struct kw_worker *worker = session->worker;
-    struct kw_named_command unwrapped;
-    struct kw_str error = {0};
-    long long token = 0;
-    bool taken = true, implicit = !session->transaction;
-    const struct kw_command *inner = parse(worker, argc, &token, &error);
-    if (inner && kw_transaction_fence(session, &worker->argv[1], token, &error) &&
-        unwrap(worker, inner, frame, argc, &unwrapped, &error)) {
-        taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
-        kw_named_command_end(&unwrapped);
-    } else {
-        kw_command_reject(session, cmd, &error);
-    }
-    if (implicit) kw_transaction_end_implicit(session, cmd);
-    kw_str_deinit(&error);
-    return taken;
-}
-
 /*
  * Never called. FENCED has an ANSWERED row in serve_table.inc so that it is not sent to a node, and each such row must
- * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_fenced_run() instead.
+ * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_transaction_run_fenced()
+ * instead.
  */
 void kw_cmd_fenced(struct kw_command_call *call KW_UNUSED) {
     KW_ASSERT(false);

@@ -15,17 +15,18 @@
 #include "base/str.h"
 
 struct kw_command;
+struct kw_fence;
 struct kw_frame_source;
+struct kw_named_command;
 struct kw_session;
+struct kw_worker;
 
-/* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
-struct kw_fence {
-    struct kw_str lock, token;
-};
+/* Validates FENCED's own arguments, and returns the wrapped command. Otherwise writes `error` and returns NULL. */
+const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token, struct kw_str *error);
 
-/* Runs or queues the FENCED command in worker->argv, which it overwrites. Returns false if the command must wait. */
-bool kw_fenced_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                   size_t argc);
+/* Removes FENCED's own arguments from worker->argv and from the frame. The caller ends `out` if this succeeds. */
+bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
+                      size_t argc, struct kw_named_command *out, struct kw_str *error);
 
 /*
  * Returns the slot of a command that is fenced outside MULTI. Its key names must already be the stored ones. If it

@@ -16,12 +16,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/acl/check.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/emulation.h"
+#include "proxy/locks/handlers.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 

@@ -25,7 +25,4 @@ bool kw_lock_unblock(struct kw_session *session, bool error);
 /* Renews what lives as long as the connection. For sessions with `rare->leases`, about ten times a second. */
 void kw_lock_tick(struct kw_session *session);
 
-/* lock_events.c: a client subscribes to these channels or patterns, which may be those of locks. */
-void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
-
 #endif

@@ -69,4 +69,7 @@ void kw_pubsub_topology(struct kw_pubsub *pubsub);
 /* Call it about ten times a second. Restores lost subscriptions, and ends waits whose time is over. */
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
 
+/* lock_events.c: call this when a client subscribes to channels or patterns, which may be those of locks. */
+void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
+
 #endif

@@ -9,11 +9,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "lua/registry/scripts.h"
-#include "proxy/commands/gather.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
+#include "proxy/scripting/handlers.h"
+#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 

@@ -21,12 +21,12 @@
 #include "lua/registry/scripts.h"
 #include "lua/registry/stats.h"
 #include "lua/rewrite/analysis.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/family.h"
+#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"
@@ -428,28 +428,6 @@ enum kw_script_turn kw_script_texts_turn(struct kw_session *session, const struc
         note_text(worker, &argv[1]); /* a queued one is remembered at EXEC: it may never run */
     }
     return KW_TURN_RUNS;
-}
-
-unsigned kw_script_texts_reach(struct kw_worker *worker) {
-    struct kw_scripts *scripts = scripts_of(worker);
-    struct kw_script_use *use = worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
-    struct kw_str text = {0};
-    if (!use) return KW_REACH_UNKNOWN;
-    if (use->function)
-        return KW_REACH_UNKNOWN | kw_functions_reach(worker->functions, &(struct kw_arg){use->name, strlen(use->name)});
-    if (!use->reach && kw_scripts_find(scripts, use->name, KW_SHA1_HEX, kw_scripts_moment(scripts), &text)) {
-        const char *source = text.data ? text.data : "";
-        use->reach = (uint8_t)(kw_script_reach(source, text.len) | kw_script_side_effects(source, text.len));
-    }
-    kw_str_deinit(&text);
-    return use->reach ? use->reach : KW_REACH_UNKNOWN;
-}
-
-unsigned kw_script_texts_effects(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *argv) {
-    if (!(cmd->flags & KW_CMD_NOSCRIPT) || !kw_name_rule_runs_script(kw_name_rule(cmd))) return 0;
-    if (!worker->script_use && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data)
-        return kw_script_side_effects(argv[1].data, argv[1].len); /* a queued text is not registered yet */
-    return kw_script_texts_reach(worker) & (KW_REACH_NODE | KW_REACH_SEEDS);
 }
 
 void kw_script_texts_taken(struct kw_session *session) {

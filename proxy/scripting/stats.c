@@ -10,11 +10,11 @@
 #include "lua/registry/scripts.h"
 #include "lua/registry/stats.h"
 #include "lua/registry/title.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
+#include "proxy/scripting/handlers.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 

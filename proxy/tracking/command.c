@@ -7,10 +7,10 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
+#include "proxy/tracking/handlers.h"
 #include "proxy/tracking/tracking.h"
 
 enum turn { TURN_ON, TURN_OFF, TURN_WRONG };

@@ -5,10 +5,10 @@
 
 #include "base/base.h"
 #include "cluster/txn/streams.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/wait.h"

@@ -1,8 +1,4 @@
-/*
- * MULTI, EXEC and DISCARD, for keys in one slot. The proxy queues the commands, with the checks that Redis makes at
- * that time, and sends MULTI ... EXEC as a whole. So no command of another client comes between them on a shared link,
- * and a transaction that a node refuses can be sent again.
- */
+/* The state of a client's MULTI. proxy/dispatch/exec.h queues its commands and runs them. Worker's thread. */
 #ifndef KW_PROXY_TXN_MULTI_H
 #define KW_PROXY_TXN_MULTI_H
 
@@ -10,12 +6,43 @@
 #include <stddef.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 #include "cluster/catalog/command.h"
 
 struct kw_session;
-struct kw_str;
-struct kw_frame_source;
-struct kw_transaction;
+
+/* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
+struct kw_fence {
+    struct kw_str lock, token;
+};
+
+struct kw_transaction {
+    struct kw_str frames; /* own; MULTI and the queued commands, as they are sent to the node */
+    unsigned count;
+    int slot; /* -1 while no command has a key */
+    bool spoiled;
+    bool spread;              /* its keys are in several slots: see cross_slot.h */
+    bool may_leave_slot;      /* it has a script that may use undeclared keys */
+    struct kw_str unfit;      /* own; the error that says why a queued command cannot be in such a one */
+    struct kw_asides *asides; /* own; NULL: none */
+    bool publishes;
+    uint8_t replicas;   /* the most that a family of its keys asks for: see request/durable.h */
+    bool calls_scripts; /* some command calls a script by its SHA-1 */
+    bool brings_scripts;
+    bool calls_functions;
+    bool sets_seed;   /* one of its scripts may call math.randomseed */
+    bool needs_guard; /* one of its scripts may call FLUSHDB or a similar command, and relies on cross-slot execution */
+    uint16_t *commands; /* own; ids of the queued commands, for the statistics */
+    unsigned commands_cap;
+    bool spans_databases;
+    unsigned idle_selects; /* asides that select the database that is already selected */
+    unsigned aside_count;
+    bool executing;          /* EXEC has started to run the asides */
+    uint8_t exit_database;   /* the client's database after the transaction; until it has run, the one at MULTI */
+    uint8_t mapped_database; /* of the last command in `frames` that was queued outside database 0, or 0 */
+    struct kw_fence fence;
+    bool implicit; /* it consists of one FENCED command outside MULTI, and ignores WATCH */
+};
 
 /* Starts a transaction. False when there is one already. */
 bool kw_transaction_begin(struct kw_session *session);
@@ -27,6 +54,8 @@ void kw_transaction_spoil(struct kw_session *session);
  */
 void kw_transaction_refuse(struct kw_session *session, const struct kw_command *cmd, const char *text,
                            struct kw_str *out);
+/* Writes the error for a command that is not allowed inside a transaction. */
+void kw_transaction_not_allowed(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *out);
 void kw_transaction_discard(struct kw_session *session);
 /* Whether it has keys in several slots: EXEC waits for what is before it then. */
 bool kw_transaction_is_spread(const struct kw_session *session);
@@ -42,30 +71,11 @@ int kw_transaction_length(const struct kw_session *session);
 /* MULTI and the queued commands, as nodes get them. Borrowed; NULL outside a transaction. */
 const struct kw_str *kw_transaction_frames(const struct kw_session *session);
 
-/* Queues or refuses a command, and sends the reply. False when it must run now. */
-bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                          size_t argc, const struct kw_frame_source *frame);
-
-/* EXEC: sends the transaction, or replies why it cannot. */
-void kw_transaction_exec(struct kw_session *session, const struct kw_command *cmd);
-
-/* Whether commands are queued that no node runs (non_atomic.h). Then EXEC is given again and again, until this is true.
- */
-bool kw_transaction_has_asides(const struct kw_session *session);
-bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd);
-
 /* Goes through commands in RESP. `*words` is own, and those of the next one. Returns their number; 0: the end. */
 size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words);
 
-/*
- * Protects the whole transaction with a fencing token (see fenced.h). Outside MULTI, this begins an implicit
- * transaction for one command. Writes `error` and returns false if the transaction has a different lock or token.
- */
-bool kw_transaction_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error);
+/* Returns true if the session is in a transaction that FENCED protects. */
 bool kw_transaction_is_fenced(const struct kw_session *session);
-
-/* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
-void kw_transaction_end_implicit(struct kw_session *session, const struct kw_command *cmd);
 
 /* Returns true if the session is in a transaction that has queued a script or a function. */
 bool kw_transaction_runs_scripts(const struct kw_session *session);

@@ -9,7 +9,6 @@
 #include "base/resp/request.h"
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/run.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
@@ -96,7 +95,7 @@ bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cm
 }
 
 /* False: it has to wait. */
-static bool run_next(struct kw_asides *asides) {
+static bool run_next(struct kw_asides *asides, kw_aside_run_fn *run) {
     struct kw_session *session = asides->session;
     struct kw_transaction *transaction = session->transaction;
     struct kw_request_parse parse;
@@ -105,7 +104,7 @@ static bool run_next(struct kw_asides *asides) {
     (void)kw_request_parse(&parse, &kw_request_unlimited, frame.base, asides->frames.len - asides->done_bytes);
     frame.len = parse.frame_len;
     session->transaction = NULL;
-    bool taken = frame.len == 0 || kw_command_request(session, &frame);
+    bool taken = frame.len == 0 || run(session, &frame);
     session->transaction = transaction;
     asides->done += taken;
     asides->done_bytes += taken ? frame.len : 0;
@@ -139,7 +138,7 @@ static bool put_together(struct kw_asides *asides, struct kw_outq *out) {
     return good;
 }
 
-enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides) {
+enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides, kw_aside_run_fn *run) {
     struct kw_session *session = asides->session;
     struct kw_pipeline_rare *rare = &kw_session_rare(session)->of_pipeline;
     while (!session->pipeline.closing) {
@@ -154,7 +153,7 @@ enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides) {
         }
         if (asides->done == asides->count || has_failed(asides)) break;
         rare->gathers = &asides->replies;
-        if (!run_next(asides)) return KW_ASIDES_WAIT;
+        if (!run_next(asides, run)) return KW_ASIDES_WAIT;
     }
     if (session->pipeline.closing) return KW_ASIDES_OVER;
     kw_session_mark_dirty(session);

@@ -15,6 +15,7 @@
 
 struct kw_asides;
 struct kw_command;
+struct kw_frame_source;
 struct kw_session;
 
 /* Whether the command can be served like this. It must have exactly one reply, and must not block. */
@@ -35,6 +36,9 @@ enum kw_asides_turn {
     KW_ASIDES_OVER,    /* the client has its reply */
     KW_ASIDES_ABORTED, /* likewise, but the atomic step did not run */
 };
-enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides);
+
+/* Runs one command outside the transaction. Returns false if it must wait. */
+typedef bool kw_aside_run_fn(struct kw_session *session, const struct kw_frame_source *frame);
+enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides, kw_aside_run_fn *run);
 
 #endif

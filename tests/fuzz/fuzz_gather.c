@@ -13,7 +13,7 @@
 #include "base/buffer.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "proxy/commands/gather.h"
+#include "proxy/session/gather.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

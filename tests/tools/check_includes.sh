@@ -50,8 +50,9 @@ proxy/pubsub proxy/tracking
 proxy/txn
 proxy/keyspace
 proxy/scripting
-proxy/acl
 proxy/locks
+proxy/clients
+proxy/acl
 proxy/commands
 proxy/dispatch proxy/admin
 proxy

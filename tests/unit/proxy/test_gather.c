@@ -17,7 +17,7 @@
 #include "base/buffer.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "proxy/commands/gather.h"
+#include "proxy/session/gather.h"
 
 static struct kw_pool *pool;
 

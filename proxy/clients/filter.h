@@ -2,8 +2,8 @@
  * Selects clients for CLIENT LIST and CLIENT KILL. All conditions must be met. Their syntax is that of the nodes'
  * servers: Redis 7.0 has few of them, Valkey 9 most. Parsing runs on any thread, matching on the session's thread.
  */
-#ifndef KW_PROXY_COMMANDS_CLIENT_FILTER_H
-#define KW_PROXY_COMMANDS_CLIENT_FILTER_H
+#ifndef KW_PROXY_CLIENTS_FILTER_H
+#define KW_PROXY_CLIENTS_FILTER_H
 
 #include <stdbool.h>
 #include <stddef.h>

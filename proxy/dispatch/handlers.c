@@ -1,12 +1,22 @@
 /* Finds the function for a command. The table is made from the rows ANSWERED of serve_table.inc. */
-#include "proxy/commands/handlers.h"
+#include "proxy/dispatch/run.h"
 
 #include "base/base.h"
+#include "proxy/acl/handlers.h"
+#include "proxy/clients/handlers.h"
+#include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/exec.h"
+#include "proxy/keyspace/handlers.h"
+#include "proxy/locks/handlers.h"
+#include "proxy/pubsub/handlers.h"
+#include "proxy/scripting/handlers.h"
 #include "proxy/session/session.h"
+#include "proxy/tracking/handlers.h"
+#include "proxy/txn/handlers.h"
 
 static kw_command_handler *const handlers[] = {
 #define ANSWERED(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,

@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/clients/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -165,7 +165,7 @@ void kw_cmd_client_unblock(struct kw_command_call *call) {
     long long id;
     bool error = false;
     if (call->argc > 4) {
-        kw_client_too_many(call);
+        kw_command_too_many_args(call);
         return;
     }
     if (call->argc == 4) {

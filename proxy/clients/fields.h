@@ -2,8 +2,8 @@
  * Formats the lines of CLIENT LIST and KEYWAY CLIENTS. A line of CLIENT LIST has the fields of the nodes' servers, in
  * their order (struct kw_server_profile). KEYWAY CLIENTS has its own fields. The session's worker thread.
  */
-#ifndef KW_PROXY_COMMANDS_CLIENT_FIELDS_H
-#define KW_PROXY_COMMANDS_CLIENT_FIELDS_H
+#ifndef KW_PROXY_CLIENTS_FIELDS_H
+#define KW_PROXY_CLIENTS_FIELDS_H
 
 #include <stddef.h>
 

@@ -2,7 +2,7 @@
  * The fields of CLIENT LIST, by name. A field is 0 when the proxy does not count as Redis does: its query buffers are
  * shared, and arguments are not kept.
  */
-#include "proxy/commands/client_fields.h"
+#include "proxy/clients/fields.h"
 
 #include <string.h>
 

@@ -1,14 +1,14 @@
 /* Sends KEYWAY commands to the metadata service on behalf of other commands. Worker thread. */
-#ifndef KW_PROXY_COMMANDS_KEYWAY_H
-#define KW_PROXY_COMMANDS_KEYWAY_H
+#ifndef KW_PROXY_META_CALL_H
+#define KW_PROXY_META_CALL_H
 
-#include <stddef.h>
+#include "proxy/session/call.h"
 
-#include "base/arg.h"
-#include "base/str.h"
-
-struct kw_request;
-struct kw_worker;
+/*
+ * Forwards the client's KEYWAY command, whose reply comes later. A metadata service must be configured. `changes` marks
+ * a write. `checked` tells the service that the proxy has validated the setting in the command.
+ */
+void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked);
 
 /* Receives the RESP2 reply or error, borrowed for the call. It must complete the asynchronous request. */
 typedef void kw_keyway_reply_fn(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply,

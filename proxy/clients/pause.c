@@ -3,7 +3,7 @@
  * its own timer for the end of the pause, and checks again when it fires, because the pause may have been prolonged.
  * The first worker that notices the end clears the state.
  */
-#include "proxy/commands/pause.h"
+#include "proxy/clients/pause.h"
 
 #include <string.h>
 #include <strings.h>
@@ -14,7 +14,7 @@
 #include "base/str.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/shebang.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/clients/handlers.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -180,7 +180,7 @@ void kw_cmd_client_pause(struct kw_command_call *call) {
     bool all = true;
     long long timeout_ms;
     if (call->argc > 4) {
-        kw_client_too_many(call);
+        kw_command_too_many_args(call);
         return;
     }
     if (call->argc == 4) {

@@ -2,8 +2,8 @@
  * Sends a command to every shard, and makes one reply from theirs, where they must be parsed and not only passed on.
  * The shards reply in RESP2.
  */
-#ifndef KW_PROXY_COMMANDS_GATHER_H
-#define KW_PROXY_COMMANDS_GATHER_H
+#ifndef KW_PROXY_SESSION_GATHER_H
+#define KW_PROXY_SESSION_GATHER_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -2,7 +2,7 @@
  * A table of the conditions: the word, the first servers that have it, and how its value is parsed. When a condition is
  * repeated the last one counts, as in the servers. Only ids add up, where several are allowed.
  */
-#include "proxy/commands/client_filter.h"
+#include "proxy/clients/filter.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,9 +12,9 @@
 #include "base/base.h"
 #include "cluster/acl/users.h"
 #include "cluster/topology/topology.h"
-#include "proxy/commands/client_fields.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/clients/fields.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 
 enum { QUOTED_MAX = 128, TEXT_MAX = 4096 };

@@ -2,7 +2,7 @@
  * Sends a command to every shard and parses the replies. See gather.h. It is meant for rare commands, because each
  * reply is copied and parsed. If one reply is not valid RESP, the client gets an error.
  */
-#include "proxy/commands/gather.h"
+#include "proxy/session/gather.h"
 
 #include <string.h>
 
@@ -10,9 +10,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
+#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 

@@ -3,8 +3,8 @@
  * UNPAUSE comes. A waiting command stays in its session's input, and the session reads no others. At the end each
  * worker goes through its sessions once.
  */
-#ifndef KW_PROXY_COMMANDS_PAUSE_H
-#define KW_PROXY_COMMANDS_PAUSE_H
+#ifndef KW_PROXY_CLIENTS_PAUSE_H
+#define KW_PROXY_CLIENTS_PAUSE_H
 
 #include <stdbool.h>
 #include <stddef.h>

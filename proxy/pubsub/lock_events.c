@@ -8,7 +8,6 @@
 #include "base/str.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
 
 static const char prefix[] = "__lock__:";

@@ -1,5 +1,5 @@
 /* The CLIENT subcommands that concern only this connection. The others are in client_*.c, pause.c and tracking.c. */
-#include "proxy/commands/handlers.h"
+#include "proxy/clients/handlers.h"
 #include "proxy/session/session.h"
 
 void kw_cmd_client_id(struct kw_command_call *call) {
@@ -54,12 +54,4 @@ void kw_cmd_client_reply(struct kw_command_call *call) {
     } else {
         kw_str_resp_error(call->out, "ERR syntax error");
     }
-}
-
-void kw_client_too_many(struct kw_command_call *call) {
-    char name[129];
-    const struct kw_arg *given = &call->argv[1];
-    snprintf(name, sizeof(name), "%.*s", (int)(given->len < sizeof(name) ? given->len : sizeof(name) - 1), given->data);
-    kw_str_resp_error(call->out, "ERR unknown subcommand or wrong number of arguments for '%s'. Try CLIENT HELP.",
-                      name);
 }

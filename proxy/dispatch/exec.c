@@ -1,0 +1,495 @@
+/* See exec.h. */
+#include "proxy/dispatch/exec.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/dialect.h"
+#include "base/str.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/analysis.h"
+#include "proxy/acl/access.h"
+#include "proxy/commands/monitor.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/dispatch/run.h"
+#include "proxy/keyspace/command.h"
+#include "proxy/keyspace/database.h"
+#include "proxy/keyspace/reserved.h"
+#include "proxy/locks/fenced.h"
+#include "proxy/pubsub/publish.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/names.h"
+#include "proxy/request/script_reach.h"
+#include "proxy/request/script_wrap.h"
+#include "proxy/request/send.h"
+#include "proxy/request/watch.h"
+#include "proxy/session/intake.h"
+#include "proxy/session/session.h"
+#include "proxy/txn/cross_slot.h"
+#include "proxy/txn/multi.h"
+#include "proxy/txn/non_atomic.h"
+#include "proxy/upstream/script_load.h"
+
+static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
+    long long database;
+    return kw_arg_int(number, &database) && database == session->pipeline.database;
+}
+
+/* Switches to the database for the commands that are queued next. EXEC reports an invalid number. */
+static void queue_select(struct kw_session *session, const struct kw_arg *number) {
+    struct kw_str error = {0};
+    unsigned database;
+    if (kw_database_number(session, number, &database, &error)) {
+        session->transaction->spans_databases = true;
+        kw_session_select(session, database);
+    }
+    kw_str_deinit(&error);
+}
+
+/*
+ * The transaction gets keys in several slots. Whether it may; `error` has the reason, or nothing when the setting
+ * cross-slot is off.
+ */
+static bool spreads(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
+    struct kw_transaction *txn = session->transaction;
+    if (!kw_cross_slot_accepts(session, cmd, error)) return false;
+    kw_str_append(error, txn->unfit.data ? txn->unfit.data : "", txn->unfit.len);
+    txn->spread = !txn->unfit.len;
+    return txn->spread;
+}
+
+/*
+ * Finds the slot that the command needs; -1 means any. False when an error has been written. Only commands with keys or
+ * KW_TRAIT_MULTI_NODE are sent to a node, because other clients share the link.
+ */
+static bool slot_of(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                    int *slot, struct kw_str *error) {
+    struct kw_plan plan;
+    *slot = -1;
+    if (cmd->traits & KW_TRAIT_MULTI_NODE) return true;
+    if (cmd->flags & KW_CMD_NO_MULTI) {
+        kw_transaction_not_allowed(session, cmd, error);
+        return false;
+    }
+    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    kw_hot_keys_see(&session->worker->hot_keys, &plan, argv);
+    if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return false;
+    switch (plan.kind) {
+    case KW_PLAN_FORWARD:
+    case KW_PLAN_EXCLUSIVE:
+        *slot = plan.slot;
+        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan)) {
+            session->transaction->may_leave_slot = true;
+            session->transaction->needs_guard |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_NODE;
+        }
+        if (kw_client_user_may(cmd)) return true;
+        break;
+    case KW_PLAN_ERROR:
+        if (plan.crosses && kw_names_reserved_anywhere(session, cmd, argv, argc, error)) return false;
+        /* Of MSET without its last value the reply to EXEC tells. */
+        if ((plan.crosses || plan.serve == KW_SERVE_SPLIT_SET) && spreads(session, cmd, error)) return true;
+        if (!error->len) kw_names_clean(session->pipeline.space, plan.error, error);
+        return false;
+    case KW_PLAN_SPLIT:
+        if (spreads(session, cmd, error)) return true;
+        if (error->len) return false;
+        kw_str_resp_error(error,
+                          "CROSSSLOT Keys in request don't hash to the same slot: '%s' cannot be split across slots "
+                          "inside MULTI. Give the keys a common hash tag.",
+                          cmd->name);
+        return false;
+    default: break;
+    }
+    kw_str_resp_error(error, "ERR '%s' is not supported through Keyway inside MULTI", cmd->name);
+    return false;
+}
+
+/*
+ * Like slot_of(), for MOVE and COPY to another database. Writes the script call that replaces the command to `call`, or
+ * the error that EXEC returns for it to `later`.
+ */
+static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, size_t argc, int *slot,
+                         struct kw_str *call, struct kw_str *later, struct kw_str *error) {
+    unsigned slots[2];
+    if (!kw_copy_as_script(session, argv, argc, call, slots, later)) return true;
+    session->transaction->spans_databases = true;
+    *slot = (int)slots[0];
+    if (slots[0] == slots[1] || spreads(session, kw_command_lookup("eval", 4), error)) return true;
+    if (!error->len)
+        kw_str_resp_error(error, "CROSSSLOT Inside MULTI, MOVE and COPY to another database require 'cross-slot yes'");
+    return false;
+}
+
+static void append_frame(struct kw_str *to, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
+                         const struct kw_frame_source *frame) {
+    if (KW_UNLIKELY(kw_script_wrap_wanted(cmd))) {
+        kw_script_wrap_encode(to, cmd, argv, argc);
+        return;
+    }
+    if (frame->parse->is_inline) {
+        kw_str_resp_array(to, argc);
+        for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(to, argv[i].data, argv[i].len);
+        return;
+    }
+    size_t done = 0;
+    for (unsigned i = 0; i < frame->big_count; i++) {
+        kw_str_append(to, frame->base + done, frame->bigs[i].at - done);
+        done = frame->bigs[i].at;
+        for (const struct kw_seg *seg = frame->bigs[i].data.head; seg; seg = seg->next) {
+            kw_str_append(to, seg->chunk->data + seg->off, seg->len);
+        }
+    }
+    kw_str_append(to, frame->base + done, frame->len - done);
+}
+
+/* Appends a script that returns this error when the transaction runs. CLUSTER must fail at EXEC and not earlier. */
+static void append_error(struct kw_str *to, const struct kw_str *error) {
+    kw_str_resp_array(to, 4);
+    kw_str_resp_text(to, "EVAL");
+    kw_str_resp_text(to, "return {err=ARGV[1]}");
+    kw_str_resp_text(to, "0");
+    kw_str_resp_bulk(to, error->data + 1, error->len - 3); /* without "-" and CRLF */
+}
+
+static void note_command(struct kw_transaction *txn, const struct kw_command *cmd, int slot) {
+    if (slot >= 0) txn->slot = slot;
+    txn->calls_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) != 0;
+    txn->brings_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_TEXT) != 0;
+    txn->calls_functions |= kw_name_rule(cmd) == KW_NAMES_FUNCTION;
+    txn->publishes |= cmd->serving->how == KW_SERVE_PUBLISH;
+    if (txn->count == txn->commands_cap) {
+        txn->commands_cap = txn->commands_cap ? txn->commands_cap * 2 : 8;
+        txn->commands = kw_realloc(txn->commands, txn->commands_cap * sizeof(*txn->commands));
+    }
+    txn->commands[txn->count++] = (uint16_t)cmd->id;
+}
+
+/* A fenced transaction cannot have asides, so the node answers a SELECT that changes nothing. */
+static void queue_idle_select(struct kw_transaction *txn) {
+    note_command(txn, kw_command_lookup("select", 6), -1);
+    kw_str_append_text(&txn->frames, "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
+}
+
+/* Does the same for the SELECTs before the first FENCED, if nothing else has been queued. */
+static void requeue_idle_selects(struct kw_transaction *txn) {
+    if (txn->count > 0 || txn->idle_selects != txn->aside_count) return;
+    for (unsigned i = 0; i < txn->idle_selects; i++) queue_idle_select(txn);
+    kw_asides_free(txn->asides);
+    txn->asides = NULL;
+    txn->spans_databases = false;
+}
+
+/* Counts each queued command as run once. Its own time is not known. */
+static void count_commands(struct kw_session *session) {
+    const struct kw_transaction *txn = session->transaction;
+    for (unsigned i = 0; i < txn->count; i++) {
+        kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
+    }
+}
+
+static void queue_implicit(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc, const struct kw_frame_source *frame) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str error = {0};
+    int slot = kw_fenced_slot(session, cmd, argv, argc, &error);
+    if (slot < 0) {
+        kw_command_reject(session, cmd, &error);
+    } else {
+        note_command(txn, cmd, slot);
+        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
+        txn->replicas = session->worker->names_durable;
+        append_frame(&txn->frames, cmd, argv, argc, frame);
+    }
+    kw_str_deinit(&error);
+}
+
+bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc, const struct kw_frame_source *frame) {
+    struct kw_transaction *txn = session->transaction;
+    if (txn->implicit) {
+        queue_implicit(session, cmd, argv, argc, frame);
+        return true;
+    }
+    /* Where a nested MULTI is fatal, it is rejected like WATCH, before monitors see it. */
+    bool nested = cmd->serving->handler == KW_HANDLER_multi && kw_dialect_has(KW_DIALECT_NESTED_MULTI_FATAL);
+    if (cmd->traits & KW_TRAIT_MULTI_NOW && !nested) return false;
+    struct kw_str reply = {0};
+    if (nested || cmd->serving->how == KW_SERVE_WATCH) {
+        kw_transaction_refuse(session, cmd, "WATCH inside MULTI is not allowed", &reply);
+        kw_command_answer(session, &reply);
+        kw_str_deinit(&reply);
+        return true;
+    }
+    int slot = -1;
+    struct kw_str later = {0}, call = {0};
+    bool selects = cmd->serving->handler == KW_HANDLER_select;
+    bool aside = selects || (kw_cross_slot_is_on(session) && kw_aside_fits(cmd));
+    bool copies = kw_copy_leaves_database(session, cmd, argv, argc);
+    const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
+    bool ok =
+        copies ? slot_of_copy(session, argv, argc, &slot, &call, &later, &reply)
+               : aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
+    if (ok && !aside && txn->asides) ok = kw_asides_allow(txn->asides, cmd, &reply);
+    bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
+    if (ok && !aside && (crosses || txn->spread || kw_watch_spans_slots(&session->pipeline)) &&
+        (spreads(session, sent, &reply) || reply.len)) {
+        ok = reply.len == 0;
+    } else if (ok && crosses) {
+        kw_str_resp_error(&reply,
+                          "CROSSSLOT Keys in transaction don't hash to the same slot: '%s' uses slot %d, but the keys "
+                          "watched or queued earlier are in slot %d. Give the keys a common hash tag.",
+                          cmd->name, slot, txn->slot);
+        ok = false;
+    }
+    bool idle_select = selects && is_current_database(session, &argv[1]);
+    if (idle_select && kw_transaction_is_fenced(session)) {
+        queue_idle_select(txn);
+        kw_str_resp_simple(&reply, "QUEUED");
+    } else if (aside) {
+        kw_asides_add(&txn->asides, session, txn->count, argv, argc);
+        txn->aside_count++;
+        txn->idle_selects += idle_select;
+        if (selects) queue_select(session, &argv[1]);
+        kw_str_resp_simple(&reply, "QUEUED");
+    } else if (ok) {
+        if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, sent, &txn->unfit);
+        if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
+        note_command(txn, cmd, slot);
+        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
+        if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
+        if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
+        if (!txn->spoiled && call.len) kw_str_append(&txn->frames, call.data, call.len);
+        if (!txn->spoiled && !later.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);
+        kw_str_resp_simple(&reply, "QUEUED");
+    } else {
+        txn->spoiled = true;
+        kw_stats_error(&session->worker->stats, reply.data, reply.len);
+        kw_stats_rejected(&session->worker->stats, cmd);
+    }
+    kw_command_answer(session, &reply);
+    kw_str_deinit(&reply);
+    kw_str_deinit(&later);
+    kw_str_deinit(&call);
+    /* Queued commands count towards the limit for incoming requests. */
+    if (txn->frames.len + kw_asides_bytes(txn->asides) > kw_server_limits(session->worker->server)->query_buffer_max)
+        kw_session_close(session);
+    return true;
+}
+
+/* Rewrites the frames of a fenced transaction. If that is impossible, sends the error and returns false. */
+static bool apply_fence(struct kw_session *session) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str reason = {0}, error = {0};
+    if (txn->slot < 0) {
+        kw_str_append_text(&reason, "a fenced transaction must have a key");
+    } else if (!txn->implicit && kw_transaction_is_spread(session)) {
+        kw_str_append_text(&reason,
+                           "the keys of a fenced transaction must be in one slot. Give them a common hash tag.");
+    } else if (txn->asides) {
+        kw_str_append_text(&reason, "commands that run on the proxy or on all shards cannot be fenced");
+    } else if (kw_fenced_rewrite(session, &txn->fence, (unsigned)txn->slot, &txn->frames, &reason)) {
+        return true;
+    }
+    kw_str_resp_error(&error, "%s %s",
+                      txn->implicit ? "ERR" : "EXECABORT Transaction discarded because of:", reason.data);
+    kw_stats_error(&session->worker->stats, error.data, error.len);
+    if (!txn->implicit) kw_watch_release(&session->pipeline);
+    kw_command_answer(session, &error);
+    kw_str_deinit(&error);
+    kw_str_deinit(&reason);
+    return false;
+}
+
+static void send_all(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_worker *worker = session->worker;
+    if (txn->brings_scripts) {
+        kw_scripts_remember_all(worker->server->scripts, txn->frames.data, txn->frames.len);
+    }
+    bool fenced = kw_transaction_is_fenced(session);
+    if (fenced && !apply_fence(session)) return;
+    if (txn->calls_scripts && !fenced) kw_scripts_inline(worker->server->scripts, &txn->frames);
+    bool watches = kw_watch_holds(&session->pipeline) && !txn->implicit;
+    if (watches) kw_cross_slot_await_watched(session, &txn->frames);
+    kw_str_append_text(&txn->frames, "*1\r\n$4\r\nEXEC\r\n");
+    struct kw_request *req = kw_request_new(worker);
+    req->cmd = cmd;
+    req->slot = (int16_t)txn->slot;
+    req->start_us = kw_worker_now_us(worker);
+    req->flags |= KW_REQF_MULTIKEY;
+    req->skip_total = txn->count + 1 + fenced;
+    if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
+    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (kw_transaction_runs_scripts(session)) {
+        req->flags |= KW_REQF_EVALSHA;
+        req->sets_seed = txn->sets_seed;
+    }
+    bool rewrites_reply = txn->asides || (session->rare && session->pipeline.rare->restricted_scripts &&
+                                          (txn->calls_scripts || txn->brings_scripts));
+    if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
+    if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
+    if (txn->publishes) kw_publish_mark(worker, req);
+    if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
+    if (watches) {
+        req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
+        session->pipeline.hold = true;
+    }
+    kw_request_enqueue(&session->pipeline, req);
+    if (txn->frames.len < KW_REF_MIN) {
+        kw_dispatch_new(&session->pipeline, req, txn->frames.data, txn->frames.len);
+    } else if (kw_request_keep_copy(worker, req, txn->frames.data, txn->frames.len)) {
+        kw_request_reply_error(worker, req, "ERR out of memory");
+        kw_request_complete(worker, req);
+    } else {
+        kw_dispatch_new(&session->pipeline, req, NULL, 0);
+    }
+}
+
+/* As in Redis, what the user may not do any more fails in its place, and the rest runs. */
+static void check_again(struct kw_session *session) {
+    struct kw_str queued = session->transaction->frames, *frames = &session->transaction->frames, error = {0};
+    struct kw_arg rest = {queued.data, queued.len}, *words = NULL;
+    size_t count;
+    *frames = (struct kw_str){0};
+    for (const char *from = rest.data; (count = kw_next_words(&rest, &words)); from = rest.data) {
+        kw_str_clear(&error);
+        if (from == queued.data || kw_access_allows_queued(session, words, count, &error)) { /* the first is MULTI */
+            kw_str_append(frames, from, (size_t)(rest.data - from));
+        } else {
+            append_error(frames, &error);
+        }
+    }
+    kw_free(words);
+    kw_str_deinit(&error);
+    kw_str_deinit(&queued);
+}
+
+static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str reply = {0};
+    if (txn->spoiled) {
+        kw_str_resp_error(&reply, "EXECABORT Transaction discarded because of previous errors.");
+        kw_stats_error(&session->worker->stats, reply.data, reply.len);
+        kw_watch_release(&session->pipeline);
+    } else if (kw_watch_is_lost(&session->pipeline)) {
+        kw_str_resp_null_array(&reply, kw_session_resp(session));
+        kw_watch_release(&session->pipeline);
+    } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_holds(&session->pipeline) &&
+               !kw_watch_spans_slots(&session->pipeline)) {
+        kw_str_resp_array(&reply, 0);
+    } else {
+        if (session->rights_changed) check_again(session);
+        count_commands(session);
+        kw_monitor_show_queued(session, &txn->frames);
+        if (kw_transaction_is_spread(session) && !kw_transaction_is_fenced(session)) {
+            if (txn->brings_scripts) {
+                kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
+            }
+            kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
+            kw_watch_release(&session->pipeline);
+        } else {
+            send_all(session, cmd);
+        }
+    }
+    kw_command_answer(session, &reply);
+    kw_str_deinit(&reply);
+}
+
+bool kw_transaction_has_asides(const struct kw_session *session) {
+    return session->transaction && session->transaction->asides && !session->transaction->spoiled &&
+           !kw_transaction_is_fenced(session);
+}
+
+bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_transaction *txn = session->transaction;
+    if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in its turn */
+    txn->executing = true;
+    enum kw_asides_turn turn;
+    while ((turn = kw_asides_go_on(txn->asides, kw_command_request)) == KW_ASIDES_KEYS) {
+        /* The request needs a database with mapped names if any of its commands has one. */
+        unsigned database = session->pipeline.database;
+        kw_session_select(session, txn->mapped_database);
+        run_queued(session, cmd);
+        kw_session_select(session, database);
+    }
+    if (turn == KW_ASIDES_WAIT) return false;
+    if (turn == KW_ASIDES_OVER) txn->exit_database = session->pipeline.database;
+    kw_transaction_discard(session);
+    return true;
+}
+
+/* ---- FENCED ---- */
+
+/*
+ * Protects the whole transaction with a fencing token (see fenced.h). Outside MULTI, this begins an implicit
+ * transaction for one command. Writes `error` and returns false if the transaction has a different lock or token.
+ */
+static bool set_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
+    if (kw_transaction_begin(session)) session->transaction->implicit = true;
+    struct kw_fence *fence = &session->transaction->fence;
+    long long earlier = 0;
+    if (!fence->lock.len && session->transaction->calls_functions) {
+        /* A fenced function runs as a script, and its code is fetched when it is queued. */
+        kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced FCALL in a transaction. Put FENCED in front of "
+                                 "the first FCALL.");
+        return false;
+    }
+    if (!fence->lock.len && session->transaction->needs_guard) {
+        /* A fenced transaction stays on one node, and a script gets the node guard when it is queued. */
+        kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced script that may need all shards. Put FENCED in "
+                                 "front of the first script.");
+        return false;
+    }
+    if (!fence->lock.len) {
+        requeue_idle_selects(session->transaction);
+        kw_str_append(&fence->lock, lock->data, lock->len);
+        kw_str_printf(&fence->token, "%lld", token);
+        return true;
+    }
+    (void)kw_arg_int(&(struct kw_arg){fence->token.data, fence->token.len}, &earlier);
+    if (earlier == token && fence->lock.len == lock->len && memcmp(fence->lock.data, lock->data, lock->len) == 0)
+        return true;
+    kw_str_resp_error(error, "ERR All FENCED commands in a transaction must have the same lock and token");
+    return false;
+}
+
+/* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
+static void end_implicit(struct kw_session *session, const struct kw_command *cmd) {
+    if (session->transaction && session->transaction->count > 0) send_all(session, cmd);
+    kw_transaction_discard(session);
+}
+
+bool kw_transaction_run_fenced(struct kw_session *session, const struct kw_command *cmd,
+                               const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_named_command unwrapped;
+    struct kw_str error = {0};
+    long long token = 0;
+    bool taken = true, implicit = !session->transaction;
+    const struct kw_command *inner = kw_fenced_parse(worker, argc, &token, &error);
+    if (inner && set_fence(session, &worker->argv[1], token, &error) &&
+        kw_fenced_unwrap(worker, inner, frame, argc, &unwrapped, &error)) {
+        taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
+        kw_named_command_end(&unwrapped);
+    } else {
+        kw_command_reject(session, cmd, &error);
+    }
+    if (implicit) end_implicit(session, cmd);
+    kw_str_deinit(&error);
+    return taken;
+}
+
+void kw_cmd_exec(struct kw_command_call *call) {
+    if (!call->session->transaction) {
+        kw_str_resp_error(call->out, "ERR EXEC without MULTI");
+        return;
+    }
+    run_queued(call->session, call->cmd);
+    kw_transaction_discard(call->session);
+}

@@ -1,0 +1,69 @@
+/* See call.h. */
+#include "proxy/session/call.h"
+
+#include <ctype.h>
+
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/complete.h"
+#include "proxy/session/session.h"
+
+void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
+    struct kw_worker *worker = session->worker;
+    if (!reply->len || KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
+    if (!session->pipeline.queue_head && !(session->rare && session->pipeline.rare->gathers)) {
+        if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
+            kw_session_mark_dirty(session);
+        } else {
+            kw_session_close(session);
+        }
+        return;
+    }
+    struct kw_request *req = kw_request_new(worker);
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_enqueue(&session->pipeline, req);
+    kw_request_reply_text(worker, req, reply->data, reply->len);
+    kw_request_complete(worker, req);
+}
+
+void kw_command_too_many_args(struct kw_command_call *call) {
+    const struct kw_arg *given = &call->argv[1];
+    char container[16] = "";
+    for (size_t i = 0; i < call->argv[0].len && i < sizeof(container) - 1; i++)
+        container[i] = (char)toupper((unsigned char)call->argv[0].data[i]);
+    kw_str_resp_error(call->out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try %s HELP.",
+                      (int)given->len, given->data, container);
+}
+
+bool kw_cluster_is_shown(const struct kw_session *session) {
+    return session->by_cluster_port || kw_server_limits(session->worker->server)->cluster_emulation;
+}
+
+/* Whether the nodes' servers accept this command without cluster mode too. */
+static bool is_for_all(const struct kw_session *session, const struct kw_command *cmd) {
+    enum kw_generation servers = kw_topology_generation(session->worker->topology);
+    return (cmd->traits & KW_TRAIT_PLAIN_SINCE_8 && servers >= KW_VALKEY_8_0) ||
+           (cmd->traits & KW_TRAIT_PLAIN_SINCE_9 && servers >= KW_VALKEY_9_0);
+}
+
+bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
+    if (!(cmd->traits & KW_TRAIT_CLUSTER) || kw_cluster_is_shown(session) || is_for_all(session, cmd)) return false;
+    kw_str_resp_error(error, "ERR This instance has cluster support disabled");
+    return true;
+}
+
+bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
+                        struct kw_str *error) {
+    /* Cluster clients have one database, as in every cluster. */
+    unsigned databases = kw_cluster_is_shown(session) ? 1 : kw_server_limits(session->worker->server)->databases;
+    long long number;
+    if (!kw_arg_int(arg, &number)) {
+        kw_str_resp_error(error, "ERR value is not an integer or out of range");
+    } else if (number < 0 || number >= databases) {
+        kw_str_resp_error(error, "ERR DB index is out of range");
+    } else {
+        *database = (unsigned)number;
+        return true;
+    }
+    return false;
+}

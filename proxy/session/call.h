@@ -1,0 +1,49 @@
+/*
+ * The interface of command handlers, and helpers that all of them share. A command that the proxy answers itself has a
+ * function kw_cmd_NAME(), which writes the reply or arranges for it to come later. Worker's thread.
+ *
+ * To add one, add a row ANSWERED("name", name, ...) to cluster/catalog/serve_table.inc, and declare the function in the
+ * handlers.h of the directory that defines it.
+ */
+#ifndef KW_PROXY_SESSION_CALL_H
+#define KW_PROXY_SESSION_CALL_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
+
+struct kw_request;
+struct kw_session;
+struct kw_worker;
+
+struct kw_command_call {
+    struct kw_session *session;
+    const struct kw_command *cmd;
+    const struct kw_arg *argv; /* borrowed for the length of the call */
+    size_t argc;
+    int resp;           /* the client's RESP version, 2 or 3 */
+    struct kw_str *out; /* the reply; left empty when it comes later */
+};
+
+typedef void kw_command_handler(struct kw_command_call *call);
+
+/* Sends a reply of the proxy, in its place in the pipeline. Does nothing if `reply` is empty. */
+void kw_command_answer(struct kw_session *session, const struct kw_str *reply);
+
+/* Writes Redis's error for a subcommand that has more arguments than it accepts, although its arity allows them. */
+void kw_command_too_many_args(struct kw_command_call *call);
+
+/* Returns true if INFO and HELLO tell this client that it is connected to a cluster. */
+bool kw_cluster_is_shown(const struct kw_session *session);
+
+/* Returns true, and writes `error`, if the command is for cluster clients and this client is not one. */
+bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+
+/* Parses the number of a database that the client can select. Otherwise, writes `error` and returns false. */
+bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
+                        struct kw_str *error);
+
+#endif
