@@ -3,9 +3,11 @@
 
 #include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/file.h"
 #include "base/log.h"
 
 void kw_pidfile_write(const char *path) {
@@ -22,10 +24,6 @@ void kw_pidfile_write(const char *path) {
 }
 
 void kw_pidfile_remove(const char *path) {
-    int pid = 0;
-    FILE *file = path[0] ? fopen(path, "re") : NULL;
-    if (!file) return;
-    if (fscanf(file, "%d", &pid) != 1) pid = 0;
-    fclose(file);
-    if (pid == (int)getpid()) unlink(path);
+    char text[32];
+    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) > 0 && strtol(text, NULL, 10) == getpid()) unlink(path);
 }

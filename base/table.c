@@ -1,35 +1,17 @@
-/* The hash is FNV-1a. Its seed is random for each process, so that clients cannot choose keys that collide. */
+/* Separate chaining with a load factor of at most 1. See table.h. */
 #include "base/table.h"
 
-#include <stdatomic.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/hash.h"
 
 enum { BUCKETS_FIRST = 8 };
 
-static uint64_t seed_of_process(void) {
-    static _Atomic uint64_t seed;
-    uint64_t value = atomic_load_explicit(&seed, memory_order_relaxed);
-    if (KW_LIKELY(value)) return value;
-    uint64_t fresh = 0;
-    if (getrandom(&fresh, sizeof(fresh), 0) != (ssize_t)sizeof(fresh) || fresh == 0) fresh = 0xcbf29ce484222325ULL;
-    /* The first thread sets the seed for all. */
-    return atomic_compare_exchange_strong(&seed, &value, fresh) ? fresh : value;
-}
-
-static uint64_t hash_of(const void *key, size_t len) {
-    const unsigned char *bytes = key;
-    uint64_t hash = seed_of_process() ^ len;
-    for (size_t i = 0; i < len; i++) hash = (hash ^ bytes[i]) * 0x100000001b3ULL;
-    return hash ^ hash >> 29;
-}
-
 struct kw_table_node *kw_table_find(const struct kw_table *table, const void *key, size_t len) {
     if (table->count == 0) return NULL;
-    uint64_t hash = hash_of(key, len);
+    uint64_t hash = kw_hash(key, len);
     struct kw_table_node *node = table->buckets[hash & (table->bucket_count - 1)];
     while (node && !(node->hash == hash && node->len == len && memcmp(node->key, key, len) == 0)) node = node->next;
     return node;
@@ -56,7 +38,7 @@ void kw_table_add(struct kw_table *table, struct kw_table_node *node, const void
     if (table->count >= table->bucket_count) grow(table);
     node->key = key;
     node->len = len;
-    node->hash = hash_of(key, len);
+    node->hash = kw_hash(key, len);
     struct kw_table_node **bucket = &table->buckets[node->hash & (table->bucket_count - 1)];
     node->next = *bucket;
     *bucket = node;

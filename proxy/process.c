@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/random.h>
 #include <unistd.h>
 #include <uv.h>
 
@@ -25,6 +24,7 @@
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/pidfile.h"
+#include "base/random.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
 #include "base/warning.h"
@@ -345,9 +345,7 @@ static long long announced_port(const struct kw_settings *settings) {
 }
 
 static void fill_identity(struct kw_process *process) {
-    unsigned char bytes[20];
-    if (getrandom(bytes, sizeof(bytes), 0) != (ssize_t)sizeof(bytes)) memset(bytes, 7, sizeof(bytes));
-    for (size_t i = 0; i < sizeof(bytes); i++) snprintf(process->run_id + i * 2, 3, "%02x", bytes[i]);
+    kw_random_hex(process->run_id, sizeof(process->run_id));
     ssize_t len = readlink("/proc/self/exe", process->executable, sizeof(process->executable) - 1);
     process->executable[len > 0 ? len : 0] = '\0';
     const char *cursor = process->settings->bind;

@@ -18,6 +18,7 @@
 #include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "base/secret.h"
 
 #define WHERE_MAX 300
@@ -209,15 +210,13 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
 int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
     struct kw_config_text all = {0};
     char chunk[16 * 1024];
-    for (;;) {
-        ssize_t n = read(fd, chunk, sizeof(chunk));
-        if (n < 0 && errno == EINTR) continue;
+    for (ssize_t n = sizeof(chunk); n == sizeof(chunk);) {
+        n = kw_file_read_fd(fd, chunk, sizeof(chunk));
         if (n < 0) {
             kw_config_fail(err, "cannot read '%.200s': %s", name, strerror(errno));
             kw_config_text_deinit(&all);
             return KW_EIO;
         }
-        if (n == 0) break;
         kw_config_text_append(&all, chunk, (size_t)n);
         if (all.len > KW_CONFIG_FILE_MAX) {
             kw_config_fail(err, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);

@@ -1,13 +1,6 @@
-/*
- * CONFIG REWRITE: reads the old file, has the new text made (rewrite.c), and replaces the file in one step. A
- * temporary file next to the old one is written, gets its owner and mode, is synced, and is renamed over it. Then the
- * folder is synced, so that the rename survives a power cut. A failure before the rename removes the temporary file and
- * leaves the old one whole. When only the sync of the folder fails, the error is returned although the new file is in
- * place.
- */
+/* CONFIG REWRITE: reads the old file, generates the new text (rewrite.c), and replaces the file atomically. */
 #include <errno.h>
 #include <fcntl.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -16,82 +9,16 @@
 #include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"
-
-static int fail(struct kw_config_error *err, const char *what, const char *path) {
-    kw_config_fail(err, "cannot %s '%.200s': %s", what, path, strerror(errno));
-    return KW_EIO;
-}
-
-static bool write_all(int fd, const char *data, size_t len) {
-    while (len > 0) {
-        ssize_t n = write(fd, data, len);
-        if (n < 0 && errno == EINTR) continue;
-        if (n <= 0) return false;
-        data += n;
-        len -= (size_t)n;
-    }
-    return true;
-}
-
-static int sync_folder(const char *path, struct kw_config_error *err) {
-    char *folder = kw_strdup(path);
-    char *slash = strrchr(folder, '/');
-    if (slash) slash[slash == folder ? 1 : 0] = '\0';
-    int fd = open(slash ? folder : ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    int rc = fd < 0 || fsync(fd) != 0 ? fail(err, "sync the directory of", path) : 0;
-    if (fd >= 0) close(fd);
-    kw_free(folder);
-    return rc;
-}
+#include "base/file.h"
 
 /* Replaces the file at `path`. Mode and owner are taken from `like`; NULL means a new file. */
-static int save(const char *path, const struct stat *like, bool holds_secret, const char *data, size_t len,
+static int save(const char *path, struct stat *like, bool holds_secret, const char *data, size_t len,
                 struct kw_config_error *err) {
-    struct kw_config_text name = {0};
-    kw_config_text_puts(&name, path);
-    kw_config_text_puts(&name, ".XXXXXX");
-    char *temporary = kw_config_text_take(&name);
-    if (!temporary) return kw_config_fail_nomem(err);
-
-    int rc = 0;
-    int fd = mkostemp(temporary, O_CLOEXEC);
-    if (fd < 0) {
-        rc = fail(err, "create a temporary file next to", path);
-        goto err_after_name;
-    }
-    if (!write_all(fd, data, len)) {
-        rc = fail(err, "write the new version of", path);
-        goto err_after_create;
-    }
+    const char *step = "";
     /* The old file may have been readable by others because it had no secrets yet. */
-    mode_t mode = like ? like->st_mode & (holds_secret ? 07770U : 07777U) : 0;
-    /*
-     * The owner comes first, because changing it clears bits of the mode. Only root may change it; otherwise the file
-     * becomes ours.
-     */
-    bool foreign = like && fchown(fd, like->st_uid, like->st_gid) != 0 && errno != EPERM;
-    if (foreign || (like && fchmod(fd, mode) != 0)) {
-        rc = fail(err, "preserve the permissions of", path);
-        goto err_after_create;
-    }
-    if (fsync(fd) != 0) {
-        rc = fail(err, "sync the new version of", path);
-        goto err_after_create;
-    }
-    int closed = close(fd);
-    fd = -1;
-    if (closed != 0 || rename(temporary, path) != 0) {
-        rc = fail(err, "replace", path);
-        goto err_after_create;
-    }
-    rc = sync_folder(path, err);
-    goto err_after_name;
-
-err_after_create:
-    if (fd >= 0) close(fd);
-    unlink(temporary);
-err_after_name:
-    kw_free(temporary);
+    if (like && holds_secret) like->st_mode &= ~(mode_t)S_IRWXO;
+    int rc = kw_file_replace(AT_FDCWD, path, data, len, &(struct kw_file_options){.like = like, .failed_step = &step});
+    if (rc) kw_config_fail(err, "cannot %s '%.200s': %s", step, path, strerror(errno));
     return rc;
 }
 

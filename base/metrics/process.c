@@ -7,15 +7,15 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/file.h"
 #include "base/log.h"
 #include "base/tls/tls.h"
 
 uint64_t kw_resident_bytes(void) {
     long pages = 0;
-    FILE *file = fopen("/proc/self/statm", "re");
-    if (!file) return 0;
-    if (fscanf(file, "%*s %ld", &pages) != 1) pages = 0;
-    fclose(file);
+    char text[128];
+    (void)kw_file_read_text(AT_FDCWD, "/proc/self/statm", text, sizeof(text));
+    if (sscanf(text, "%*s %ld", &pages) != 1) return 0;
     return (uint64_t)(pages * sysconf(_SC_PAGESIZE));
 }
 

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/file.h"
 #include "cli/import/import.h"
 #include "cli/lib/report.h"
 
@@ -34,20 +35,19 @@ bool kw_import_state_load(struct kw_import *import) {
 }
 
 void kw_import_state_save(struct kw_import *import) {
-    char fresh[PATH_MAX + 8];
+    static const struct kw_file_options options = {.suffix = ".new", .mode = 0666, .sync = KW_FILE_SYNC_NONE};
+    struct kw_str text = {0};
     if (import->owes || import->owes_round || import->replid[0] == '\0') return;
     /* Keys that differed or were rejected are not saved. A new comparison finds them again. */
     bool doubts =
         import->phase >= KW_IMPORT_COMPARE && (import->suspects.first != NULL || import->rejected.first != NULL);
-    (void)snprintf(fresh, sizeof(fresh), "%s.new", import->state);
-    FILE *file = fopen(fresh, "we");
-    if (file != NULL) {
-        (void)fprintf(file, HEAD "\nrun %s\nhistory %s\noffset %llu\nphase %d\ncursor %s\n", import->run_id,
-                      import->replid, import->safe_offset, doubts ? KW_IMPORT_COMPARE : import->phase,
-                      doubts ? "0" : import->cursor);
+    kw_str_printf(&text, HEAD "\nrun %s\nhistory %s\noffset %llu\nphase %d\ncursor %s\n", import->run_id,
+                  import->replid, import->safe_offset, doubts ? KW_IMPORT_COMPARE : import->phase,
+                  doubts ? "0" : import->cursor);
+    if (kw_file_replace(AT_FDCWD, import->state, text.data, text.len, &options) != 0) {
+        (void)snprintf(import->trouble, sizeof(import->trouble),
+                       "Cannot save progress to %.150s: %s. Pass --state with a writable path.", import->state,
+                       strerror(errno));
     }
-    if (file != NULL && fclose(file) == 0 && rename(fresh, import->state) == 0) return;
-    (void)snprintf(import->trouble, sizeof(import->trouble),
-                   "Cannot save progress to %.150s: %s. Pass --state with a writable path.", import->state,
-                   strerror(errno));
+    kw_str_deinit(&text);
 }

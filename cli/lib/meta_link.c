@@ -16,11 +16,11 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/random.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -32,8 +32,7 @@ enum {
     CONNECT_MS = 1000,
     PAUSE_MS = 50,
     WORDS_MAX = 16,
-    ID_BYTES = 16,
-    ID_LEN = 2 * ID_BYTES,
+    ID_LEN = 32,
     ADDRESS_SIZE = KW_SEED_HOST_MAX + 16,
 };
 
@@ -205,12 +204,6 @@ static redisReply *call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mod
     }
 }
 
-static void id_make(char id[ID_LEN + 1]) {
-    unsigned char bytes[ID_BYTES];
-    KW_ASSERT(getrandom(bytes, sizeof(bytes), 0) == (ssize_t)sizeof(bytes));
-    for (unsigned i = 0; i < ID_BYTES; i++) (void)snprintf(id + 2 * (size_t)i, 3, "%02x", bytes[i]);
-}
-
 redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **words,
                                   const size_t *lens, size_t count) {
     const char *all[WORDS_MAX + 3] = {"KEYWAY"};
@@ -223,7 +216,7 @@ redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_met
         all[n] = "LINEAR";
         sizes[n++] = 6;
     } else if (mode == KW_CLI_META_WRITE) {
-        id_make(id);
+        kw_random_hex(id, sizeof(id));
         all[n] = "ID";
         sizes[n++] = 2;
         all[n] = id;

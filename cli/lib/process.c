@@ -27,6 +27,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/file.h"
 
 enum { DYING_MS = 5000 };
 
@@ -41,12 +42,7 @@ static bool stat_read(pid_t pid, struct stat_fields *fields) {
     char path[64];
     char text[1024];
     (void)snprintf(path, sizeof(path), "/proc/%d/stat", (int)pid);
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) return false;
-    ssize_t len = read(fd, text, sizeof(text) - 1);
-    close(fd);
-    if (len <= 0) return false;
-    text[len] = '\0';
+    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) <= 0) return false;
 
     /* The name in field 2 may hold anything, also ")": the last one closes it. */
     const char *at = strrchr(text, ')');

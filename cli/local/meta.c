@@ -16,12 +16,12 @@
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/random.h"
 #include "base/str.h"
 #include "cli/lib/link.h"
 #include "cli/lib/meta_target.h"
@@ -38,7 +38,6 @@ enum { SECRET_BYTES = 32, ASK_MS = 1000, POLL_MS = 50 };
 
 /* Makes the secret, unless there is one. */
 static int secret_need(const struct kw_cli_local_state *state) {
-    unsigned char bytes[SECRET_BYTES];
     char text[2 * SECRET_BYTES + 2];
     const char *path = kw_cli_local_path(state, KW_CLI_LOCAL_SECRET);
     if (access(path, F_OK) == 0) return 0;
@@ -48,11 +47,7 @@ static int secret_need(const struct kw_cli_local_state *state) {
                         path);
         return KW_EIO;
     }
-    if (getrandom(bytes, sizeof(bytes), 0) != (ssize_t)sizeof(bytes)) {
-        kw_report_error("Cannot generate a secret: %s.", strerror(errno));
-        return KW_EIO;
-    }
-    for (unsigned i = 0; i < SECRET_BYTES; i++) (void)snprintf(text + 2 * (size_t)i, 3, "%02x", bytes[i]);
+    kw_random_hex(text, sizeof(text) - 1);
     text[sizeof(text) - 2] = '\n';
     return kw_cli_local_private_write(path, text, sizeof(text) - 1);
 }

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/error.h"
+#include "base/hash.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
@@ -58,11 +59,9 @@ static int server_find(const char *name, char out[PATH_MAX]) {
     return KW_EUNKNOWN;
 }
 
-/* Different folders begin their search for ports at different places. */
+/* Spreads the port searches of different directories, and repeats the search of the same one. */
 static uint64_t dir_hash(const char *dir) {
-    uint64_t hash = 1469598103934665603ULL;
-    for (; *dir != '\0'; dir++) hash = (hash ^ (unsigned char)*dir) * 1099511628211ULL;
-    return hash ^ (hash >> 29);
+    return kw_fnv1a_text(KW_FNV1A_INIT, dir);
 }
 
 /* The well-known ports for the cluster whose proxy has the well-known one, where they are free. */

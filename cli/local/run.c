@@ -17,6 +17,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
@@ -82,22 +83,10 @@ int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *proces
 }
 
 int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
-    char temporary[PATH_MAX + 300];
-    (void)snprintf(temporary, sizeof(temporary), "%s.new", path);
-    (void)unlink(temporary); /* left by an interrupted run; its mode may be wrong */
-    int fd = open(temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    bool good = fd >= 0;
-    if (good) {
-        errno = ENOSPC; /* what a short write means */
-        good = write(fd, text, len) == (ssize_t)len && fsync(fd) == 0;
-        int saved = errno;
-        close(fd);
-        errno = saved;
-    }
-    if (good && rename(temporary, path) == 0) return 0;
-    kw_report_error("Cannot write %s: %s.", path, strerror(errno));
-    (void)unlink(temporary);
-    return KW_EIO;
+    static const struct kw_file_options options = {.suffix = ".new", .mode = 0600, .sync = KW_FILE_SYNC_DATA};
+    int rc = kw_file_replace(AT_FDCWD, path, text, len, &options);
+    if (rc != 0) kw_report_error("Cannot write %s: %s.", path, strerror(errno));
+    return rc;
 }
 
 int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {

@@ -28,6 +28,7 @@
 #include <unistd.h>
 
 #include "base/error.h"
+#include "base/file.h"
 #include "base/str.h"
 
 #define STATE_NAME  "local.state"
@@ -57,11 +58,7 @@ const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsig
 
 /* The kernel's id of this boot; empty where there is none to read. */
 static void boot_id_read(char id[BOOT_ID_LEN + 1]) {
-    id[0] = '\0';
-    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (file == NULL) return;
-    if (fgets(id, BOOT_ID_LEN + 1, file) == NULL) id[0] = '\0';
-    (void)fclose(file);
+    (void)kw_file_read_text(AT_FDCWD, "/proc/sys/kernel/random/boot_id", id, BOOT_ID_LEN + 1);
 }
 
 /* Parses "PORT PID START". */
@@ -196,23 +193,14 @@ static void state_print(const struct kw_cli_local_state *state, struct kw_str *o
 }
 
 int kw_cli_local_state_save(const struct kw_cli_local_state *state) {
-    char temporary[PATH_MAX + 256];
-    (void)snprintf(temporary, sizeof(temporary), "%s/" STATE_NAME ".new", state->dir);
-    int fd = open(temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
-    if (fd < 0) return KW_EIO;
-
+    static const struct kw_file_options options = {.suffix = ".new", .mode = 0644, .sync = KW_FILE_SYNC_DATA};
     struct kw_str text = {0};
     state_print(state, &text);
-    errno = ENOSPC; /* what a short write means */
-    bool good = write(fd, text.data, text.len) == (ssize_t)text.len && fsync(fd) == 0;
-    kw_str_deinit(&text);
+    int rc = kw_file_replace(AT_FDCWD, kw_cli_local_path(state, STATE_NAME), text.data, text.len, &options);
     int saved = errno;
-    close(fd);
-    if (good && rename(temporary, kw_cli_local_path(state, STATE_NAME)) == 0) return 0;
-    if (good) saved = errno;
-    (void)unlink(temporary);
+    kw_str_deinit(&text);
     errno = saved;
-    return KW_EIO;
+    return rc;
 }
 
 int kw_cli_local_state_remove(const struct kw_cli_local_state *state) {

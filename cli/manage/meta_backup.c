@@ -11,9 +11,6 @@
  * nothing behind.
  */
 #include <errno.h>
-#include <fcntl.h>
-#include <libgen.h>
-#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -22,61 +19,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/meta.h"
 
 enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
-
-/* 0, or KW_EIO with errno set. */
-static int bytes_write(int fd, const char *bytes, size_t len) {
-    while (len > 0) {
-        ssize_t written = write(fd, bytes, len);
-        if (written < 0 && errno == EINTR) continue;
-        if (written <= 0) return KW_EIO;
-        bytes += written;
-        len -= (size_t)written;
-    }
-    return 0;
-}
-
-/* Makes a rename in the file's folder last. */
-static int folder_sync(const char *path) {
-    char copy[PATH_MAX];
-    (void)snprintf(copy, sizeof(copy), "%s", path);
-    int fd = open(dirname(copy), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0) return KW_EIO;
-    int rc = fsync(fd) == 0 ? 0 : KW_EIO;
-    int saved = errno;
-    close(fd);
-    errno = saved;
-    return rc;
-}
-
-/* Puts the whole file in place in one step. Without `force` one that is there stays. 0, or KW_EIO with errno set. */
-static int file_replace(const char *path, const char *bytes, size_t len, bool force) {
-    char temporary[PATH_MAX];
-    if ((size_t)snprintf(temporary, sizeof(temporary), "%s.%d.new", path, (int)getpid()) >= sizeof(temporary)) {
-        errno = ENAMETOOLONG;
-        return KW_EIO;
-    }
-    int fd = open(temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0) return KW_EIO;
-    int rc = bytes_write(fd, bytes, len);
-    if (rc == 0 && fsync(fd) != 0) rc = KW_EIO;
-    int saved = errno;
-    if (close(fd) != 0 && rc == 0) {
-        rc = KW_EIO;
-        saved = errno;
-    }
-    errno = saved;
-    if (rc == 0 && renameat2(AT_FDCWD, temporary, AT_FDCWD, path, force ? 0 : RENAME_NOREPLACE) != 0) rc = KW_EIO;
-    if (rc == 0) return folder_sync(path);
-    saved = errno;
-    (void)unlink(temporary);
-    errno = saved;
-    return rc;
-}
 
 static int exists_refuse(const char *path) {
     kw_report_error("File '%s' already exists. Choose another name, or pass --force to overwrite it.", path);
@@ -96,7 +44,8 @@ int kw_cli_meta_backup(struct kw_cli_meta_link *link, const struct kw_cli_meta_o
     if (image->type != REDIS_REPLY_STRING || image->len == 0) {
         kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.",
                         kw_cli_meta_link_node(link));
-    } else if (file_replace(path, image->str, image->len, options->force) == 0) {
+    } else if (kw_file_replace(AT_FDCWD, path, image->str, image->len,
+                               &(struct kw_file_options){.exclusive = !options->force}) == 0) {
         (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path,
                      (size_t)image->len, index, kw_cli_meta_link_node(link));
         code = KW_EXIT_OK;

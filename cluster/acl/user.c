@@ -2,13 +2,13 @@
 #include "cluster/acl/user.h"
 
 #include <string.h>
-#include <sys/random.h>
 
 #include <openssl/crypto.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
+#include "base/random.h"
 #include "cluster/acl/describe.h"
 
 static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanitize-payload";
@@ -38,17 +38,10 @@ static void keep_selectors(struct kw_user *user, size_t count) {
     while (user->selector_count > count) kw_selector_deinit(&user->selectors[--user->selector_count]);
 }
 
-static uint64_t new_id(void) {
-    uint64_t id;
-    ssize_t got = getrandom(&id, sizeof(id), 0);
-    KW_ASSERT(got == (ssize_t)sizeof(id));
-    return (id >> 8) + 1;
-}
-
 struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_context *context) {
     struct kw_user *user = kw_calloc(1, sizeof(*user));
     user->name = kw_strndup(name->data, name->len);
-    user->id = strcmp(user->name, KW_DEFAULT_USER) == 0 ? 0 : new_id();
+    user->id = strcmp(user->name, KW_DEFAULT_USER) == 0 ? 0 : (kw_random_u64() >> 8) + 1;
     user->quota = kw_quota_new();
     add_selector(user, context);
     return user;

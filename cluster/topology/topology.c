@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/hash.h"
 #include "cluster/topology/topology_internal.h"
 
 struct kw_topology *kw_topology_new(unsigned nodes) {
@@ -66,14 +67,13 @@ static bool has_primary(const struct kw_topology *topo, const struct kw_topo_nod
 /* FNV-1a over where one share ends and which begins. Shares are numbered in the order of their lowest slots. */
 static uint32_t name_sharing(const struct kw_topology *topo) {
     unsigned *numbers = kw_calloc((size_t)topo->node_count + 1, sizeof(*numbers)), count = 0;
-    uint32_t name = 2166136261U;
+    uint32_t name = KW_FNV1A_INIT;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = topo->owner[slot];
         if (slot > 0 && owner == topo->owner[slot - 1]) continue;
         if (owner >= 0 && !numbers[owner]) numbers[owner] = ++count;
         unsigned share = owner >= 0 ? numbers[owner] : 0;
-        name = (name ^ slot) * 16777619U;
-        name = (name ^ share) * 16777619U;
+        name = kw_fnv1a_step(kw_fnv1a_step(name, slot), share);
     }
     kw_free(numbers);
     return name ^ name >> 16;
@@ -82,7 +82,7 @@ static uint32_t name_sharing(const struct kw_topology *topo) {
 /* A shard is named by the lowest id of its nodes, which is the same after a failover. */
 static uint32_t name_order(const struct kw_topology *topo) {
     bool *seen = kw_calloc((size_t)topo->node_count + 1, sizeof(*seen));
-    uint32_t name = 2166136261U;
+    uint32_t name = KW_FNV1A_INIT;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = topo->owner[slot];
         if (owner < 0 || seen[owner]) continue;
@@ -93,7 +93,7 @@ static uint32_t name_order(const struct kw_topology *topo) {
             int replica = topo->replicas[node->replica_first + i];
             if (replica < lowest) lowest = replica;
         }
-        for (const char *c = topo->nodes[lowest].id; *c; c++) name = (name ^ (unsigned char)*c) * 16777619U;
+        name = kw_fnv1a_text(name, topo->nodes[lowest].id);
     }
     kw_free(seen);
     return name;

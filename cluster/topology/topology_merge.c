@@ -26,6 +26,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/hash.h"
 #include "cluster/topology/topology_internal.h"
 
 enum { TABLE_SIZE = 8192, NONE = 0xffff };
@@ -68,15 +69,9 @@ struct merge {
     uint16_t table[TABLE_SIZE]; /* open addressing, from id to index into nodes */
 };
 
-static unsigned id_hash(const char *id) {
-    uint64_t hash = 0xcbf29ce484222325U;
-    for (const char *c = id; *c; c++) hash = (hash ^ (unsigned char)*c) * 0x100000001b3U;
-    return (unsigned)(hash >> 32) & (TABLE_SIZE - 1);
-}
-
 /* The index of an id; NONE when it is unknown. `add` adds an unknown one while there is room. */
 static uint16_t lookup(struct merge *m, const char *id, bool add) {
-    unsigned at = id_hash(id);
+    unsigned at = kw_hash(id, strlen(id)) & (TABLE_SIZE - 1);
     while (m->table[at] != NONE) {
         if (strcmp(m->nodes[m->table[at]].id, id) == 0) return m->table[at];
         at = (at + 1) & (TABLE_SIZE - 1);

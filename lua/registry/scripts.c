@@ -12,6 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
+#include "base/hash.h"
 
 enum {
     BUCKETS = 4096,
@@ -54,10 +55,9 @@ uint32_t kw_scripts_moment(const struct kw_scripts *scripts) {
     return atomic_load_explicit(&scripts->moment, memory_order_relaxed);
 }
 
+/* Never returns 0, which marks an empty entry. */
 static uint64_t hash(const char *text, size_t len) {
-    uint64_t h = 0xcbf29ce484222325ULL ^ len; /* FNV-1a */
-    for (size_t i = 0; i < len; i++) h = (h ^ (unsigned char)text[i]) * 0x100000001b3ULL;
-    return h | 1;
+    return kw_hash(text, len) | 1;
 }
 
 static size_t bucket_of(const char *sha1) {

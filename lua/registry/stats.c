@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/hash.h"
 
 enum { SETS = 256, WAYS = 4, ROWS = SETS * WAYS, TEXTS = 256, FIRST_US = 8, STEPS = 4 };
 
@@ -76,21 +77,11 @@ struct kw_script_use *kw_script_use_of_digest(struct kw_script_uses *uses, const
     return use;
 }
 
-static uint64_t hash_of(const char *at, size_t len) {
-    uint64_t hash = 0xcbf29ce484222325U ^ len;
-    for (; len >= 8; at += 8, len -= 8) {
-        hash = (hash ^ word_at(at)) * 0x9e3779b97f4a7c15U;
-        hash ^= hash >> 29;
-    }
-    for (size_t i = 0; i < len; i++) hash = (hash ^ (unsigned char)at[i]) * 0x100000001b3U;
-    return hash ^ hash >> 32;
-}
-
 struct kw_script_use *kw_script_use_of_function(struct kw_script_uses *uses, const struct kw_arg *name,
                                                 uint64_t now_us) {
     bool fresh;
     size_t len = name->len < KW_SCRIPT_NAME ? name->len : KW_SCRIPT_NAME - 1;
-    struct kw_script_use *use = find(uses, (hash_of(name->data, name->len) & ~UINT64_C(1)) | 2, now_us, &fresh);
+    struct kw_script_use *use = find(uses, (kw_hash(name->data, name->len) & ~UINT64_C(1)) | 2, now_us, &fresh);
     if (!fresh) return use;
     use->function = true;
     memcpy(use->name, name->data, len);
@@ -98,7 +89,7 @@ struct kw_script_use *kw_script_use_of_function(struct kw_script_uses *uses, con
 }
 
 struct kw_script_use *kw_script_use_of_text(struct kw_script_uses *uses, const struct kw_arg *text, uint64_t now_us) {
-    uint64_t hash = hash_of(text->data, text->len);
+    uint64_t hash = kw_hash(text->data, text->len);
     const struct text *row = &uses->texts[hash % TEXTS];
     struct kw_script_use *use = row->hash == hash ? kw_script_use_at(uses, row->ref) : NULL;
     if (use) use->last_us = now_us;
@@ -106,7 +97,7 @@ struct kw_script_use *kw_script_use_of_text(struct kw_script_uses *uses, const s
 }
 
 void kw_script_use_set_text(struct kw_script_uses *uses, const struct kw_arg *text, const struct kw_script_use *use) {
-    uint64_t hash = hash_of(text->data, text->len);
+    uint64_t hash = kw_hash(text->data, text->len);
     uses->texts[hash % TEXTS] = (struct text){hash, kw_script_use_ref(uses, use)};
 }
 

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/random.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
@@ -66,9 +67,7 @@ static void end_round(struct kw_users_mark *mark) {
 
 /* A library needs a function, and all libraries share one namespace for them. Nobody can take a random name first. */
 static void rename_function(void) {
-    uint64_t suffix = 0;
-    if (uv_random(NULL, NULL, &suffix, sizeof(suffix), 0, NULL) != 0) return;
-    snprintf(code, sizeof(code), CODE(LIBRARY "_%016" PRIx64), suffix);
+    snprintf(code, sizeof(code), CODE(LIBRARY "_%016" PRIx64), kw_random_u64());
 }
 
 static void on_reply(void *ctx, const redisReply *reply) {

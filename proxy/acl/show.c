@@ -1,10 +1,9 @@
 /* The subcommands of ACL that change nothing. They are answered from the worker's own set of users. */
-#include <errno.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/base.h"
 #include "base/dialect.h"
+#include "base/random.h"
 #include "cluster/acl/category.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
@@ -136,22 +135,8 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
 
 /* ---- GENPASS */
 
-/* False when the kernel provides no random bytes. */
-static bool random_bytes(unsigned char *out, size_t len) {
-    while (len) {
-        ssize_t got = getrandom(out, len, 0);
-        if (got < 0 && errno == EINTR) continue;
-        if (got <= 0) return false;
-        out += got;
-        len -= (size_t)got;
-    }
-    return true;
-}
-
 void kw_cmd_acl_genpass(struct kw_command_call *call) {
-    static const char digits[] = "0123456789abcdef";
-    unsigned char bytes[GENPASS_MAX_BITS / 8] = {0};
-    char text[GENPASS_MAX_BITS / 4];
+    char text[GENPASS_MAX_BITS / 4 + 1];
     long long bits = GENPASS_DEFAULT_BITS;
     if (call->argc > 3) {
         kw_command_too_many_args(call);
@@ -167,10 +152,6 @@ void kw_cmd_acl_genpass(struct kw_command_call *call) {
         return;
     }
     size_t chars = ((size_t)bits + 3) / 4;
-    if (!random_bytes(bytes, (chars + 1) / 2)) {
-        kw_str_resp_error(call->out, "ERR Cannot generate a password: the random number generator failed");
-        return;
-    }
-    for (size_t i = 0; i < chars; i++) text[i] = digits[i % 2 ? bytes[i / 2] & 15 : bytes[i / 2] >> 4];
+    kw_random_hex(text, chars + 1);
     kw_str_resp_bulk(call->out, text, chars);
 }

@@ -8,6 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/random.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/follow.h"
@@ -106,7 +107,7 @@ static void add_arg(struct question *question, const char *bytes, size_t len) {
 /* Appends ID and 32 hexadecimal digits. */
 static void add_request_id(struct question *question) {
     char text[KW_REQUEST_ID_TEXT];
-    kw_follow_request_id(text);
+    kw_random_hex(text, sizeof(text));
     add_arg(question, "ID", 2);
     add_arg(question, text, sizeof(text) - 1);
 }

@@ -7,7 +7,6 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -442,13 +441,6 @@ bool kw_follow_has_leader(const struct kw_follow *follow) {
 
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask) {
     return kw_meta_client_ask(follow->client, ask);
-}
-
-void kw_follow_request_id(char text[KW_REQUEST_ID_TEXT]) {
-    unsigned char id[KW_REQUEST_ID_TEXT / 2];
-    ssize_t got = getrandom(id, sizeof(id), 0);
-    KW_ASSERT(got == (ssize_t)sizeof(id)); /* getrandom() never returns fewer bytes for so short a request */
-    for (size_t i = 0; i < sizeof(id); i++) snprintf(text + 2 * i, 3, "%02x", id[i]);
 }
 
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out) {

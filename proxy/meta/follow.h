@@ -46,9 +46,8 @@ void kw_follow_record_durable(struct kw_follow *follow);
 /* Sends a command. See kw_meta_client_ask. Main thread. */
 int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask);
 
-/* A new id for KEYWAY ID, with which a write may be sent twice. Any thread. */
+/* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };
-void kw_follow_request_id(char text[KW_REQUEST_ID_TEXT]);
 
 /* Reads the cluster-wide settings again, and tells the service those of this proxy that it lacks. Main thread. */
 void kw_follow_settings(struct kw_follow *follow);

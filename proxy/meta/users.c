@@ -8,6 +8,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "base/random.h"
 #include "proxy/meta/follow.h"
 #include "proxy/meta/live.h"
 #include "raft/client/meta_frame.h"
@@ -73,7 +74,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
 void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text) {
     char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
     const char *argv[] = {"KEYWAY", "ID", id, "PUT", "users", key, text->data, "EXPECT", expect};
-    kw_follow_request_id(id);
+    kw_random_hex(id, sizeof(id));
     if (record->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)record->version);
     ask(record, follow, argv, KW_ARRAY_LEN(argv), on_written);
 }

@@ -3,8 +3,11 @@
 
 #include <stdatomic.h>
 #include <stdint.h>
+#include <string.h>
 
 #include "base/base.h"
+#include "base/hash.h"
+#include "base/random.h"
 #include "lua/rewrite/seed.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -12,16 +15,13 @@
 
 /* Never returns 0. */
 static uint64_t node_hash(const struct kw_node *node) {
-    uint64_t hash = 0xcbf29ce484222325ULL; /* FNV-1a */
-    for (const char *at = node->addr; *at; at++) hash = (hash ^ (unsigned char)*at) * 0x100000001b3ULL;
-    return hash | 1ULL << 63;
+    return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
 }
 
 /* If the node rejects the command, request/reply.c clears link->seeded. */
 static void send_seed(struct kw_link *link) {
     struct kw_str frame = {0};
-    uint32_t seed;
-    if (uv_random(NULL, NULL, &seed, sizeof(seed), 0, NULL)) seed = (uint32_t)uv_hrtime();
+    uint64_t seed = kw_random_u64();
     kw_str_resp_array(&frame, 4);
     kw_str_resp_text(&frame, "EVAL_RO");
     kw_str_resp_text(&frame, kw_seed_text);

@@ -8,7 +8,6 @@
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -16,6 +15,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/random.h"
 #include "base/warning.h"
 #include "cluster/topology/lease.h"
 #include "raft/admin/status.h"
@@ -129,12 +129,6 @@ static int open_port(struct kw_api *api, long long port, uv_connection_cb on_con
     return err ? KW_EIO : 0;
 }
 
-static void fill_run_id(struct kw_api *api) {
-    unsigned char bytes[20];
-    if (getrandom(bytes, sizeof(bytes), 0) != (ssize_t)sizeof(bytes)) memset(bytes, 7, sizeof(bytes));
-    for (size_t i = 0; i < sizeof(bytes); i++) snprintf(api->run_id + i * 2, 3, "%02x", bytes[i]);
-}
-
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why,
                 size_t why_size) {
     struct kw_api *api = kw_calloc(1, sizeof(*api));
@@ -144,7 +138,7 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     api->read_buffer = kw_malloc(KW_API_READ_SIZE);
     api->next_id = 1;
     api->started_ms = kw_clock_ms();
-    fill_run_id(api);
+    kw_random_hex(api->run_id, sizeof(api->run_id));
     uv_prepare_init(loop, &api->flush);
     uv_idle_init(loop, &api->awake);
     uv_timer_init(loop, &api->tick);

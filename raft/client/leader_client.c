@@ -14,12 +14,12 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/random.h"
 #include "raft/client/leader_internal.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_link.h"
@@ -362,16 +362,13 @@ void kw_leader_leave(struct kw_leader_client *client, struct kw_leader_call *cal
 }
 
 int kw_leader_client_new(struct kw_leader_client **out, uv_loop_t *loop, const char *nodes, const char *secret) {
-    unsigned char id[(KW_LEADER_NAME_SIZE - 1) / 2];
     struct kw_leader_client *client = kw_calloc(1, sizeof(*client));
     int err = kw_meta_nodes_init(&client->nodes, nodes);
     if (err) {
         kw_free(client);
         return err;
     }
-    ssize_t got = getrandom(id, sizeof(id), 0);
-    KW_ASSERT(got == (ssize_t)sizeof(id)); /* so few bytes are never cut short */
-    for (size_t i = 0; i < sizeof(id); i++) snprintf(client->name + 2 * i, 3, "%02x", id[i]);
+    kw_random_hex(client->name, sizeof(client->name));
     client->loop = loop;
     if (secret[0]) client->secret = kw_strdup(secret);
     uv_timer_init(loop, &client->timer);

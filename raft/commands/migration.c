@@ -7,6 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/hash.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/api/api_internal.h"
@@ -392,9 +393,7 @@ void kw_api_go_on(struct kw_api_call *call) {
 /* FNV-1a. The last leg stays until the end. Moves of the same name go the same way. */
 static uint32_t name_of(const struct kw_move_op *op) {
     const struct kw_move_leg *last = &op->legs[op->leg_count - 1];
-    uint32_t name = 2166136261U ^ op->total;
-    for (const char *c = last->from; *c; c++) name = (name ^ (unsigned char)*c) * 16777619U;
-    for (const char *c = last->to; *c; c++) name = (name ^ (unsigned char)*c) * 16777619U;
+    uint32_t name = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
     return name ? name : 1;
 }
 

@@ -12,20 +12,20 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <libgen.h>
 #include <limits.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <sys/random.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "base/log.h"
+#include "base/random.h"
 #include "raft/store/disk_internal.h"
 
 /* libraft copies the folder's path into a buffer of its own. */
@@ -62,19 +62,9 @@ static bool cluster_is_plain(const char *cluster) {
     return true;
 }
 
-/* The folder's name is on the disk once its parent is. */
-static void sync_parent(const char *dir) {
-    char copy[PATH_MAX];
-    snprintf(copy, sizeof(copy), "%s", dir);
-    int fd = open(dirname(copy), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0) return;
-    fsync(fd);
-    close(fd);
-}
-
 static int folder_open(struct kw_disk *disk, const struct kw_disk_why *why) {
     if (!why->only_look && mkdir(why->dir, 0700) == 0) {
-        sync_parent(why->dir);
+        (void)kw_file_sync_parent(why->dir);
     } else if (!why->only_look && errno != EEXIST) {
         return kw_disk_refuse(why, KW_EIO, "Cannot create data directory %s: %s.", why->dir, strerror(errno));
     }
@@ -142,15 +132,10 @@ static int folder_must_be_empty(const struct kw_disk *disk, const struct kw_disk
                           why->dir, stranger, KW_DISK_FILE_IDENTITY);
 }
 
-/* A random number that no other folder has. Without the kernel's generator nothing would be safe, so a failure ends the
- * process. */
+/* Returns a random number other than 0, which identifies a data directory. */
 static uint64_t draw_incarnation(void) {
     uint64_t value = 0;
-    while (value == 0) {
-        ssize_t got = getrandom(&value, sizeof(value), 0);
-        KW_ASSERT(got == (ssize_t)sizeof(value) || (got < 0 && errno == EINTR));
-        if (got < 0) value = 0;
-    }
+    while (value == 0) value = kw_random_u64();
     return value;
 }
 

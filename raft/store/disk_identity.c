@@ -12,15 +12,14 @@
  *   check 8c0ffee1
  */
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/crc32.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "raft/store/disk_internal.h"
 
 enum { FORMAT_VERSION = 1, TEXT_MAX = 512 };
@@ -82,15 +81,12 @@ static bool other_version(const char *text, size_t len, unsigned *version) {
 }
 
 int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct kw_disk_why *why) {
-    char text[TEXT_MAX];
+    char text[TEXT_MAX + 1];
     unsigned version;
-    int fd = openat(dir_fd, KW_DISK_FILE_IDENTITY, O_RDONLY | O_CLOEXEC);
-    if (fd < 0 && errno == ENOENT) return KW_EUNKNOWN;
-    ssize_t got = fd < 0 ? -1 : pread(fd, text, sizeof(text), 0);
-    int saved = errno;
-    if (fd >= 0) close(fd);
+    ssize_t got = kw_file_read_text(dir_fd, KW_DISK_FILE_IDENTITY, text, sizeof(text));
+    if (got < 0 && errno == ENOENT) return KW_EUNKNOWN;
     if (got < 0) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot read %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(saved));
+        return kw_disk_refuse(why, KW_EIO, "Cannot read %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
     }
     if (parse(text, (size_t)got, out)) return 0;
     if (other_version(text, (size_t)got, &version)) {
@@ -102,31 +98,12 @@ int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct
     return kw_disk_refuse_damage(why, KW_DISK_FILE_IDENTITY, 0, "invalid contents or checksum");
 }
 
-static int write_all(int fd, const char *text, size_t len) {
-    while (len > 0) {
-        ssize_t wrote = write(fd, text, len);
-        if (wrote < 0 && errno == EINTR) continue;
-        if (wrote < 0) return KW_EIO;
-        text += wrote;
-        len -= (size_t)wrote;
-    }
-    return fsync(fd) == 0 ? 0 : KW_EIO;
-}
-
-int kw_disk_file_replace(int dir_fd, const char *name, const char *beside, const char *text, size_t len) {
-    int fd = openat(dir_fd, beside, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    if (fd < 0) return KW_EIO;
-    int code = write_all(fd, text, len);
-    int saved = errno;
-    close(fd);
-    errno = saved;
-    if (code) return code;
-    if (renameat(dir_fd, beside, dir_fd, name) != 0) return KW_EIO;
-    return fsync(dir_fd) == 0 ? 0 : KW_EIO;
+int kw_disk_file_replace(int dir_fd, const char *name, const char *text, size_t len) {
+    return kw_file_replace(dir_fd, name, text, len, &(struct kw_file_options){.suffix = ".new", .mode = 0600});
 }
 
 int kw_disk_identity_write(int dir_fd, const struct kw_disk_identity *identity) {
     char text[TEXT_MAX];
     size_t len = print(text, identity);
-    return kw_disk_file_replace(dir_fd, KW_DISK_FILE_IDENTITY, KW_DISK_FILE_IDENTITY_NEW, text, len);
+    return kw_disk_file_replace(dir_fd, KW_DISK_FILE_IDENTITY, text, len);
 }

@@ -49,8 +49,8 @@ struct kw_disk_identity {
 int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct kw_disk_why *why);
 /* All or nothing, and on the disk when it returns 0. Else KW_EIO with errno set; the old one stays. */
 int kw_disk_identity_write(int dir_fd, const struct kw_disk_identity *identity);
-/* The same for any file: written as `beside`, forced to the disk, renamed to `name`. */
-int kw_disk_file_replace(int dir_fd, const char *name, const char *beside, const char *text, size_t len);
+/* The same for any file: written as NAME.new, synced, and renamed to `name`. */
+int kw_disk_file_replace(int dir_fd, const char *name, const char *text, size_t len);
 
 /* ---- which folders the peers have: disk_peers.c ---- */
 

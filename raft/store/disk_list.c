@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "raft/store/disk_internal.h"
 
 /* Reads the numbers of a name of this kind as libraft does: how many, and whether the name ends there. */
@@ -113,17 +114,6 @@ void kw_disk_list_deinit(struct kw_disk_list *list) {
     for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) kw_free(list->of[kind].file);
 }
 
-static int read_all(int fd, struct kw_disk_bytes *out) {
-    for (size_t at = 0; at < out->len;) {
-        ssize_t got = pread(fd, out->data + at, out->len - at, (off_t)at);
-        if (got < 0 && errno == EINTR) continue;
-        if (got == 0) errno = EIO;
-        if (got <= 0) return KW_EIO;
-        at += (size_t)got;
-    }
-    return 0;
-}
-
 int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
                       const struct kw_disk_why *why) {
     struct stat facts = {0};
@@ -137,7 +127,8 @@ int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_b
             out->cap = out->len;
             out->data = kw_realloc(out->data, out->cap);
         }
-        code = read_all(fd, out);
+        errno = EIO; /* in case the file has shrunk */
+        code = kw_file_read_fd(fd, out->data, out->len) == (ssize_t)out->len ? 0 : KW_EIO;
     } else if (code == 0) {
         code = KW_EPROTOCOL;
     }

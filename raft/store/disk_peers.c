@@ -100,7 +100,7 @@ int kw_disk_peer_note(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
     }
     add(peers, id, incarnation);
     print(&text, peers);
-    code = kw_disk_file_replace(disk->dir_fd, KW_DISK_FILE_PEERS, KW_DISK_FILE_PEERS_NEW, text.data, text.len);
+    code = kw_disk_file_replace(disk->dir_fd, KW_DISK_FILE_PEERS, text.data, text.len);
     kw_str_deinit(&text);
     if (code == 0) return 0;
     peers->count--;

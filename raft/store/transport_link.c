@@ -8,10 +8,10 @@
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/random.h>
 
 #include "base/base.h"
 #include "base/net/relay.h"
+#include "base/random.h"
 #include "base/warning.h"
 #include "raft/store/transport_filter.h"
 #include "raft/store/transport_internal.h"
@@ -208,14 +208,6 @@ static void name_host(struct kw_meta_link *link) {
     snprintf(link->host, sizeof(link->host), strchr(ip, ':') ? "[%s]:%u" : "%s:%u", ip, port);
 }
 
-/* What nobody can guess. The kernel's generator is ready long before this runs; failing that, nothing is safe. */
-static void draw_nonce(unsigned char nonce[KW_HANDSHAKE_NONCE]) {
-    ssize_t got;
-    while ((got = getrandom(nonce, KW_HANDSHAKE_NONCE, 0)) < 0 && errno == EINTR) {
-    }
-    KW_ASSERT(got == KW_HANDSHAKE_NONCE);
-}
-
 static void on_tls_failed(const char *host, const char *why) {
     kw_trouble("metadata transport", 1, "Cannot establish a TLS connection to %s: %s. See docs/security/tls.md.", host,
                why);
@@ -242,7 +234,7 @@ static void start(struct kw_meta_link *link, const char *host) {
 
 void kw_link_accept(struct kw_meta_link *link) {
     unsigned char nonce[KW_HANDSHAKE_NONCE];
-    draw_nonce(nonce);
+    kw_random_bytes(nonce, KW_HANDSHAKE_NONCE);
     link->accepted = true;
     link->transport->pending++;
     kw_handshake_accept(&link->shake, &link->transport->self, nonce);
@@ -251,7 +243,7 @@ void kw_link_accept(struct kw_meta_link *link) {
 
 void kw_link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose) {
     unsigned char nonce[KW_HANDSHAKE_NONCE];
-    draw_nonce(nonce);
+    kw_random_bytes(nonce, KW_HANDSHAKE_NONCE);
     kw_handshake_dial(&link->shake, &link->transport->self, id, purpose, nonce);
     start(link, host);
 }

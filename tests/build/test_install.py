@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "lua5.1", "jemalloc"]
+LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "lua5.1", "jansson", "libxxhash", "jemalloc"]
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -62,7 +62,7 @@ def test_all_missing_libraries_are_reported_together(tmp_path):
     result = configure(tmp_path, "-DKEYWAY_TESTS=ON", libraries=["jemalloc"], check=False)
     assert result.returncode != 0
     assert result.stdout.count("CMake Error") == 1
-    for name in ("libuv", "hiredis", "OpenSSL", "Lua 5.1", "cmocka", "libraft"):
+    for name in ("libuv", "hiredis", "OpenSSL", "Lua 5.1", "Jansson", "xxHash", "cmocka", "libraft"):
         assert name in result.stdout
     assert "jemalloc" not in result.stdout
 

@@ -168,7 +168,7 @@ def test_other_distributions_report_everything_missing(system):
     system.add_tool("pkg-config", '[ "$2" = jemalloc ]')
     assert system.run("packages_ensure test").returncode == 1
     assert system.text.count("dev:") == 1
-    for name in "cmake ninja redis-server libuv hiredis OpenSSL Lua libraft cmocka pytest-xdist".split():
+    for name in "cmake ninja redis-server libuv hiredis OpenSSL Lua Jansson xxHash libraft cmocka pytest-xdist".split():
         assert name in system.text
     assert "jemalloc" not in system.text and "gcc" not in system.text
 

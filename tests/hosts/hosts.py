@@ -35,7 +35,8 @@ DROPPED_CAPS = ",".join("-" + name for name in "sys_time sys_module sys_rawio sy
 CONFINED = ["setpriv", "--bounding-set=" + DROPPED_CAPS, "--inh-caps=" + DROPPED_CAPS]
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
 # The packages that the playbooks install in addition to Keyway's.
-PLAYBOOK_PACKAGES = "redis-server redis-tools keepalived openssl adduser libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1".split()
+PLAYBOOK_PACKAGES = ("redis-server redis-tools keepalived openssl adduser "
+                     "libjansson4 libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1 libxxhash0").split()
 BOOT_S = 60
 
 

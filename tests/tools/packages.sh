@@ -79,6 +79,8 @@ packages_probe() {
         redis-tools) packages_need_program redis-cli valkey-cli ;;
         libuv1-dev) packages_need_library 'libuv 1.40 or later' 'libuv >= 1.40' ;;
         libhiredis-dev) packages_need_library 'hiredis 0.14 or later' 'hiredis >= 0.14' ;;
+        libjansson-dev) packages_need_library 'Jansson 2.13 or later' 'jansson >= 2.13' ;;
+        libxxhash-dev) packages_need_library 'xxHash 0.8 or later' 'libxxhash >= 0.8' ;;
         libjemalloc-dev) packages_need_library jemalloc jemalloc ;;
         libssl-dev) packages_need_library 'OpenSSL 3.0 or later' 'libssl >= 3.0' ;;
         liblua5.1-0-dev) packages_need_library 'Lua 5.1' lua5.1 lua-5.1 lua51 ;;

@@ -30,7 +30,7 @@ SAMPLES = 60  # generated requests per command
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_docs.c", "cluster/catalog/command_keys.c",
            "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/declared.c",
            "cluster/catalog/serving.c", "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c",
-           "base/glob.c", "base/resp/json.c", "base/log.c", "base/log_format.c", "base/resp/cursor.c", "base/str.c"]
+           "base/glob.c", "base/json.c", "base/log.c", "base/log_format.c", "base/resp/cursor.c", "base/str.c"]
 
 
 class ErrorReply(str):
@@ -108,12 +108,12 @@ def resp_text(value):
 
 def compile_probe(directory):
     program = os.path.join(directory, "command_probe")
-    hiredis = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis"], text=True)
+    libraries = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis", "jansson"], text=True)
     command = shlex.split(os.environ.get("CC", "cc"))
     command += ["-std=gnu11", "-D_GNU_SOURCE", '-DKW_VERSION="probe"', "-O1", "-g", "-I", harness.REPO, "-o", program]
     command += shlex.split(os.environ.get("KEYWAY_PROBE_CFLAGS", ""))
     command += [os.path.join(harness.REPO, source) for source in SOURCES]
-    subprocess.run(command + shlex.split(hiredis) + ["-lpthread"], check=True)
+    subprocess.run(command + shlex.split(libraries) + ["-lpthread"], check=True)
     return program
 
 
