@@ -86,7 +86,7 @@ static void client_closes(struct kw_session *session) {
     kw_monitor_end(session);
     kw_pubsub_leave(session);
     kw_tracking_stop(session);
-    if (session->worker->target_count) kw_tracking_leave_target(session);
+    kw_tracking_leave_target(session);
 }
 
 const struct kw_session_reader kw_session_reader = {

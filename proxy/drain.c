@@ -44,10 +44,10 @@ static void give_up(struct kw_worker *worker) {
     kw_put_back_give_up(worker);
 }
 
-bool kw_drain_step(struct kw_worker *worker) {
+bool kw_drain_step(struct kw_worker *worker, uint64_t deadline_us) {
     struct kw_session *next;
     unsigned clients = 0, requests = 0;
-    bool late = kw_worker_now_us(worker) >= worker->drain_deadline_us;
+    bool late = kw_worker_now_us(worker) >= deadline_us;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         if (!late && !is_done(session)) continue;

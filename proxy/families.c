@@ -137,10 +137,10 @@ static void rename_all(struct kw_worker *worker, struct kw_message *message) {
     bool alike = kw_families_store_alike(atomic_load(&change->from), atomic_load(&change->next));
     struct kw_session *next;
     kw_free(message);
-    kw_script_mapper_free(worker->family_mapper);
-    worker->family_mapper = NULL;
-    kw_free(worker->family_uses); /* other numbers */
-    worker->family_uses = NULL;
+    kw_script_mapper_free(worker->keyspace.family_mapper);
+    worker->keyspace.family_mapper = NULL;
+    kw_free(worker->keyspace.family_uses); /* other numbers */
+    worker->keyspace.family_uses = NULL;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         kw_session_select(session, session->pipeline.database);

@@ -21,6 +21,7 @@
 #include "proxy/commands/monitor_scripts.h"
 #include "proxy/core/history.h"
 #include "proxy/core/leader.h"
+#include "proxy/core/migration_latency.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -48,21 +49,24 @@ enum {
     NODE_TABLE_FIRST = 16,
 };
 
+struct kw_worker_thread {
+    uv_thread_t id;
+    uv_prepare_t before_poll;
+    uv_check_t after_poll;
+    uv_timer_t tick, retry;
+    bool retry_armed;
+    uint64_t trim_due_us;       /* when to release unused memory next */
+    uint64_t drain_deadline_us; /* set with worker->draining */
+    struct kw_move_latency move_latency;
+};
+
 static void on_wakeup(uv_async_t *handle) {
     struct kw_worker *worker = handle->data;
-    uv_mutex_lock(&worker->mailbox_lock);
-    struct kw_message *in_order = kw_messages_in_order(worker->mailbox);
-    worker->mailbox = NULL;
-    uv_mutex_unlock(&worker->mailbox_lock);
-    while (in_order) {
-        struct kw_message *next = in_order->next;
-        in_order->run(worker, in_order);
-        in_order = next;
-    }
+    kw_mailbox_run(&worker->mailbox, worker);
 }
 
 static void before_poll(uv_prepare_t *handle) {
-    ((struct kw_worker *)handle->data)->now_valid = false;
+    ((struct kw_worker *)handle->data)->clock.now_valid = false;
 }
 
 static void end_of_turn(struct kw_worker *worker);
@@ -70,32 +74,31 @@ static void end_of_turn(struct kw_worker *worker);
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
-    if (!kw_put_back_retry(worker) && !worker->irregular_count) {
+    if (!kw_put_back_retry(worker) && !worker->dispatch.irregular_count) {
         uv_timer_stop(handle);
-        worker->retry_armed = false;
+        worker->thread->retry_armed = false;
     }
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
-    if (worker->dirty_links || worker->dirty_pipelines) end_of_turn(worker);
+    if (worker->links.dirty || worker->clients.dirty) end_of_turn(worker);
 }
 
 static void end_of_turn(struct kw_worker *worker) {
     for (int round = 0; round < TURN_ROUNDS; round++) {
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
-        if (KW_UNLIKELY(worker->monitor_lines.len > 0)) kw_monitor_flush(worker);
+        if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_turn(worker);
         kw_link_flush_all(worker);
         kw_session_flush_all(worker);
-        if (worker->recheck_paused) kw_upstream_recheck_paused(worker);
-        if (!worker->dirty_links && !worker->dirty_pipelines && !kw_txn_engine_has_work(worker)) break;
+        if (worker->links.recheck_paused) kw_upstream_recheck_paused(worker);
+        if (!worker->links.dirty && !worker->clients.dirty && !kw_txn_engine_has_work(worker)) break;
     }
-    if (worker->retry_wanted && !worker->retry_armed) {
-        worker->retry_armed = true;
-        uv_timer_start(&worker->retry, on_retry, RETRY_MS, RETRY_MS);
+    if (worker->dispatch.retry_wanted && !worker->thread->retry_armed) {
+        worker->thread->retry_armed = true;
+        uv_timer_start(&worker->thread->retry, on_retry, RETRY_MS, RETRY_MS);
     }
-    worker->retry_wanted = false;
+    worker->dispatch.retry_wanted = false;
     /* Work that is left over must not wait for the next event. */
-    if (worker->dirty_links || worker->dirty_pipelines || kw_txn_engine_has_work(worker))
-        uv_async_send(&worker->wakeup);
+    if (worker->links.dirty || worker->clients.dirty || kw_txn_engine_has_work(worker)) kw_worker_wake(worker);
 }
 
 static void after_poll(uv_check_t *handle) {
@@ -103,12 +106,8 @@ static void after_poll(uv_check_t *handle) {
 }
 
 static void begin_stop(struct kw_worker *worker) {
-    if (worker->stopping) return;
-    uv_mutex_lock(&worker->mailbox_lock);
-    bool more = worker->mailbox != NULL;
-    worker->mailbox_closed = !more;
-    uv_mutex_unlock(&worker->mailbox_lock);
-    if (more) return; /* the next tick tries again */
+    /* If messages remain, the next tick tries again. */
+    if (worker->stopping || !kw_mailbox_close_if_empty(&worker->mailbox)) return;
     worker->stopping = true;
     while (worker->sessions) kw_session_close(worker->sessions);
     kw_monitor_scripts_stop(worker);
@@ -117,12 +116,12 @@ static void begin_stop(struct kw_worker *worker) {
     kw_linger_stop(worker);
     kw_worker_leader_close(worker);
     kw_txn_engine_stop(worker);
-    uv_close((uv_handle_t *)&worker->before_poll, NULL);
-    uv_close((uv_handle_t *)&worker->after_poll, NULL);
-    uv_close((uv_handle_t *)&worker->tick, NULL);
-    uv_close((uv_handle_t *)&worker->retry, NULL);
+    uv_close((uv_handle_t *)&worker->thread->before_poll, NULL);
+    uv_close((uv_handle_t *)&worker->thread->after_poll, NULL);
+    uv_close((uv_handle_t *)&worker->thread->tick, NULL);
+    uv_close((uv_handle_t *)&worker->thread->retry, NULL);
     kw_pause_worker_close(worker);
-    uv_close((uv_handle_t *)&worker->wakeup, NULL);
+    uv_close((uv_handle_t *)&worker->mailbox.wakeup, NULL);
 }
 
 static void on_tick(uv_timer_t *handle) {
@@ -144,9 +143,9 @@ static void on_tick(uv_timer_t *handle) {
     kw_tracking_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
-    kw_move_latency_tick(worker, active);
-    if (kw_worker_now_us(worker) >= worker->trim_due_us) {
-        worker->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
+    kw_move_latency_tick(&worker->thread->move_latency, worker, active);
+    if (kw_worker_now_us(worker) >= worker->thread->trim_due_us) {
+        worker->thread->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
         kw_pool_trim(worker->pool);
         kw_request_trim(worker);
         if (worker->index == 0) kw_alloc_give_back();
@@ -158,37 +157,33 @@ static void on_tick(uv_timer_t *handle) {
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_take(worker->server->history, &worker->stats, kw_worker_now_us(worker));
-    if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
+    if (worker->draining && kw_drain_step(worker, worker->thread->drain_deadline_us)) begin_stop(worker);
 }
 
 static void on_loop_ended(struct kw_worker *worker) {
     kw_txn_engine_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
-    kw_outq_clear(&worker->park, worker->pool);
     kw_node_sweep(worker);
-    kw_free(worker->node_table);
-    kw_free(worker->irregular);
+    kw_free(worker->routes.node_table);
+    kw_free(worker->dispatch.irregular);
     kw_topology_unref(worker->topology);
     kw_request_parse_deinit(&worker->parse);
     kw_planner_free(worker->planner);
     kw_slowlog_free(worker->slowlog);
     kw_pubsub_free(worker->pubsub);
-    kw_free(worker->targets);
+    kw_free(worker->tracking->targets);
+    kw_free(worker->tracking);
     kw_stats_deinit(&worker->stats);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->argv);
-    kw_script_mapper_free(worker->script_mapper);
+    kw_script_mapper_free(worker->keyspace.script_mapper);
     kw_script_texts_free(worker);
-    kw_script_mapper_free(worker->family_mapper);
-    kw_script_mapper_free(worker->spread_mapper);
-    kw_free(worker->family_uses);
+    kw_script_mapper_free(worker->keyspace.family_mapper);
+    kw_script_mapper_free(worker->keyspace.spread_mapper);
+    kw_free(worker->keyspace.family_uses);
     kw_str_deinit(&worker->scratch);
-    kw_str_deinit(&worker->monitor_lines);
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
+    kw_str_deinit(&worker->monitor->lines);
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
 }
 
@@ -205,6 +200,7 @@ static void run(void *arg) {
 int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned index) {
     worker->index = index;
     worker->server = server;
+    worker->thread = kw_calloc(1, sizeof(*worker->thread));
     worker->serves_locks = server->lock_prefix[0] != '\0';
     worker->alert = &server->alert;
     worker->pool = kw_pool_new();
@@ -212,36 +208,41 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->slowlog = kw_slowlog_new();
     kw_hot_keys_init(&worker->hot_keys, kw_clock_us());
     worker->pubsub = kw_pubsub_new(worker);
-    worker->home_slot = -1;
-    worker->node_table_size = NODE_TABLE_FIRST;
-    worker->node_table = kw_calloc(NODE_TABLE_FIRST, sizeof(struct kw_node *));
+    worker->tracking = kw_calloc(1, sizeof(*worker->tracking));
+    worker->monitor = kw_calloc(1, sizeof(*worker->monitor));
+    kw_script_texts_init(worker);
+    worker->routes.home_slot = -1;
+    worker->routes.node_table_size = NODE_TABLE_FIRST;
+    worker->routes.node_table = kw_calloc(NODE_TABLE_FIRST, sizeof(struct kw_node *));
     worker->users = kw_server_users(server);
     kw_request_parse_init(&worker->parse);
     int err = uv_loop_init(&worker->loop);
     if (err) return KW_EIO;
-    uv_mutex_init(&worker->mailbox_lock);
-    uv_async_init(&worker->loop, &worker->wakeup, on_wakeup);
-    uv_prepare_init(&worker->loop, &worker->before_poll);
-    uv_check_init(&worker->loop, &worker->after_poll);
-    uv_timer_init(&worker->loop, &worker->tick);
-    uv_timer_init(&worker->loop, &worker->retry);
+    uv_mutex_init(&worker->mailbox.lock);
+    uv_async_init(&worker->loop, &worker->mailbox.wakeup, on_wakeup);
+    uv_prepare_init(&worker->loop, &worker->thread->before_poll);
+    uv_check_init(&worker->loop, &worker->thread->after_poll);
+    uv_timer_init(&worker->loop, &worker->thread->tick);
+    uv_timer_init(&worker->loop, &worker->thread->retry);
     kw_pause_worker_init(worker);
-    worker->wakeup.data = worker->before_poll.data = worker->after_poll.data = worker;
-    worker->tick.data = worker->retry.data = worker;
-    uv_prepare_start(&worker->before_poll, before_poll);
-    uv_check_start(&worker->after_poll, after_poll);
-    uv_timer_start(&worker->tick, on_tick, TICK_MS, TICK_MS);
-    return uv_thread_create(&worker->thread, run, worker) ? KW_EIO : 0;
+    worker->mailbox.wakeup.data = worker->thread->before_poll.data = worker->thread->after_poll.data = worker;
+    worker->thread->tick.data = worker->thread->retry.data = worker;
+    uv_prepare_start(&worker->thread->before_poll, before_poll);
+    uv_check_start(&worker->thread->after_poll, after_poll);
+    uv_timer_start(&worker->thread->tick, on_tick, TICK_MS, TICK_MS);
+    return uv_thread_create(&worker->thread->id, run, worker) ? KW_EIO : 0;
 }
 
 void kw_worker_join(struct kw_worker *worker) {
-    uv_thread_join(&worker->thread);
+    uv_thread_join(&worker->thread->id);
 }
 
 void kw_worker_deinit(struct kw_worker *worker) {
     kw_restricted_scripts_free(worker);
     kw_users_unref(worker->users);
-    uv_mutex_destroy(&worker->mailbox_lock);
+    kw_free(worker->monitor); /* other workers read it until they exit */
+    kw_free(worker->thread);
+    uv_mutex_destroy(&worker->mailbox.lock);
 }
 
 struct client_message {
@@ -263,9 +264,9 @@ void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind)
     client->id = kw_server_next_client_id(worker->server);
     client->fd = fd;
     client->port_kind = port_kind;
-    atomic_fetch_add_explicit(&worker->load, 1, memory_order_relaxed);
+    atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     if (kw_worker_post(worker, &client->message)) return;
-    atomic_fetch_sub_explicit(&worker->load, 1, memory_order_relaxed);
+    atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     close(fd);
     kw_free(client);
 }
@@ -299,9 +300,9 @@ struct drain_message {
 static void take_drain(struct kw_worker *worker, struct kw_message *message) {
     struct drain_message *drain = KW_CONTAINER_OF(message, struct drain_message, message);
     worker->draining = true;
-    worker->drain_deadline_us = drain->deadline_us;
+    worker->thread->drain_deadline_us = drain->deadline_us;
     kw_free(drain);
-    if (kw_drain_step(worker)) begin_stop(worker);
+    if (kw_drain_step(worker, worker->thread->drain_deadline_us)) begin_stop(worker);
 }
 
 void kw_worker_post_drain(struct kw_worker *worker, uint64_t deadline_us) {

@@ -80,15 +80,7 @@ static void on_wakeup(uv_async_t *handle) {
     if (atomic_exchange(&process->server.topology_doubt, false) && process->discovery && !process->stopping) {
         kw_discovery_refresh_soon(process->discovery);
     }
-    uv_mutex_lock(&process->server.mailbox_lock);
-    struct kw_message *message = kw_messages_in_order(process->server.mailbox);
-    process->server.mailbox = NULL;
-    uv_mutex_unlock(&process->server.mailbox_lock);
-    while (message) {
-        struct kw_message *next = message->next;
-        message->run(NULL, message);
-        message = next;
-    }
+    kw_mailbox_run(&process->server.mailbox, NULL);
 }
 
 /* Tells the workers which of the announced proxies do not answer. */
@@ -224,9 +216,9 @@ static void on_client(void *ctx, int fd, unsigned port_kind) {
     struct kw_process *process = ctx;
     static unsigned turn;
     unsigned best = turn++ % process->server.worker_count;
-    size_t least = atomic_load_explicit(&process->server.workers[best].load, memory_order_relaxed);
+    size_t least = atomic_load_explicit(&process->server.workers[best].clients.load, memory_order_relaxed);
     for (unsigned i = 0; i < process->server.worker_count; i++) {
-        size_t load = atomic_load_explicit(&process->server.workers[i].load, memory_order_relaxed);
+        size_t load = atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
         if (load < least) {
             least = load;
             best = i;
@@ -239,7 +231,7 @@ static size_t client_count(void *ctx) {
     struct kw_process *process = ctx;
     size_t count = 0;
     for (unsigned i = 0; i < process->server.worker_count; i++) {
-        count += atomic_load_explicit(&process->server.workers[i].load, memory_order_relaxed);
+        count += atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
     }
     return count;
 }
@@ -268,7 +260,7 @@ static void join_workers(void *arg) {
     struct kw_process *process = arg;
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_join(&process->server.workers[i]);
     atomic_store(&process->workers_done, true);
-    uv_async_send(&process->server.wakeup);
+    uv_async_send(&process->server.mailbox.wakeup);
 }
 
 static void on_discovery_closed(void *ctx) {
@@ -297,7 +289,7 @@ static void on_all_joined(uv_async_t *handle) {
     process->proxies = NULL;
     kw_fingerprint_free(process->fingerprint);
     kw_families_work_close(process->families);
-    uv_close((uv_handle_t *)&process->server.wakeup, NULL);
+    uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
     uv_close((uv_handle_t *)&process->on_term, NULL);
     uv_close((uv_handle_t *)&process->on_int, NULL);
     uv_close((uv_handle_t *)&process->on_hup, NULL);
@@ -514,9 +506,9 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->server.receivers = kw_receivers_new();
     atomic_init(&process->server.next_client_id, 1);
     uv_loop_init(&process->loop);
-    uv_mutex_init(&process->server.mailbox_lock);
-    uv_async_init(&process->loop, &process->server.wakeup, on_all_joined);
-    process->server.wakeup.data = process;
+    uv_mutex_init(&process->server.mailbox.lock);
+    uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_all_joined);
+    process->server.mailbox.wakeup.data = process;
     fill_identity(process);
     spread_databases(settings);
     process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
@@ -566,7 +558,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_keeper_free(process->server.keeper);
     kw_families_work_free(process->families);
     kw_free(process->server.workers);
-    uv_mutex_destroy(&process->server.mailbox_lock);
+    uv_mutex_destroy(&process->server.mailbox.lock);
     uv_loop_close(&process->loop);
     memset(process, 0, sizeof(*process)); /* so that a leak checker sees what was forgotten */
     return 0;

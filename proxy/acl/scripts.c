@@ -96,8 +96,8 @@ static const char *digest_with_line(struct kw_session *session, const char *sha1
         source.sha1[i] = (char)tolower((unsigned char)sha1[i]);
         place = place * 31 + (unsigned char)(source.sha1[i] ^ source.rights[i]);
     }
-    if (!worker->restricted_scripts) worker->restricted_scripts = kw_calloc(ROWS, sizeof(*worker->restricted_scripts));
-    struct kw_restricted_script *row = &worker->restricted_scripts[place % ROWS];
+    if (!worker->scripts.restricted) worker->scripts.restricted = kw_calloc(ROWS, sizeof(*worker->scripts.restricted));
+    struct kw_restricted_script *row = &worker->scripts.restricted[place % ROWS];
     if (memcmp(&row->source, &source, sizeof(source)) == 0) return row->sha1;
 
     struct kw_str found = {0}, lined = {0};
@@ -125,7 +125,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
     const char *sha1 = word->len == KW_SHA1_HEX ? word->data : NULL;
-    if (function) sha1 = kw_functions_script(session->worker->functions, word, scripts);
+    if (function) sha1 = kw_functions_script(session->worker->scripts.functions, word, scripts);
     if (sha1) sha1 = digest_with_line(session, sha1, NULL);
     /* The error comes by a script, so that it has its place in a transaction, and wrong arguments are told first. */
     kw_str_append_text(out, sha1       ? sha1
@@ -157,7 +157,7 @@ bool kw_restricted_script_begin(struct kw_session *session, const struct kw_comm
 }
 
 void kw_restricted_scripts_free(struct kw_worker *worker) {
-    kw_free(worker->restricted_scripts);
+    kw_free(worker->scripts.restricted);
 }
 
 /* ---- replies */
@@ -167,8 +167,8 @@ static void restore_digest(const struct kw_worker *worker, char *error, size_t l
     char *sha1 = memmem(error, len, mark, sizeof(mark) - 1);
     if (!sha1 || (size_t)(error + len - sha1) < sizeof(mark) + KW_SHA1_HEX) return;
     sha1 += sizeof(mark) - 1;
-    for (size_t i = 0; worker->restricted_scripts && i < ROWS; i++) {
-        const struct kw_restricted_script *row = &worker->restricted_scripts[i];
+    for (size_t i = 0; worker->scripts.restricted && i < ROWS; i++) {
+        const struct kw_restricted_script *row = &worker->scripts.restricted[i];
         if (memcmp(row->sha1, sha1, KW_SHA1_HEX) == 0) memcpy(sha1, row->source.sha1, KW_SHA1_HEX);
     }
 }

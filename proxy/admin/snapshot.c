@@ -78,7 +78,7 @@ static void visit(struct kw_worker *worker, struct kw_message *message) {
     struct kw_snapshot *snapshot = &round->snapshot;
     kw_census_add(&snapshot->stats, worker);
     snapshot->workers[round->visited++] = (struct kw_snapshot_worker){
-        .clients = worker->session_count,
+        .clients = worker->clients.count,
         .cpu_us = kw_clock_thread_us(),
         .times = kw_stats_all_times(&worker->stats),
     };

@@ -79,7 +79,7 @@ static void wake_all(struct kw_worker *worker) {
         any = true;
     }
     /* This may run from a timer, so make sure that the loop sends the requests without waiting for another event. */
-    if (any) uv_async_send(&worker->wakeup);
+    if (any) kw_worker_wake(worker);
 }
 
 static void on_timer(uv_timer_t *timer);

@@ -432,7 +432,7 @@ static void reset_visit(struct kw_worker *worker, void *context) {
     kw_stats_reset(&worker->stats);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_hot_keys_init(&worker->hot_keys, kw_worker_now_us(worker));
-    if (worker->script_uses) kw_script_uses_reset(worker->script_uses);
+    if (worker->scripts.uses) kw_script_uses_reset(worker->scripts.uses);
 }
 
 static void reset_finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {

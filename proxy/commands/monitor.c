@@ -42,9 +42,9 @@ void kw_monitor_begin(struct kw_session *session) {
     if (session->monitor) return;
     kw_monitor_flush(worker); /* commands before this one are not shown to the new monitor */
     session->monitor = true;
-    kw_session_rare(session)->monitor_next = worker->monitors;
-    worker->monitors = session;
-    atomic_fetch_add(&worker->monitor_count, 1);
+    kw_session_rare(session)->monitor_next = worker->monitor->sessions;
+    worker->monitor->sessions = session;
+    atomic_fetch_add(&worker->monitor->count, 1);
     atomic_fetch_add(&worker->alert->word, KW_ALERT_MONITOR);
 }
 
@@ -52,10 +52,10 @@ void kw_monitor_end(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (!session->monitor) return;
     session->monitor = false;
-    struct kw_session **at = &worker->monitors;
+    struct kw_session **at = &worker->monitor->sessions;
     while (*at != session) at = &(*at)->rare->monitor_next;
     *at = session->rare->monitor_next;
-    atomic_fetch_sub(&worker->monitor_count, 1);
+    atomic_fetch_sub(&worker->monitor->count, 1);
     atomic_fetch_sub(&worker->alert->word, KW_ALERT_MONITOR);
 }
 
@@ -134,18 +134,18 @@ void kw_monitor_line(const struct kw_session *session, const struct kw_command *
 void kw_monitor_show(struct kw_session *session, const struct kw_str *line) {
     struct kw_worker *worker = session->worker;
     if (!line->len) return;
-    kw_str_append(&worker->monitor_lines, line->data, line->len);
+    kw_str_append(&worker->monitor->lines, line->data, line->len);
     /* A monitor sees its own commands between its replies. */
-    if (session->monitor || worker->monitor_lines.len >= BATCH_MAX) kw_monitor_flush(worker);
+    if (session->monitor || worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
 void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, const struct kw_arg *argv, size_t argc) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
     if (!cmd || cmd->flags & KW_CMD_ADMIN) return;
-    print_head(&worker->monitor_lines, database, "lua");
-    print_args(&worker->monitor_lines, cmd, argv, &parse, NULL);
-    if (worker->monitor_lines.len >= BATCH_MAX) kw_monitor_flush(worker);
+    print_head(&worker->monitor->lines, database, "lua");
+    print_args(&worker->monitor->lines, cmd, argv, &parse, NULL);
+    if (worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
 static void show_words(struct kw_session *session, const struct kw_request_parse *parse, const struct kw_arg *argv) {
@@ -198,11 +198,11 @@ static void batch_put(struct batch *batch) {
 
 /* Sends the lines to every monitor of the worker, by reference to one chunk. */
 static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
-    if (!worker->monitors) return;
+    if (!worker->monitor->sessions) return;
     struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, lines->len);
     struct kw_session *next;
     if (chunk) memcpy(chunk->data, lines->data, chunk->len = lines->len);
-    for (struct kw_session *session = worker->monitors; session; session = next) {
+    for (struct kw_session *session = worker->monitor->sessions; session; session = next) {
         next = session->rare->monitor_next;
         if (session->pipeline.reply_off || session->pipeline.close_after_reply) continue;
         struct kw_outq frame = {0};
@@ -234,14 +234,14 @@ static void post(struct kw_worker *to, struct batch *batch) {
 }
 
 void kw_monitor_flush(struct kw_worker *worker) {
-    if (!worker->monitor_lines.len) return;
+    if (!worker->monitor->lines.len) return;
     struct batch *batch = kw_calloc(1, sizeof(*batch));
     atomic_init(&batch->refs, 1);
-    batch->lines = worker->monitor_lines;
-    worker->monitor_lines = (struct kw_str){0};
+    batch->lines = worker->monitor->lines;
+    worker->monitor->lines = (struct kw_str){0};
     for (unsigned i = 0; i < worker->server->worker_count; i++) {
         struct kw_worker *other = &worker->server->workers[i];
-        if (other != worker && atomic_load(&other->monitor_count) > 0) post(other, batch);
+        if (other != worker && atomic_load(&other->monitor->count) > 0) post(other, batch);
     }
     deliver(worker, &batch->lines);
     batch_put(batch);

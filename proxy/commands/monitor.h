@@ -17,6 +17,14 @@ struct kw_request_parse;
 struct kw_session;
 struct kw_worker;
 
+/* A worker's share of MONITOR. Starts as all zeros. */
+struct kw_monitor_state {
+    struct kw_session *sessions;          /* the monitors; list by rare->monitor_next */
+    _Atomic unsigned count;               /* length of that list; every worker reads it */
+    struct kw_str lines;                  /* owned; not sent to the monitors yet */
+    struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see monitor_scripts.h */
+};
+
 /* Makes the session a monitor. It sees all commands from now on. */
 void kw_monitor_begin(struct kw_session *session);
 /* Ends that. Does nothing when the session is not a monitor. */

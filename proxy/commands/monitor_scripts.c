@@ -119,7 +119,7 @@ static struct marker *find_marker(struct feed *feed, const char *address) {
 }
 
 static void take_marker(struct feed *feed, const char *address, const struct kw_arg *text) {
-    const struct kw_str *prefix = &feed->link->worker->script_feeds->marker_text;
+    const struct kw_str *prefix = &feed->link->worker->monitor->script_feeds->marker_text;
     struct marker *marker = find_marker(feed, address), parsed = {0};
     unsigned *const fields[] = {&parsed.database, &parsed.space, &parsed.kind};
     if (!starts_with(text, prefix->data) || strlen(address) >= sizeof(parsed.address)) return;
@@ -188,13 +188,13 @@ static void complete_requests(struct kw_worker *worker, struct kw_str *list) {
         req->flags &= ~(uint32_t)KW_REQF_ASYNC;
         kw_request_complete(worker, req);
     }
-    if (requests.len) uv_async_send(&worker->wakeup); /* this can run from a timer */
+    if (requests.len) kw_worker_wake(worker); /* this can run from a timer */
     kw_str_deinit(&requests);
 }
 
 /* Ends the current round of PINGs if all are answered, and starts the next one if a client needs it. */
 static void advance_round(struct kw_worker *worker) {
-    struct kw_script_feeds *all = worker->script_feeds;
+    struct kw_script_feeds *all = worker->monitor->script_feeds;
     for (const struct feed *feed = all->feeds; feed; feed = feed->next) {
         if (is_awaited(feed)) return;
     }
@@ -215,7 +215,7 @@ static void synchronize(struct kw_session *session, const struct kw_command *cmd
     req->start_us = kw_worker_now_us(worker);
     kw_request_enqueue(&session->pipeline, req);
     worker->async_requests++;
-    kw_str_append(&worker->script_feeds->next_round, &req, sizeof(struct kw_request *));
+    kw_str_append(&worker->monitor->script_feeds->next_round, &req, sizeof(struct kw_request *));
     advance_round(worker);
 }
 
@@ -238,12 +238,12 @@ static void on_received(struct kw_link *link, const char *bytes, size_t len) {
 }
 
 static void on_lost(struct kw_link *link) {
-    struct feed *feed = link->owner_ref, **at = &link->worker->script_feeds->feeds;
+    struct feed *feed = link->owner_ref, **at = &link->worker->monitor->script_feeds->feeds;
     while (*at != feed) at = &(*at)->next;
     *at = feed->next;
     kw_str_deinit(&feed->line);
     kw_free(feed);
-    link->worker->script_feeds->reopen_us = kw_worker_now_us(link->worker) + REOPEN_US;
+    link->worker->monitor->script_feeds->reopen_us = kw_worker_now_us(link->worker) + REOPEN_US;
 }
 
 static const struct kw_link_owner feed_owner = {.received = on_received, .lost = on_lost};
@@ -262,11 +262,11 @@ static void open_feed(struct kw_script_feeds *all, struct kw_node *node) {
 
 /* Opens the feeds that are missing. Returns true if one is about to start listening. */
 static bool open_feeds(struct kw_worker *worker) {
-    if (!worker->script_feeds) {
-        worker->script_feeds = kw_calloc(1, sizeof(*worker->script_feeds));
-        kw_script_marker_prefix(worker, &worker->script_feeds->marker_text);
+    if (!worker->monitor->script_feeds) {
+        worker->monitor->script_feeds = kw_calloc(1, sizeof(*worker->monitor->script_feeds));
+        kw_script_marker_prefix(worker, &worker->monitor->script_feeds->marker_text);
     }
-    struct kw_script_feeds *all = worker->script_feeds;
+    struct kw_script_feeds *all = worker->monitor->script_feeds;
     bool uses_replicas = kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY, starting = false;
     for (struct kw_node *node = worker->nodes; node && kw_worker_now_us(worker) >= all->reopen_us; node = node->next) {
         if (node->in_topology && !node->failed && (node->serves_slots || uses_replicas)) open_feed(all, node);
@@ -289,7 +289,7 @@ bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command
     if (session->rare && session->pipeline.rare->gathers) return false;
     bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
     /* A queued command has no line yet. */
-    bool follows_script = session->ran_script && worker->script_feeds && (is_script || !session->transaction);
+    bool follows_script = session->ran_script && worker->monitor->script_feeds && (is_script || !session->transaction);
     if (starting || follows_script) {
         if (!session->pipeline.queue_head) {
             session->ran_script = false;
@@ -302,7 +302,7 @@ bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command
 }
 
 void kw_monitor_scripts_tick(struct kw_worker *worker) {
-    if (!worker->script_feeds) return;
+    if (!worker->monitor->script_feeds) return;
     if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) {
         kw_monitor_scripts_stop(worker);
     } else {
@@ -311,7 +311,7 @@ void kw_monitor_scripts_tick(struct kw_worker *worker) {
 }
 
 void kw_monitor_scripts_stop(struct kw_worker *worker) {
-    struct kw_script_feeds *all = worker->script_feeds;
+    struct kw_script_feeds *all = worker->monitor->script_feeds;
     if (!all) return;
     while (all->feeds) {
         all->feeds->link->unwanted = true;
@@ -320,5 +320,5 @@ void kw_monitor_scripts_stop(struct kw_worker *worker) {
     advance_round(worker);
     kw_str_deinit(&all->marker_text);
     kw_free(all);
-    worker->script_feeds = NULL;
+    worker->monitor->script_feeds = NULL;
 }

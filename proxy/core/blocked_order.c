@@ -76,8 +76,8 @@ bool kw_blocked_order_is_next(const struct kw_request *req) {
 
 static void on_wakeup(struct kw_worker *worker, struct kw_message *message) {
     struct wakeup *wakeup = KW_CONTAINER_OF(message, struct wakeup, message);
-    for (uint32_t i = 0; i < worker->irregular_count; i++) {
-        if (worker->irregular[i]->id == wakeup->client_id) worker->irregular[i]->needs_pass = true;
+    for (uint32_t i = 0; i < worker->dispatch.irregular_count; i++) {
+        if (worker->dispatch.irregular[i]->id == wakeup->client_id) worker->dispatch.irregular[i]->needs_pass = true;
     }
     kw_free(wakeup);
 }

@@ -11,10 +11,9 @@ enum {
     MOVING_US = 3 * 1000 * 1000, /* no slot is open between two windows */
 };
 
-void kw_move_latency_tick(struct kw_worker *worker, size_t active) {
-    struct kw_move_latency *latency = &worker->move_latency;
+void kw_move_latency_tick(struct kw_move_latency *latency, struct kw_worker *worker, size_t active) {
     uint64_t now_us = kw_worker_now_us(worker);
-    if (worker->any_open) latency->moving_until_us = now_us + MOVING_US;
+    if (worker->routes.any_open) latency->moving_until_us = now_us + MOVING_US;
     if (now_us - latency->began_us < SAMPLE_US) return;
     struct kw_histogram times = kw_stats_all_times(&worker->stats), sample = times;
     kw_histogram_subtract(&sample, &latency->before);

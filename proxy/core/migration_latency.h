@@ -18,6 +18,6 @@ struct kw_move_latency {
 };
 
 /* To be called a few times a second. `active`: clients that have sent something in the last second or two. */
-void kw_move_latency_tick(struct kw_worker *worker, size_t active);
+void kw_move_latency_tick(struct kw_move_latency *latency, struct kw_worker *worker, size_t active);
 
 #endif

@@ -49,7 +49,7 @@ struct kw_pipeline_rare {
 
 struct kw_pipeline {
     struct kw_worker *worker;       /* borrowed */
-    struct kw_pipeline *dirty_next; /* in worker->dirty_pipelines */
+    struct kw_pipeline *dirty_next; /* in worker->clients.dirty */
     struct kw_pipeline_rare *rare;  /* the session's; NULL mostly */
     struct kw_upload *upload;       /* the session's; NULL mostly */
     struct kw_outq out;             /* replies that may leave */
@@ -57,9 +57,9 @@ struct kw_pipeline {
     struct kw_request *active_head, *active_tail;
     uint64_t id;            /* the client's number, for CLIENT ID */
     size_t held_bytes;      /* of replies that wait for earlier ones */
-    uint32_t irregular_at;  /* place in worker->irregular, from 1; 0: no request is parked */
+    uint32_t irregular_at;  /* place in worker->dispatch.irregular, from 1; 0: no request is parked */
     uint32_t pass_due_ms;   /* when parked requests are tried again, if nothing brings that about before */
-    uint32_t route_seq;     /* worker->route_seq when nothing was in flight */
+    uint32_t route_seq;     /* worker->routes.seq when nothing was in flight */
     uint32_t inflight;      /* requests in `queue` */
     uint32_t parked;        /* requests in `active` that wait to be sent */
     uint32_t multikey;      /* requests in `active` with several keys: later ones of their slot may have to wait */
@@ -72,7 +72,7 @@ struct kw_pipeline {
     uint8_t bundle_hopes;   /* > 0: commands with several keys wait for the end of the turn: others may come, too */
     uint8_t space;          /* whose names its keys have: see kw_space_number(). 0: they are stored as they are */
     uint8_t retry_window;   /* how many requests that a lock has rejected may be in flight again */
-    bool dirty : 1;         /* it is in worker->dirty_pipelines */
+    bool dirty : 1;         /* it is in worker->clients.dirty */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */
     bool blocked : 1;       /* it waits for keys of several slots: see txn/wait.h */

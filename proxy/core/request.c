@@ -24,13 +24,13 @@ enum {
 };
 
 struct kw_request *kw_request_new(struct kw_worker *worker) {
-    struct kw_request *req = worker->free_requests;
+    struct kw_request *req = worker->requests.free;
     if (KW_LIKELY(req != NULL)) {
-        worker->free_requests = req->queue_next;
-        if (--worker->free_request_count < worker->free_requests_low) {
-            worker->free_requests_low = worker->free_request_count;
+        worker->requests.free = req->queue_next;
+        if (--worker->requests.free_count < worker->requests.free_low) {
+            worker->requests.free_low = worker->requests.free_count;
         }
-        kw_request_prefetch(worker->free_requests);
+        kw_request_prefetch(worker->requests.free);
         memset(req, 0, sizeof(*req));
     } else {
         req = kw_calloc(1, sizeof(*req));
@@ -41,14 +41,19 @@ struct kw_request *kw_request_new(struct kw_worker *worker) {
 
 void kw_request_trim(struct kw_worker *worker) {
     size_t unneeded =
-        worker->free_requests_low > FREE_REQUESTS_KEPT ? worker->free_requests_low - FREE_REQUESTS_KEPT : 0;
+        worker->requests.free_low > FREE_REQUESTS_KEPT ? worker->requests.free_low - FREE_REQUESTS_KEPT : 0;
     for (; unneeded > 0; unneeded--) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        worker->free_request_count--;
+        struct kw_request *req = worker->requests.free;
+        worker->requests.free = req->queue_next;
+        worker->requests.free_count--;
         kw_free(req);
     }
-    worker->free_requests_low = worker->free_request_count;
+    worker->requests.free_low = worker->requests.free_count;
+}
+
+void kw_request_pool_deinit(struct kw_worker *worker) {
+    for (struct kw_request *req; (req = worker->requests.free); kw_free(req)) worker->requests.free = req->queue_next;
+    kw_outq_clear(&worker->requests.park, worker->pool);
 }
 
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
@@ -64,13 +69,13 @@ void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
     kw_frame_clear(worker, &req->frame);
     kw_outq_clear(&req->reply, worker->pool);
     if (req->group) kw_group_free(worker, req->group);
-    if (worker->free_request_count >= FREE_REQUESTS_MAX) {
+    if (worker->requests.free_count >= FREE_REQUESTS_MAX) {
         kw_free(req);
         return;
     }
-    req->queue_next = worker->free_requests;
-    worker->free_requests = req;
-    worker->free_request_count++;
+    req->queue_next = worker->requests.free;
+    worker->requests.free = req;
+    worker->requests.free_count++;
 }
 
 void kw_request_move(struct kw_request *req, enum kw_request_state state) {
@@ -87,11 +92,11 @@ void kw_request_move(struct kw_request *req, enum kw_request_state state) {
 /* Copies `bytes` into a chunk that many requests share. The copy is borrowed from *chunk; NULL: no memory. */
 static char *park(struct kw_worker *worker, const void *bytes, size_t len, struct kw_chunk **chunk) {
     /* This queue serves as an allocator only: nothing is ever read from it. */
-    char *copy = kw_outq_copy_try(&worker->park, worker->pool, bytes, len, PARK_CHUNK);
+    char *copy = kw_outq_copy_try(&worker->requests.park, worker->pool, bytes, len, PARK_CHUNK);
     if (!copy) return NULL;
-    *chunk = worker->park.tail->chunk;
-    while (KW_UNLIKELY(worker->park.head != worker->park.tail)) {
-        kw_outq_consume(&worker->park, worker->pool, worker->park.head->len);
+    *chunk = worker->requests.park.tail->chunk;
+    while (KW_UNLIKELY(worker->requests.park.head != worker->requests.park.tail)) {
+        kw_outq_consume(&worker->requests.park, worker->pool, worker->requests.park.head->len);
     }
     return copy;
 }

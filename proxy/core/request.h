@@ -152,7 +152,7 @@ struct kw_request {
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
     uint32_t moment;  /* of a PUBLISH: see receivers.h; of an EVALSHA: see scripts.h */
-    uint32_t arrival; /* worker->arrivals when it became active */
+    uint32_t arrival; /* worker->dispatch.arrivals when it became active */
     int16_t slot;     /* -1: any primary will do */
     uint8_t state;
     uint8_t attempts;
@@ -213,6 +213,8 @@ static inline void kw_request_prefetch(const struct kw_request *req) {
 struct kw_request *kw_request_new(struct kw_worker *worker);
 /* Frees requests that were not needed since the last call, but for a reserve. To be called every few seconds. */
 void kw_request_trim(struct kw_worker *worker);
+/* Frees worker->requests. Call it after the last request is freed, and before worker->pool is. */
+void kw_request_pool_deinit(struct kw_worker *worker);
 /* Frees the request and all that it owns. It must not be in any list. */
 void kw_request_free(struct kw_worker *worker, struct kw_request *req);
 

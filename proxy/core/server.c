@@ -36,7 +36,7 @@ enum kw_permit kw_server_permits(struct kw_server *server, const struct kw_arg *
 
 void kw_server_topology_doubt(struct kw_server *server) {
     /* One wake-up is enough until the main thread has looked. */
-    if (!atomic_exchange(&server->topology_doubt, true)) uv_async_send(&server->wakeup);
+    if (!atomic_exchange(&server->topology_doubt, true)) uv_async_send(&server->mailbox.wakeup);
 }
 
 bool kw_server_has_room(struct kw_server *server, int any) {
@@ -49,11 +49,7 @@ bool kw_server_has_room(struct kw_server *server, int any) {
 }
 
 void kw_server_post(struct kw_server *server, struct kw_message *message) {
-    uv_mutex_lock(&server->mailbox_lock);
-    message->next = server->mailbox;
-    server->mailbox = message;
-    uv_mutex_unlock(&server->mailbox_lock);
-    uv_async_send(&server->wakeup);
+    kw_mailbox_post(&server->mailbox, message);
 }
 
 struct barrier {

@@ -13,15 +13,14 @@
 
 #include "proxy/core/alert.h"
 #include "proxy/core/client_limit.h"
+#include "proxy/core/mailbox.h"
 #include "proxy/settings.h"
 
 struct kw_config;
 struct kw_follow;
-struct kw_message;
 struct kw_names_change;
 struct kw_scripts;
 struct kw_receivers;
-struct kw_worker;
 
 /* What INFO says of the process. */
 struct kw_server_facts {
@@ -66,9 +65,7 @@ struct kw_server {
     _Atomic bool topology_doubt;       /* set: the main thread asks the nodes for their views soon */
     _Atomic uint32_t move;             /* names the move of slots that is under way; 0: none */
     _Atomic bool stranded;             /* see kw_server_is_stranded */
-    uv_async_t wakeup;                 /* of the main thread */
-    uv_mutex_t mailbox_lock;
-    struct kw_message *mailbox; /* own; newest first; for the main thread */
+    struct kw_mailbox mailbox;         /* of the main thread; never closed */
 };
 
 /* The limits in force; valid for the life of the process. */

@@ -24,25 +24,12 @@ bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
 }
 
 void kw_worker_arm_retry(struct kw_worker *worker) {
-    worker->retry_wanted = true;
-}
-
-bool kw_worker_post(struct kw_worker *worker, struct kw_message *message) {
-    uv_mutex_lock(&worker->mailbox_lock);
-    bool open = !worker->mailbox_closed;
-    if (open) {
-        message->next = worker->mailbox;
-        worker->mailbox = message;
-        /* Under the lock: the handle cannot be closed before this returns. */
-        uv_async_send(&worker->wakeup);
-    }
-    uv_mutex_unlock(&worker->mailbox_lock);
-    return open;
+    worker->dispatch.retry_wanted = true;
 }
 
 void kw_pipeline_wake(struct kw_pipeline *pipeline) {
     if (pipeline->dirty) return;
     pipeline->dirty = true;
-    pipeline->dirty_next = pipeline->worker->dirty_pipelines;
-    pipeline->worker->dirty_pipelines = pipeline;
+    pipeline->dirty_next = pipeline->worker->clients.dirty;
+    pipeline->worker->clients.dirty = pipeline;
 }

@@ -203,7 +203,7 @@ static void queue_implicit(struct kw_session *session, const struct kw_command *
     } else {
         note_command(txn, cmd, slot);
         txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
-        txn->replicas = session->worker->names_durable;
+        txn->replicas = session->worker->keyspace.names_durable;
         append_frame(&txn->frames, cmd, argv, argc, frame);
     }
     kw_str_deinit(&error);
@@ -262,7 +262,8 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         note_command(txn, cmd, slot);
         txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
-        if (txn->replicas < session->worker->names_durable) txn->replicas = session->worker->names_durable;
+        if (txn->replicas < session->worker->keyspace.names_durable)
+            txn->replicas = session->worker->keyspace.names_durable;
         if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
         if (!txn->spoiled && call.len) kw_str_append(&txn->frames, call.data, call.len);
         if (!txn->spoiled && !later.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);

@@ -213,8 +213,8 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
 
 /* An EVALSHA records which scripts are known now. See lua/registry/scripts.h. */
 static void note_call(struct kw_worker *worker, struct kw_request *req) {
-    req->script_use = worker->script_use;
-    bool unsteady = worker->any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
+    req->script_use = worker->scripts.use;
+    bool unsteady = worker->routes.any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
     unsigned reach = kw_script_texts_reach(worker);
     req->sets_seed = reach & KW_REACH_SEEDS;
     if (unsteady && req->slot >= 0 && reach & KW_REACH_RETURNS) {
@@ -242,7 +242,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
         /* All channels are published at one node, so that messages have the same order as in a single Redis. */
-        if (plan->slot < 0) req->slot = (int16_t)worker->home_slot;
+        if (plan->slot < 0) req->slot = (int16_t)worker->routes.home_slot;
         kw_publish_mark(worker, req);
     }
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
@@ -446,9 +446,9 @@ __attribute__((noinline)) static bool run_roaming(struct kw_session *session, co
     req->wrapped_script = true;
     req->sets_seed = kw_script_texts_reach(worker) & KW_REACH_SEEDS;
     req->flags |= KW_REQF_EVALSHA;
-    req->script_use = worker->script_use;
+    req->script_use = worker->scripts.use;
     req->moment = kw_scripts_moment(worker->server->scripts);
-    req->replicas = worker->names_durable;
+    req->replicas = worker->keyspace.names_durable;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     if (frame->len < KW_REF_MIN) {
         kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
@@ -565,7 +565,7 @@ __attribute__((noinline)) static bool run_renamed(struct kw_session *session, co
     }
     bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
     kw_named_command_end(&named);
-    session->worker->names_durable = 0;
+    session->worker->keyspace.names_durable = 0;
     session->worker->stats.in_database[database] += taken;
     return taken;
 }
@@ -646,7 +646,7 @@ static inline bool run(struct kw_session *session, const struct kw_command *cmd,
 __attribute__((noinline)) static bool run_script(struct kw_session *session, const struct kw_command *cmd,
                                                  const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
-    worker->script_use = 0;
+    worker->scripts.use = 0;
     enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
     if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
     /* Name mapping reads the cached result. */
@@ -654,7 +654,7 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     bool queued = false;
     bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
                                                            : run_restricted(session, cmd, frame, argc, &queued);
-    worker->script_use = 0; /* what Keyway serves by a script of its own has none */
+    worker->scripts.use = 0; /* what Keyway serves by a script of its own has none */
     if (taken) kw_script_texts_taken(session);
     return taken;
 }

@@ -118,7 +118,7 @@ static void on_done(void *ctx, const char *why) {
     change->open = !why && change->step == WATCH;
     if (why == kw_family_change_met_another && change->tries++ < TRIES) {
         change->step = BEGIN;
-        uv_timer_init(change->home->server->wakeup.loop, &change->pause);
+        uv_timer_init(change->home->server->mailbox.wakeup.loop, &change->pause);
         change->pause.data = change;
         uv_timer_start(&change->pause, on_pause_over, PAUSE_MS, 0);
         return;
@@ -236,8 +236,8 @@ static bool next_page(struct kw_worker *worker, struct change *change) {
         begin_shard(change, change->shard + 1);
         return true;
     }
-    if (memcmp(change->owner, worker->owner, sizeof(worker->owner)) == 0) return false;
-    memcpy(change->owner, worker->owner, sizeof(worker->owner));
+    if (memcmp(change->owner, worker->routes.owner, sizeof(worker->routes.owner)) == 0) return false;
+    memcpy(change->owner, worker->routes.owner, sizeof(worker->routes.owner));
     begin_shard(change, 0);
     return true;
 }
@@ -283,8 +283,8 @@ static void go_on(struct kw_worker *worker, struct kw_request *parent) {
         if (change->step == WATCH) {
             change->step = SCAN;
             kw_free(change->owner);
-            change->owner = kw_malloc(sizeof(worker->owner));
-            memcpy(change->owner, worker->owner, sizeof(worker->owner));
+            change->owner = kw_malloc(sizeof(worker->routes.owner));
+            memcpy(change->owner, worker->routes.owner, sizeof(worker->routes.owner));
             begin_shard(change, 0);
         }
         ask_page(worker, parent);

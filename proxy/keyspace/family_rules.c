@@ -14,12 +14,12 @@
 
 static struct kw_family_use *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
     size_t count = kw_families_count(families);
-    if (worker->family_uses && worker->family_uses->count != count) {
-        kw_free(worker->family_uses);
-        worker->family_uses = NULL;
+    if (worker->keyspace.family_uses && worker->keyspace.family_uses->count != count) {
+        kw_free(worker->keyspace.family_uses);
+        worker->keyspace.family_uses = NULL;
     }
-    if (!worker->family_uses) worker->family_uses = kw_family_uses_new(count);
-    return &worker->family_uses->rows[family];
+    if (!worker->keyspace.family_uses) worker->keyspace.family_uses = kw_family_uses_new(count);
+    return &worker->keyspace.family_uses->rows[family];
 }
 
 /* ZADD key [option ...] score member [score member ...], and ZINCRBY key increment member. */
@@ -85,10 +85,10 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
 
 /* The command's write waits for replicas: request/durable.c looks at these two. */
 static void make_durable(struct kw_worker *worker, long long replicas) {
-    worker->names_durable = (uint8_t)replicas;
-    if (worker->durable) return;
-    worker->durable = (unsigned)replicas;
-    worker->route_seq++;
+    worker->keyspace.names_durable = (uint8_t)replicas;
+    if (worker->routes.durable) return;
+    worker->routes.durable = (unsigned)replicas;
+    worker->routes.seq++;
 }
 
 enum kw_family_way kw_family_rules_apply(struct kw_mapping *mapping, const struct kw_family_found *found,

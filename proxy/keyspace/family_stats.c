@@ -50,7 +50,7 @@ static bool on_told(void *ctx, const char *reply, size_t len) {
 }
 
 static void tell(struct kw_worker *worker, struct kw_leader_client *leader) {
-    const struct kw_family_uses *uses = worker->family_uses;
+    const struct kw_family_uses *uses = worker->keyspace.family_uses;
     const struct kw_families *families = kw_space_families();
     size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
     struct kw_arg *argv = kw_calloc(5 + rows * WIDTH, sizeof(*argv));
@@ -76,16 +76,16 @@ static void tell(struct kw_worker *worker, struct kw_leader_client *leader) {
 }
 
 void kw_family_stats_tick(struct kw_worker *worker) {
-    const struct kw_family_uses *uses = worker->family_uses;
-    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->family_told_us;
-    if ((!uses && !worker->family_told) || since_us < TELL_US) return;
+    const struct kw_family_uses *uses = worker->keyspace.family_uses;
+    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->keyspace.family_told_us;
+    if ((!uses && !worker->keyspace.family_told) || since_us < TELL_US) return;
     for (size_t i = 0; uses && i < uses->count; i++) {
         for (int event = 0; event < KW_FAMILY_EVENTS; event++) total += uses->rows[i].counts[event];
     }
-    if (total == worker->family_told && since_us < ALIVE_US) return;
+    if (total == worker->keyspace.family_told && since_us < ALIVE_US) return;
     struct kw_leader_client *leader = kw_worker_leader(worker);
-    worker->family_told = total;
-    worker->family_told_us = kw_worker_now_us(worker);
+    worker->keyspace.family_told = total;
+    worker->keyspace.family_told_us = kw_worker_now_us(worker);
     if (leader) tell(worker, leader);
 }
 
@@ -172,7 +172,7 @@ static bool on_others(void *ctx, const char *reply, size_t len) {
     if (reader) redisReaderFree(reader);
     print(stats, kw_request_resp(stats->req), &out);
     kw_request_finish_async(stats->home, stats->req, &out);
-    uv_async_send(&stats->home->wakeup); /* this may run from a timer: the reply must not wait for another event */
+    kw_worker_wake(stats->home); /* this may run from a timer: the reply must not wait for another event */
     kw_str_deinit(&out);
     stats_free(stats);
     return true;
@@ -180,7 +180,7 @@ static bool on_others(void *ctx, const char *reply, size_t len) {
 
 static void visit(struct kw_worker *worker, void *context) {
     struct stats *stats = context;
-    const struct kw_family_uses *uses = worker->family_uses;
+    const struct kw_family_uses *uses = worker->keyspace.family_uses;
     if (!uses || uses->count != stats->sum->count) return; /* the families have just changed */
     for (size_t i = 0; i < uses->count; i++) kw_family_use_add(&stats->sum->rows[i], &uses->rows[i]);
 }

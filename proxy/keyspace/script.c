@@ -39,9 +39,9 @@ static struct kw_script_mapper *mapper_of(struct kw_mapping *mapping) {
     struct kw_worker *worker = mapping->worker;
     const struct kw_families *families = mapping->space->families;
     bool is_spread = mapping->space->spread;
-    struct kw_script_mapper **mapper = is_spread  ? &worker->spread_mapper
-                                       : families ? &worker->family_mapper
-                                                  : &worker->script_mapper;
+    struct kw_script_mapper **mapper = is_spread  ? &worker->keyspace.spread_mapper
+                                       : families ? &worker->keyspace.family_mapper
+                                                  : &worker->keyspace.script_mapper;
     if (!*mapper) *mapper = kw_script_mapper_new(worker->server->scripts, mapping->space);
     return *mapper;
 }
@@ -102,9 +102,9 @@ bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping) {
     const struct kw_arg *script = &mapping->argv[1];
     if (!script->data) return true;
     if (kw_name_rule(mapping->cmd) == KW_NAMES_FUNCTION)
-        return !kw_library_has(script) && kw_functions_reach(worker->functions, script) & KW_REACH_ROAMS;
+        return !kw_library_has(script) && kw_functions_reach(worker->scripts.functions, script) & KW_REACH_ROAMS;
     const struct kw_script_use *use =
-        worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
     if (use && use->reach) return use->reach & KW_REACH_ROAMS;
     return !(mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) ||
            kw_script_reach(script->data, script->len) & KW_REACH_ROAMS;
@@ -127,7 +127,7 @@ static bool fences_one_key(const struct kw_mapping *mapping) {
 static bool map_as_script(struct kw_mapping *mapping) {
     struct kw_worker *worker = mapping->worker;
     if (!kw_script_takes_text(&mapping->argv[2], mapping->argc)) return true; /* a node says what is wrong */
-    const char *sha1 = kw_functions_script(worker->functions, &mapping->argv[1], worker->server->scripts);
+    const char *sha1 = kw_functions_script(worker->scripts.functions, &mapping->argv[1], worker->server->scripts);
     const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
     if (!sha1) return fail_when_run(mapping, "ERR Function not found");
     worker->argv[0] = (struct kw_arg){call, strlen(call)};

@@ -77,7 +77,7 @@ static void find_script(struct kw_worker *worker, const struct kw_command *cmd, 
         if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_moment(scripts), text))
             kw_str_append_text(text, "return {err='NOSCRIPT No matching script. Please use EVAL.'}");
     } else {
-        const char *sha1 = kw_functions_script(worker->functions, name, scripts);
+        const char *sha1 = kw_functions_script(worker->scripts.functions, name, scripts);
         if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), text))
             kw_str_append_text(text, "return {err='ERR Function not found'}");
     }

@@ -64,7 +64,7 @@ static void on_asked(void *ctx, bool settled) {
 }
 
 static bool writes_no_text(const struct kw_worker *worker) {
-    return worker->script_writes == 0;
+    return worker->scripts.writes == 0;
 }
 
 static void ask_workers(struct kw_flush *flush) {

@@ -37,15 +37,15 @@ struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request
     unsigned of_all = kw_server_limits(worker->server)->durable;
     unsigned of_families = (unsigned)kw_families_strictest(kw_space_families())->durable;
     unsigned wanted = of_families > of_all ? of_families : of_all;
-    if (wanted != worker->durable) {
-        worker->durable = wanted;
-        worker->route_seq++;
+    if (wanted != worker->routes.durable) {
+        worker->routes.durable = wanted;
+        worker->routes.seq++;
     }
-    if (wanted && writes(req)) kw_durable_mark(worker, req, worker->names_durable);
+    if (wanted && writes(req)) kw_durable_mark(worker, req, worker->keyspace.names_durable);
     struct kw_link *before = req->active_prev ? req->active_prev->link : NULL;
     if (!before || kw_link_is_durable(before)) return before;
     /* Private and administrative links wait for what is before them in any case. */
-    if (req->flags & KW_REQF_DURABLE && before->kind < KW_LINK_ADMIN) pipeline->route_seq = worker->route_seq - 1;
+    if (req->flags & KW_REQF_DURABLE && before->kind < KW_LINK_ADMIN) pipeline->route_seq = worker->routes.seq - 1;
     return NULL;
 }
 
@@ -90,7 +90,7 @@ bool kw_durable_refuses(struct kw_worker *worker, const struct kw_request *req) 
     const struct kw_node *node = node_of(worker, req);
     /* A node that a redirect has named may be a replica in the topology still: what follows it is not known yet. */
     return node && node->serves_slots && !node->failed && is_short(req, node) &&
-           kw_worker_now_us(worker) - worker->topology_us >= SETTLED_US;
+           kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US;
 }
 
 /* Whether the node is there, and only its replicas do not answer. */

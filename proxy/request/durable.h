@@ -20,7 +20,7 @@ struct kw_request;
 
 /* Whether the setting is on, or was when requests were last marked. */
 static inline bool kw_durable_matters(const struct kw_worker *worker) {
-    return (kw_server_limits(worker->server)->durable | worker->durable) != 0;
+    return (kw_server_limits(worker->server)->durable | worker->routes.durable) != 0;
 }
 
 /*

@@ -32,7 +32,7 @@ static const char missing[] = "-ERR Function not found";
 
 /* The node that the command is about. It may have gone meanwhile: then any other in its place may get the libraries. */
 static struct kw_node *subject_of(const struct kw_worker *worker, const struct kw_request *req) {
-    return req->moment < worker->node_table_size ? worker->node_table[req->moment] : NULL;
+    return req->moment < worker->routes.node_table_size ? worker->routes.node_table[req->moment] : NULL;
 }
 
 static bool ask(struct kw_node *to, struct kw_node *subject, const char *bytes, size_t len) {
@@ -71,8 +71,8 @@ static void end(struct kw_node *node) {
     if (mended) {
         kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
-    for (uint32_t at = 0; at < worker->irregular_count; at++) {
-        struct kw_pipeline *pipeline = worker->irregular[at];
+    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++) {
+        struct kw_pipeline *pipeline = worker->dispatch.irregular[at];
         for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
             if (waits_for(req, node)) req->overtaken = !mended;
         }

@@ -126,8 +126,8 @@ static void map_name(struct pass *pass) {
 }
 
 static const struct kw_script_mapper *mapper_of(const struct pass *pass) {
-    if (pass->space->spread) return pass->worker->spread_mapper;
-    return pass->space->families ? pass->worker->family_mapper : pass->worker->script_mapper;
+    if (pass->space->spread) return pass->worker->keyspace.spread_mapper;
+    return pass->space->families ? pass->worker->keyspace.family_mapper : pass->worker->keyspace.script_mapper;
 }
 
 /* An error of a script names it by its SHA-1. With a line in front it has another one at its node. */

@@ -15,25 +15,25 @@
 #include "proxy/request/slots.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
-    return worker->pass_stamp[slot] == worker->pass_generation;
+    return worker->pass.stamp[slot] == worker->pass.generation;
 }
 
 static void new_generation(struct kw_worker *worker) {
-    if (++worker->pass_generation == 0) {
-        memset(worker->pass_stamp, 0, sizeof(worker->pass_stamp));
-        worker->pass_generation = 1;
+    if (++worker->pass.generation == 0) {
+        memset(worker->pass.stamp, 0, sizeof(worker->pass.stamp));
+        worker->pass.generation = 1;
     }
-    worker->pass_barrier = false;
-    worker->pass_seen = NULL;
-    worker->pass_group = NULL;
-    worker->pass_write = false;
+    worker->pass.barrier = false;
+    worker->pass.seen = NULL;
+    worker->pass.group = NULL;
+    worker->pass.write = false;
 }
 
 /* Parts of one command for all shards stand next to each other: what is before the first is before all of them. */
 static void note_group(struct kw_worker *worker, const struct kw_request *req) {
-    if (!(req->flags & KW_REQF_ANY_SLOT) || (req->parent && worker->pass_group == req->parent)) return;
-    worker->pass_group = req->parent;
-    worker->pass_group_free = worker->pass_seen == NULL;
+    if (!(req->flags & KW_REQF_ANY_SLOT) || (req->parent && worker->pass.group == req->parent)) return;
+    worker->pass.group = req->parent;
+    worker->pass.group_free = worker->pass.seen == NULL;
 }
 
 void kw_order_mark_later(struct kw_pipeline *pipeline) {
@@ -42,7 +42,7 @@ void kw_order_mark_later(struct kw_pipeline *pipeline) {
     for (struct kw_request *req = pipeline->active_tail; req; req = req->active_prev) {
         if (req->slot < 0) continue;
         if (req->state == KW_REQ_INFLIGHT) {
-            worker->pass_stamp[req->slot] = worker->pass_generation;
+            worker->pass.stamp[req->slot] = worker->pass.generation;
         } else {
             req->later_inflight = stamped(worker, req->slot);
         }
@@ -55,52 +55,52 @@ void kw_order_begin(struct kw_worker *worker) {
 
 void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *req) {
     note_group(worker, req);
-    if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass_barrier = true;
-    worker->pass_seen = req;
-    worker->pass_write |= kw_request_is_write(req);
+    if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass.barrier = true;
+    worker->pass.seen = req;
+    worker->pass.write |= kw_request_is_write(req);
     if (req->slot < 0) return;
     int slot = req->slot;
     if (!stamped(worker, slot)) {
-        worker->pass_stamp[slot] = worker->pass_generation;
-        worker->pass_link[slot] = req->link;
-        worker->pass_blocked[slot] = KW_PASS_FREE;
-    } else if (worker->pass_link[slot] != req->link) {
-        worker->pass_blocked[slot] = KW_PASS_BLOCKED;
+        worker->pass.stamp[slot] = worker->pass.generation;
+        worker->pass.link[slot] = req->link;
+        worker->pass.blocked[slot] = KW_PASS_FREE;
+    } else if (worker->pass.link[slot] != req->link) {
+        worker->pass.blocked[slot] = KW_PASS_BLOCKED;
     }
     /* See held_by_multikey in request/send.c. */
-    if (req->flags & KW_REQF_MULTIKEY && worker->pass_blocked[slot] == KW_PASS_FREE) {
-        worker->pass_blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
+    if (req->flags & KW_REQF_MULTIKEY && worker->pass.blocked[slot] == KW_PASS_FREE) {
+        worker->pass.blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
     }
     /* While a slot is being moved its keys are in two places: one request at a time. */
-    if (kw_slots_is_open(worker, (unsigned)slot)) worker->pass_blocked[slot] = KW_PASS_BLOCKED;
+    if (kw_slots_is_open(worker, (unsigned)slot)) worker->pass.blocked[slot] = KW_PASS_BLOCKED;
 }
 
 void kw_order_note_waiting(struct kw_worker *worker, const struct kw_request *req) {
     note_group(worker, req);
-    if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass_barrier = true;
-    worker->pass_seen = req;
-    worker->pass_write |= kw_request_is_write(req);
+    if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass.barrier = true;
+    worker->pass.seen = req;
+    worker->pass.write |= kw_request_is_write(req);
     if (req->slot < 0) return;
-    worker->pass_stamp[req->slot] = worker->pass_generation;
-    worker->pass_blocked[req->slot] = KW_PASS_BLOCKED;
+    worker->pass.stamp[req->slot] = worker->pass.generation;
+    worker->pass.blocked[req->slot] = KW_PASS_BLOCKED;
 }
 
 bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, struct kw_link **prefer) {
     *prefer = NULL;
     if (req->flags & KW_REQF_ANY_SLOT) {
         note_group(worker, req);
-        return worker->pass_group_free;
+        return worker->pass.group_free;
     }
-    if (worker->pass_barrier) return false;
-    if (req->flags & KW_REQF_EXCLUSIVE) return !worker->pass_seen;
+    if (worker->pass.barrier) return false;
+    if (req->flags & KW_REQF_EXCLUSIVE) return !worker->pass.seen;
     /* Receivers of the message may look at once for what was written before. */
-    if (kw_request_is_message(req) && worker->pass_write) return false;
+    if (kw_request_is_message(req) && worker->pass.write) return false;
     if (req->slot < 0) return true;
     if (req->later_inflight) return false;
     if (!stamped(worker, req->slot)) return true;
-    if (worker->pass_blocked[req->slot] == KW_PASS_BLOCKED) return false;
-    if (worker->pass_blocked[req->slot] == KW_PASS_READS && !(req->flags & KW_REQF_READONLY)) return false;
-    *prefer = worker->pass_link[req->slot];
+    if (worker->pass.blocked[req->slot] == KW_PASS_BLOCKED) return false;
+    if (worker->pass.blocked[req->slot] == KW_PASS_READS && !(req->flags & KW_REQF_READONLY)) return false;
+    *prefer = worker->pass.link[req->slot];
     return true;
 }
 

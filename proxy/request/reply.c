@@ -454,7 +454,7 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
     while (req) {
         struct kw_request *next = req->link_next;
         req->link_next = NULL;
-        link->worker->awaited--;
+        link->worker->links.awaited--;
         settle_request(link, req, sent, why);
         req = next;
     }

@@ -57,19 +57,19 @@ static void judge_by_family(struct kw_worker *worker, const struct kw_request *r
     uint64_t least_ms = (uint64_t)kw_families_strictest(families)->script_ms;
     char room[512];
     int family;
-    if (!least_ms || us < least_ms * 1000 || !worker->family_uses || req->skip_total) return;
+    if (!least_ms || us < least_ms * 1000 || !worker->keyspace.family_uses || req->skip_total) return;
     struct kw_arg key = first_key(req, room, sizeof(room));
     if (!key.data) return;
     kw_families_find(families, key.data, key.len, &family);
-    if (family < 0 || (size_t)family >= worker->family_uses->count) return;
+    if (family < 0 || (size_t)family >= worker->keyspace.family_uses->count) return;
     uint64_t most_ms = (uint64_t)kw_families_rules(families, (size_t)family)->script_ms;
     struct kw_arg name = {script->name, strlen(script->name)};
     if (most_ms && us >= most_ms * 1000)
-        kw_family_use_note(&worker->family_uses->rows[family], KW_FAMILY_SLOW_SCRIPTS, &name);
+        kw_family_use_note(&worker->keyspace.family_uses->rows[family], KW_FAMILY_SLOW_SCRIPTS, &name);
 }
 
 void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
-    struct kw_script_use *use = worker->script_uses ? kw_script_use_at(worker->script_uses, req->script_use) : NULL;
+    struct kw_script_use *use = worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, req->script_use) : NULL;
     if (!use || !req->sent_us) return;
     uint64_t us = kw_worker_now_us(worker) - req->sent_us;
     const struct kw_node *node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL;

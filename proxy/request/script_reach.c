@@ -13,11 +13,13 @@
 
 unsigned kw_script_texts_reach(struct kw_worker *worker) {
     struct kw_scripts *scripts = worker->server->scripts;
-    struct kw_script_use *use = worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+    struct kw_script_use *use =
+        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
     struct kw_str text = {0};
     if (!use) return KW_REACH_UNKNOWN;
     if (use->function)
-        return KW_REACH_UNKNOWN | kw_functions_reach(worker->functions, &(struct kw_arg){use->name, strlen(use->name)});
+        return KW_REACH_UNKNOWN |
+               kw_functions_reach(worker->scripts.functions, &(struct kw_arg){use->name, strlen(use->name)});
     if (!use->reach && kw_scripts_find(scripts, use->name, KW_SHA1_HEX, kw_scripts_moment(scripts), &text)) {
         const char *source = text.data ? text.data : "";
         use->reach = (uint8_t)(kw_script_reach(source, text.len) | kw_script_side_effects(source, text.len));
@@ -28,7 +30,7 @@ unsigned kw_script_texts_reach(struct kw_worker *worker) {
 
 unsigned kw_script_texts_effects(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *argv) {
     if (!(cmd->flags & KW_CMD_NOSCRIPT) || !kw_name_rule_runs_script(kw_name_rule(cmd))) return 0;
-    if (!worker->script_use && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data)
+    if (!worker->scripts.use && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data)
         return kw_script_side_effects(argv[1].data, argv[1].len); /* a queued text is not registered yet */
     return kw_script_texts_reach(worker) & (KW_REACH_NODE | KW_REACH_SEEDS);
 }

@@ -1,4 +1,4 @@
-/* Analyzes the script that the current command calls (worker->script_use). Worker's thread. */
+/* Analyzes the script that the current command calls (worker->scripts.use). Worker's thread. */
 #ifndef KW_PROXY_REQUEST_SCRIPT_REACH_H
 #define KW_PROXY_REQUEST_SCRIPT_REACH_H
 

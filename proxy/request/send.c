@@ -33,7 +33,7 @@ enum { NODE_RETRY_US = 10 * 1000, PAUSE_FIRST_MS = 5, PAUSE_LAST_MS = 100, GAVE_
 static void note_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int by) {
     pipeline->multikey += (uint32_t)by;
     if (req->slot < 0) return;
-    struct kw_slot_use *use = &pipeline->worker->multikey[req->slot];
+    struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
     use->all += (uint32_t)by;
     if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)by;
 }
@@ -57,8 +57,8 @@ static void active_append(struct kw_pipeline *pipeline, struct kw_request *req) 
  */
 static bool note_arrival(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_worker *worker = pipeline->worker;
-    uint32_t *last = &worker->last_arrival[req->slot + 1];
-    uint32_t previous = *last, arrival = ++worker->arrivals;
+    uint32_t *last = &worker->dispatch.last_arrival[req->slot + 1];
+    uint32_t previous = *last, arrival = ++worker->dispatch.arrivals;
     *last = req->arrival = arrival;
     return req->active_prev && arrival - previous <= arrival - pipeline->active_head->arrival;
 }
@@ -67,18 +67,19 @@ static void irregular_set(struct kw_pipeline *pipeline, bool on) {
     struct kw_worker *worker = pipeline->worker;
     if ((pipeline->irregular_at > 0) == on) return;
     if (on) {
-        if (worker->irregular_count == worker->irregular_cap) {
-            worker->irregular_cap = worker->irregular_cap ? worker->irregular_cap * 2 : 16;
-            worker->irregular = kw_realloc(worker->irregular, worker->irregular_cap * sizeof(*worker->irregular));
+        if (worker->dispatch.irregular_count == worker->dispatch.irregular_cap) {
+            worker->dispatch.irregular_cap = worker->dispatch.irregular_cap ? worker->dispatch.irregular_cap * 2 : 16;
+            worker->dispatch.irregular = kw_realloc(
+                worker->dispatch.irregular, worker->dispatch.irregular_cap * sizeof(*worker->dispatch.irregular));
         }
-        worker->irregular[worker->irregular_count++] = pipeline;
-        pipeline->irregular_at = worker->irregular_count;
+        worker->dispatch.irregular[worker->dispatch.irregular_count++] = pipeline;
+        pipeline->irregular_at = worker->dispatch.irregular_count;
         kw_worker_arm_retry(worker);
         return;
     }
     /* The last pipeline takes the free place. So whoever walks over the array begins at its end. */
-    struct kw_pipeline *last = worker->irregular[--worker->irregular_count];
-    worker->irregular[pipeline->irregular_at - 1] = last;
+    struct kw_pipeline *last = worker->dispatch.irregular[--worker->dispatch.irregular_count];
+    worker->dispatch.irregular[pipeline->irregular_at - 1] = last;
     last->irregular_at = pipeline->irregular_at;
     pipeline->irregular_at = 0;
 }
@@ -142,11 +143,12 @@ void kw_dispatch_retry_now(struct kw_pipeline *pipeline) {
 }
 
 void kw_dispatch_retry_all(struct kw_worker *worker) {
-    for (uint32_t at = 0; at < worker->irregular_count; at++) kw_dispatch_retry_now(worker->irregular[at]);
+    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++)
+        kw_dispatch_retry_now(worker->dispatch.irregular[at]);
 }
 
 bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
-    return (worker->open_slots[slot / 64] >> (slot % 64)) & 1U;
+    return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
 
 /*
@@ -157,7 +159,7 @@ bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
 static bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw_request *req) {
     if (req->slot < 0) return false;
     /* A quick answer for nearly every request: a command of 10,000 keys has up to as many parts, and each asks this. */
-    const struct kw_slot_use *use = &pipeline->worker->multikey[req->slot];
+    const struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
     if ((req->flags & KW_REQF_READONLY ? use->writes : use->all) == 0) return false;
     for (const struct kw_request *at = pipeline->active_head; at && at != req; at = at->active_next) {
         bool both_read = at->flags & req->flags & KW_REQF_READONLY;
@@ -169,15 +171,15 @@ static bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw
 static bool may_go_at_once(struct kw_pipeline *pipeline, const struct kw_request *req) {
     struct kw_worker *worker = pipeline->worker;
     if (pipeline->active_head == req) {
-        pipeline->route_seq = worker->route_seq;
+        pipeline->route_seq = worker->routes.seq;
         if (KW_LIKELY(!(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
         return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_hopes && req->guard != KW_GUARD_WANTED;
     }
-    if (pipeline->parked > 0 || pipeline->route_seq != worker->route_seq || (req->flags & KW_REQF_EXCLUSIVE))
+    if (pipeline->parked > 0 || pipeline->route_seq != worker->routes.seq || (req->flags & KW_REQF_EXCLUSIVE))
         return false;
     if (pipeline->multikey > 0 && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req))) return false;
     if (KW_UNLIKELY(kw_request_is_message(req)) && pipeline->writes > 0) return false;
-    return !worker->any_open || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
+    return !worker->routes.any_open || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
 }
 
 /* Out of memory: the request ends here, nothing has run. */
@@ -198,7 +200,7 @@ static bool has_waited_enough(const struct kw_pipeline *pipeline, const struct k
     struct kw_worker *worker = pipeline->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
-    if (now_us - worker->came_us < timeout_us) return false;
+    if (now_us - worker->clock.came_us < timeout_us) return false;
     if (link && link->last_read_us) return link->head && kw_link_silent_us(link, now_us) >= timeout_us;
     return pipeline->gave_up_ms && kw_worker_now_ms(worker) - pipeline->gave_up_ms < GAVE_UP_LATELY_MS;
 }
@@ -209,7 +211,7 @@ static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *li
     if (!(req->flags & KW_REQF_ANY_SLOT)) return follows && req->slot >= 0 && !kw_locked_may_follow(link, req);
     if (!kw_locked_is_possible(link, req)) return false;
     /* FLUSHALL can be rejected too, so later requests must also go through a pass. */
-    if (req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = pipeline->worker->route_seq - 1;
+    if (req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = pipeline->worker->routes.seq - 1;
     return pipeline->active_head->parent != req->parent;
 }
 
@@ -220,7 +222,7 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
     struct kw_link *company = KW_UNLIKELY(kw_durable_matters(worker)) ? kw_durable_begin(pipeline, req) : NULL;
     if (KW_LIKELY(may_go_at_once(pipeline, req))) {
         struct kw_link *link = kw_route_link(worker, req, company);
-        if (KW_UNLIKELY(worker->came_us != worker->now_us) && has_waited_enough(pipeline, link)) {
+        if (KW_UNLIKELY(worker->clock.came_us != worker->clock.now_us) && has_waited_enough(pipeline, link)) {
             expire_request(worker, req);
             return;
         }
@@ -238,7 +240,7 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
         expire_request(worker, req);
         return;
     }
-    if (req->flags & KW_REQF_ANY_SLOT && req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = worker->route_seq - 1;
+    if (req->flags & KW_REQF_ANY_SLOT && req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = worker->routes.seq - 1;
     if (bytes && kw_request_keep_copy(worker, req, bytes, len)) {
         fail_memory(worker, req);
         return;
@@ -322,14 +324,14 @@ static void pass(struct kw_pipeline *pipeline) {
         }
     }
     /* What is in flight now may be on links of both kinds: until all is answered only passes know what may go. */
-    if (KW_UNLIKELY(worker->durable)) pipeline->route_seq = worker->route_seq - 1;
+    if (KW_UNLIKELY(worker->routes.durable)) pipeline->route_seq = worker->routes.seq - 1;
     plan_next_pass(pipeline, sent, due_us);
 }
 
 void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) {
-    for (uint32_t at = worker->irregular_count; at > 0; at--) {
-        if (at > worker->irregular_count) continue;
-        struct kw_pipeline *pipeline = worker->irregular[at - 1];
+    for (uint32_t at = worker->dispatch.irregular_count; at > 0; at--) {
+        if (at > worker->dispatch.irregular_count) continue;
+        struct kw_pipeline *pipeline = worker->dispatch.irregular[at - 1];
         bool due = which == KW_RUN_ALL ||
                    (which == KW_RUN_DUE && (int32_t)(kw_worker_now_ms(worker) - pipeline->pass_due_ms) >= 0);
         if (due || pipeline->needs_pass) pass(pipeline);
@@ -389,10 +391,10 @@ void kw_dispatch_expire(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
     bool in_vain = !worker->topology && kw_server_is_stranded(worker->server);
-    for (uint32_t at = worker->irregular_count; at > 0; at--) {
-        if (at > worker->irregular_count) continue;
+    for (uint32_t at = worker->dispatch.irregular_count; at > 0; at--) {
+        if (at > worker->dispatch.irregular_count) continue;
         struct kw_request *next;
-        for (struct kw_request *req = worker->irregular[at - 1]->active_head; req; req = next) {
+        for (struct kw_request *req = worker->dispatch.irregular[at - 1]->active_head; req; req = next) {
             next = req->active_next;
             if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC) continue;
             bool late = now_us - req->start_us >= timeout_us;

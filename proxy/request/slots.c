@@ -70,14 +70,15 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
 }
 
 static void refresh_any_open(struct kw_worker *worker) {
-    worker->any_open = false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(worker->open_slots); i++) worker->any_open |= worker->open_slots[i] != 0;
+    worker->routes.any_open = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(worker->routes.open_slots); i++)
+        worker->routes.any_open |= worker->routes.open_slots[i] != 0;
 }
 
 void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
     struct kw_topology *old = worker->topology;
     worker->topology = kw_topology_ref(topology);
-    worker->topology_us = kw_worker_now_us(worker);
+    worker->routes.topology_us = kw_worker_now_us(worker);
     struct kw_node **by_index = kw_calloc(topology->node_count ? topology->node_count : 1, sizeof(*by_index));
     mark_nodes(worker, topology, by_index);
     mark_replicas(topology, by_index);
@@ -87,17 +88,17 @@ void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int at = topology->owner[slot];
         uint16_t owner = at >= 0 ? by_index[at]->index : 0;
-        moved |= worker->owner[slot] && worker->owner[slot] != owner;
-        worker->owner[slot] = owner;
+        moved |= worker->routes.owner[slot] && worker->routes.owner[slot] != owner;
+        worker->routes.owner[slot] = owner;
     }
     if (moved) kw_topology_listener.slots_moved(worker);
-    worker->home_slot = -1;
-    for (int slot = 0; slot < KW_SLOT_COUNT && worker->home_slot < 0; slot++) {
-        if (worker->owner[slot]) worker->home_slot = slot;
+    worker->routes.home_slot = -1;
+    for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
+        if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
     }
-    memcpy(worker->open_slots, topology->open_slots, sizeof(worker->open_slots));
+    memcpy(worker->routes.open_slots, topology->open_slots, sizeof(worker->routes.open_slots));
     refresh_any_open(worker);
-    worker->route_seq++;
+    worker->routes.seq++;
     kw_free(by_index);
     kw_topology_listener.changed(worker);
     kw_node_sweep(worker);
@@ -107,22 +108,23 @@ void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
 }
 
 void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
-    if (worker->owner[slot] == node->index) return;
-    worker->owner[slot] = node->index;
+    if (worker->routes.owner[slot] == node->index) return;
+    worker->routes.owner[slot] = node->index;
     kw_topology_listener.slots_moved(worker);
-    worker->route_seq++;
+    worker->routes.seq++;
 }
 
 void kw_slots_open(struct kw_worker *worker, unsigned slot) {
-    worker->open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
+    worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
     if (kw_slots_is_open(worker, slot)) return;
-    worker->open_slots[slot / 64] |= 1ULL << (slot % 64);
-    worker->any_open = true;
+    worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
+    worker->routes.any_open = true;
 }
 
 void kw_slots_expire_open(struct kw_worker *worker) {
-    if (!worker->open_until_us || kw_worker_now_us(worker) < worker->open_until_us) return;
-    worker->open_until_us = 0;
-    if (worker->topology) memcpy(worker->open_slots, worker->topology->open_slots, sizeof(worker->open_slots));
+    if (!worker->routes.open_until_us || kw_worker_now_us(worker) < worker->routes.open_until_us) return;
+    worker->routes.open_until_us = 0;
+    if (worker->topology)
+        memcpy(worker->routes.open_slots, worker->topology->open_slots, sizeof(worker->routes.open_slots));
     refresh_any_open(worker);
 }

@@ -66,6 +66,13 @@ struct kw_script_ask {
     uint64_t asked_us;
 };
 
+struct kw_script_registry {
+    struct kw_script_ask *asks; /* owned list of the queries in flight */
+    uint64_t turn_us;           /* rate limit for storing the scripts of EVAL in the metadata service */
+    uint64_t report_us;         /* when to report the scripts in use next */
+    uint64_t functions_us;      /* when a node was asked for worker->scripts.functions */
+};
+
 static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
     return worker->server->scripts;
 }
@@ -80,8 +87,8 @@ static struct kw_script_ask *add_ask(struct kw_worker *worker, enum what what, c
     one->what = what;
     one->generation = kw_scripts_generation(scripts_of(worker));
     memcpy(one->sha1, sha1, strlen(sha1));
-    one->next = worker->script_asks;
-    worker->script_asks = one;
+    one->next = worker->scripts.registry->asks;
+    worker->scripts.registry->asks = one;
     return one;
 }
 
@@ -96,7 +103,7 @@ static struct kw_script_ask *ask(struct kw_worker *worker, enum what what, const
 
 /* The one that asks the same already; NULL: none. */
 static struct kw_script_ask *find_ask(const struct kw_worker *worker, enum what what, const char *sha1) {
-    struct kw_script_ask *one = worker->script_asks;
+    struct kw_script_ask *one = worker->scripts.registry->asks;
     while (one && (one->what != what || strcmp(one->sha1, sha1) != 0)) one = one->next;
     return one;
 }
@@ -113,11 +120,11 @@ static enum kw_script_turn wait_for(struct kw_session *session, struct kw_script
 /* Goes on with those who wait. `refusal` (static): their commands get this error instead. */
 static void finish(struct kw_script_ask *one, const char *refusal) {
     struct kw_worker *worker = one->worker;
-    struct kw_script_ask **at = &worker->script_asks;
+    struct kw_script_ask **at = &worker->scripts.registry->asks;
     while (*at != one) at = &(*at)->next;
     *at = one->next;
     /* This may run from a timer: the loop must not wait for another event before it goes on. */
-    if (one->waiting) uv_async_send(&worker->wakeup);
+    if (one->waiting) kw_worker_wake(worker);
     while (one->waiting) {
         struct kw_session *session = one->waiting;
         one->waiting = session->rare->script_next;
@@ -137,14 +144,14 @@ static bool on_removed(void *ctx, const char *reply, size_t len) {
     struct kw_script_ask *one = ctx;
     (void)reply;
     (void)len;
-    one->worker->script_writes--;
+    one->worker->scripts.writes--;
     finish(one, NULL);
     return true;
 }
 
 static void remove_text(struct kw_worker *worker, const char *sha1) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"DELETE", 6}, {"scripts", 7}, {sha1, KW_SHA1_HEX}};
-    worker->script_writes++;
+    worker->scripts.writes++;
     ask(worker, REMOVE, sha1, argv, KW_ARRAY_LEN(argv), STORE_MS, on_removed);
 }
 
@@ -157,7 +164,7 @@ static bool on_stored(void *ctx, const char *reply, size_t len) {
     } else if (reply[0] == ':') {
         kw_scripts_set_shared(scripts, one->sha1, true);
     }
-    one->worker->script_writes--;
+    one->worker->scripts.writes--;
     finish(one, NULL);
     return true;
 }
@@ -166,7 +173,7 @@ static struct kw_script_ask *store(struct kw_worker *worker, const char *sha1, c
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"PUT", 3}, {"scripts", 7}, {sha1, KW_SHA1_HEX}, *text};
     struct kw_script_ask *same = find_ask(worker, STORE, sha1);
     if (same) return same;
-    worker->script_writes++;
+    worker->scripts.writes++;
     return ask(worker, STORE, sha1, argv, KW_ARRAY_LEN(argv), STORE_MS, on_stored);
 }
 
@@ -177,9 +184,9 @@ static bool may_share(struct kw_worker *worker, const struct kw_arg *text) {
 /* Whether one more text may be stored beside the requests. */
 static bool has_turn(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker), oldest_us = (uint64_t)STORES_BURST * STORE_EACH_US;
-    if (worker->script_turn_us + oldest_us < now_us) worker->script_turn_us = now_us - oldest_us;
-    if (worker->script_turn_us + STORE_EACH_US > now_us) return false;
-    worker->script_turn_us += STORE_EACH_US;
+    if (worker->scripts.registry->turn_us + oldest_us < now_us) worker->scripts.registry->turn_us = now_us - oldest_us;
+    if (worker->scripts.registry->turn_us + STORE_EACH_US > now_us) return false;
+    worker->scripts.registry->turn_us += STORE_EACH_US;
     return true;
 }
 
@@ -197,7 +204,7 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
         kw_scripts_set_shared(scripts, sha1, true);
     } else {
         uint64_t now_us = kw_worker_now_us(worker);
-        struct kw_script_use *use = kw_script_use_of_digest(worker->script_uses, one->sha1, KW_SHA1_HEX, now_us);
+        struct kw_script_use *use = kw_script_use_of_digest(worker->scripts.uses, one->sha1, KW_SHA1_HEX, now_us);
         use->absent_until_us = now_us + (reply[0] == '-' ? DOWN_US : ABSENT_US);
     }
     finish(one, NULL);
@@ -230,10 +237,10 @@ static void on_listed(struct kw_own_call *own, char *text, size_t len) {
     struct kw_functions *functions = text ? kw_functions_new(text, len) : NULL;
     bool ends = kw_functions_reach(functions, &(struct kw_arg){one->name.data, one->name.len}) || !ask_next_shard(one);
     kw_free(text);
-    if (ends && functions && one->asked_us >= worker->functions_us) {
-        kw_functions_free(worker->functions);
-        worker->functions = functions;
-        worker->functions_us = one->asked_us;
+    if (ends && functions && one->asked_us >= worker->scripts.registry->functions_us) {
+        kw_functions_free(worker->scripts.functions);
+        worker->scripts.functions = functions;
+        worker->scripts.registry->functions_us = one->asked_us;
     } else {
         kw_functions_free(functions);
     }
@@ -272,9 +279,9 @@ static enum kw_script_turn turn_of_digest(struct kw_session *session, const stru
     struct kw_worker *worker = session->worker;
     if (!sha1->data) return KW_TURN_RUNS;
     struct kw_script_use *use =
-        kw_script_use_of_digest(worker->script_uses, sha1->data, sha1->len, kw_worker_now_us(worker));
+        kw_script_use_of_digest(worker->scripts.uses, sha1->data, sha1->len, kw_worker_now_us(worker));
     if (!use) return KW_TURN_RUNS;
-    worker->script_use = kw_script_use_ref(worker->script_uses, use);
+    worker->scripts.use = kw_script_use_ref(worker->scripts.uses, use);
     if (KW_LIKELY(!lacks(worker, use)) || was_asked(session)) return KW_TURN_RUNS;
     return wait_for(session, fetch(worker, use->name));
 }
@@ -282,16 +289,16 @@ static enum kw_script_turn turn_of_digest(struct kw_session *session, const stru
 static void note_text(struct kw_worker *worker, const struct kw_arg *text) {
     struct kw_scripts *scripts = scripts_of(worker);
     uint64_t now_us = kw_worker_now_us(worker);
-    struct kw_script_use *use = kw_script_use_of_text(worker->script_uses, text, now_us);
+    struct kw_script_use *use = kw_script_use_of_text(worker->scripts.uses, text, now_us);
     if (KW_UNLIKELY(!use || use->known != kw_scripts_changes(scripts))) {
         char sha1[KW_SHA1_HEX + 1];
         bool unshared = kw_scripts_add(scripts, text->data, text->len, sha1);
-        use = kw_script_use_of_digest(worker->script_uses, sha1, KW_SHA1_HEX, now_us);
+        use = kw_script_use_of_digest(worker->scripts.uses, sha1, KW_SHA1_HEX, now_us);
         use->known = kw_scripts_changes(scripts);
-        kw_script_use_set_text(worker->script_uses, text, use);
+        kw_script_use_set_text(worker->scripts.uses, text, use);
         if (unshared && may_share(worker, text) && has_turn(worker)) store(worker, sha1, text);
     }
-    worker->script_use = kw_script_use_ref(worker->script_uses, use);
+    worker->scripts.use = kw_script_use_ref(worker->scripts.uses, use);
 }
 
 static enum kw_script_turn turn_of_load(struct kw_session *session, const struct kw_arg *text) {
@@ -337,7 +344,7 @@ static enum kw_script_turn turn_of_exists(struct kw_session *session, const stru
     struct kw_script_ask *last = NULL;
     for (size_t i = 0; i < argc && argc <= EXISTS_MAX && !was_asked(session); i++) {
         struct kw_script_use *use =
-            kw_script_use_of_digest(worker->script_uses, argv[i].data, argv[i].len, kw_worker_now_us(worker));
+            kw_script_use_of_digest(worker->scripts.uses, argv[i].data, argv[i].len, kw_worker_now_us(worker));
         if (use && lacks(worker, use)) last = fetch(worker, use->name);
     }
     /* The service answers in the order of the questions. */
@@ -362,21 +369,22 @@ static uint64_t code_within_us(struct kw_session *session, const struct kw_comma
         if (maps || (kw_families_strictest(space->families)->stream_maxlen && found.family >= 0)) return FUNCTIONS_US;
         /* A function that computes key names runs as a script, because one of them can belong to a family. */
         if (kw_families_affect_scripts(space->families)) {
-            if (kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_ROAMS) return FUNCTIONS_US;
+            if (kw_functions_reach(session->worker->scripts.functions, &argv[1]) & KW_REACH_ROAMS) return FUNCTIONS_US;
             native_us = NATIVE_US;
         }
     }
     if (space && kw_space_is_whole(space)) return native_us;
     if (!kw_server_limits(session->worker->server)->cross_slot) {
         if (kw_library_has(&argv[1])) return 0;
-        return kw_functions_reach(session->worker->functions, &argv[1]) & KW_REACH_NODE ? FUNCTIONS_US : NATIVE_US;
+        return kw_functions_reach(session->worker->scripts.functions, &argv[1]) & KW_REACH_NODE ? FUNCTIONS_US
+                                                                                                : NATIVE_US;
     }
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
     if (session->transaction || plan.crosses) return FUNCTIONS_US;
     if (kw_library_has(&argv[1])) return native_us;
     bool tagged = plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len);
-    unsigned reach = kw_functions_reach(session->worker->functions, &argv[1]);
+    unsigned reach = kw_functions_reach(session->worker->scripts.functions, &argv[1]);
     return reach & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS) ? FUNCTIONS_US : NATIVE_US;
 }
 
@@ -386,13 +394,13 @@ static enum kw_script_turn turn_of_function(struct kw_session *session, const st
     const struct kw_arg *name = &argv[1];
     uint64_t now_us = kw_worker_now_us(worker);
     if (!name->data) return KW_TURN_RUNS;
-    const struct kw_script_use *use = kw_script_use_of_function(worker->script_uses, name, now_us);
-    worker->script_use = kw_script_use_ref(worker->script_uses, use);
+    const struct kw_script_use *use = kw_script_use_of_function(worker->scripts.uses, name, now_us);
+    worker->scripts.use = kw_script_use_ref(worker->scripts.uses, use);
     uint64_t within_us = was_asked(session) ? 0 : code_within_us(session, cmd, argv, argc);
     if (!within_us) return KW_TURN_RUNS;
-    bool known = worker->functions_us > worker->server->functions_changed_us + CHANGING_US &&
-                 kw_functions_reach(worker->functions, name);
-    if (known && now_us - worker->functions_us < within_us) return KW_TURN_RUNS;
+    bool known = worker->scripts.registry->functions_us > worker->server->functions_changed_us + CHANGING_US &&
+                 kw_functions_reach(worker->scripts.functions, name);
+    if (known && now_us - worker->scripts.registry->functions_us < within_us) return KW_TURN_RUNS;
     if (session->pipeline.queue_head) { /* FUNCTION LOAD may be among those before it */
         session->pipeline.wait_idle = true;
         return KW_TURN_WAITS;
@@ -418,8 +426,8 @@ enum kw_script_turn kw_script_texts_turn(struct kw_session *session, const struc
                                          const struct kw_arg *argv, size_t argc) {
     struct kw_worker *worker = session->worker;
     bool calls = cmd->flags & KW_CMD_MOVABLEKEYS;
-    if (KW_UNLIKELY(!worker->script_uses) && (calls || cmd->serving->handler == KW_HANDLER_script_exists)) {
-        worker->script_uses = kw_script_uses_new();
+    if (KW_UNLIKELY(!worker->scripts.uses) && (calls || cmd->serving->handler == KW_HANDLER_script_exists)) {
+        worker->scripts.uses = kw_script_uses_new();
     }
     if (!calls) return session->transaction ? KW_TURN_RUNS : turn_of_script(session, cmd, argv, argc);
     if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) return turn_of_digest(session, &argv[1]);
@@ -469,12 +477,12 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
 
 void kw_script_texts_tick(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
-    if (!worker->script_uses || now_us < worker->script_report_us) return;
-    worker->script_report_us = now_us + REPORT_US;
+    if (!worker->scripts.uses || now_us < worker->scripts.registry->report_us) return;
+    worker->scripts.registry->report_us = now_us + REPORT_US;
     struct kw_arg argv[REPORT_MAX + 3] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"USED", 4}};
     size_t argc = 3, at = 0;
     for (struct kw_script_use *use;
-         argc < KW_ARRAY_LEN(argv) && (use = kw_script_uses_next(worker->script_uses, &at));) {
+         argc < KW_ARRAY_LEN(argv) && (use = kw_script_uses_next(worker->scripts.uses, &at));) {
         if (use->function || use->calls == use->reported) continue;
         use->reported = use->calls;
         if (kw_scripts_touch(scripts_of(worker), use->name)) argv[argc++] = (struct kw_arg){use->name, KW_SHA1_HEX};
@@ -482,13 +490,18 @@ void kw_script_texts_tick(struct kw_worker *worker) {
     if (argc > 3 && kw_worker_leader(worker)) ask(worker, REPORT, "", argv, argc, REPORT_MS, on_reported);
 }
 
+void kw_script_texts_init(struct kw_worker *worker) {
+    worker->scripts.registry = kw_calloc(1, sizeof(*worker->scripts.registry));
+}
+
 void kw_script_texts_free(struct kw_worker *worker) {
-    while (worker->script_asks) {
-        struct kw_script_ask *one = worker->script_asks;
-        worker->script_asks = one->next;
+    while (worker->scripts.registry->asks) {
+        struct kw_script_ask *one = worker->scripts.registry->asks;
+        worker->scripts.registry->asks = one->next;
         kw_str_deinit(&one->name);
         kw_free(one);
     }
-    kw_script_uses_free(worker->script_uses);
-    kw_functions_free(worker->functions);
+    kw_free(worker->scripts.registry);
+    kw_script_uses_free(worker->scripts.uses);
+    kw_functions_free(worker->scripts.functions);
 }

@@ -30,7 +30,7 @@ enum kw_script_turn {
 
 /*
  * To be called for a command flagged KW_CMD_NOSCRIPT, with the client's own words, before it runs. If it calls a script
- * or function, worker->script_use refers to the row that counts it.
+ * or function, worker->scripts.use refers to the row that counts it.
  */
 enum kw_script_turn kw_script_texts_turn(struct kw_session *session, const struct kw_command *cmd,
                                          const struct kw_arg *argv, size_t argc);
@@ -41,7 +41,8 @@ void kw_script_texts_taken(struct kw_session *session);
 void kw_script_texts_leave(struct kw_session *session);
 /* About ten times a second: now and then tells the service which scripts are in use, so that it keeps them. */
 void kw_script_texts_tick(struct kw_worker *worker);
-/* The worker has ended. */
+/* Create and free the worker's state, before its loop starts and after it has ended. */
+void kw_script_texts_init(struct kw_worker *worker);
 void kw_script_texts_free(struct kw_worker *worker);
 
 #endif

@@ -67,7 +67,7 @@ static void add_shard(struct row *row, const char *addr) {
 static void visit(struct kw_worker *worker, void *context) {
     size_t at = 0;
     const struct kw_script_use *use;
-    while (worker->script_uses && (use = kw_script_uses_next(worker->script_uses, &at))) {
+    while (worker->scripts.uses && (use = kw_script_uses_next(worker->scripts.uses, &at))) {
         if (!use->calls) continue;
         struct row *row = row_of(context, use);
         kw_script_use_add(&row->use, use);

@@ -8,7 +8,7 @@
 
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
     kw_stats_add(sum, &worker->stats);
-    sum->clients += worker->session_count;
+    sum->clients += worker->clients.count;
     sum->pool_bytes += kw_pool_bytes(worker->pool);
     for (struct kw_session *s = worker->sessions; s; s = s->next) {
         sum->inflight += s->pipeline.inflight;

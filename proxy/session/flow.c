@@ -64,7 +64,7 @@ static bool window_is_full(const struct kw_session *session) {
     size_t reply_bytes = (size_t)session->pipeline.reply_avg + 1;
     size_t expected = (session->pipeline.inflight + 1) * reply_bytes;
     if (KW_LIKELY(expected <= SHARE_BYTES) || session->pipeline.inflight < 4) return false;
-    return expected > WINDOW_BYTES || session->worker->awaited * reply_bytes > WORKER_BYTES;
+    return expected > WINDOW_BYTES || session->worker->links.awaited * reply_bytes > WORKER_BYTES;
 }
 
 bool kw_flow_full(const struct kw_session *session) {

@@ -331,7 +331,7 @@ static void check_query_limit(struct kw_session *session) {
 static void keep_rest(struct kw_session *session, struct input *in) {
     if (session->pipeline.closing || in->len == 0) return;
     struct kw_intake *intake = intake_get(session);
-    if (!intake->backlog.bytes) intake->came_us = session->worker->came_us;
+    if (!intake->backlog.bytes) intake->came_us = session->worker->clock.came_us;
     if (kw_outq_add_try(&intake->backlog, session->worker->pool, in->chunk, in->off, in->len)) {
         out_of_memory(session);
     }
@@ -349,7 +349,7 @@ void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t 
 void kw_intake_resume(struct kw_session *session) {
     size_t done = 0;
     (void)kw_worker_now_us(session->worker); /* the first call in a turn sets came_us, too */
-    if (session->intake) session->worker->came_us = session->intake->came_us;
+    if (session->intake) session->worker->clock.came_us = session->intake->came_us;
     while (!session->pipeline.closing && kw_intake_waiting(session) && !kw_flow_full(session) && done < RESUME_SLICE) {
         struct kw_seg *seg = session->intake->backlog.head;
         if (!seg) {

@@ -1,4 +1,4 @@
-/* See linger.h. worker->lingerers is a list by session->prev and next, newest first. */
+/* See linger.h. worker->clients.lingerers is a list by session->prev and next, newest first. */
 #include "proxy/session/linger.h"
 
 #include <linux/sockios.h>
@@ -26,10 +26,10 @@ static void end(struct kw_session *session) {
     if (session->prev) {
         session->prev->next = session->next;
     } else {
-        worker->lingerers = session->next;
+        worker->clients.lingerers = session->next;
     }
     if (session->next) session->next->prev = session->prev;
-    worker->lingerer_count--;
+    worker->clients.lingerer_count--;
     if (kw_delivery_pending(session)) kw_delivery_settle(session);
     kw_stream_close(&session->stream);
 }
@@ -51,7 +51,7 @@ static const struct kw_stream_user lingerer = {
 
 bool kw_linger_begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
-    if (worker->stopping || worker->lingerer_count >= LINGERERS_MAX) return false;
+    if (worker->stopping || worker->clients.lingerer_count >= LINGERERS_MAX) return false;
     if (queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
     /* A client that takes its reply and leaves would answer these bytes with a reset, as if it had got nothing. */
     if (!kw_delivery_pending(session)) kw_stream_notify_close(&session->stream);
@@ -60,10 +60,10 @@ bool kw_linger_begin(struct kw_session *session) {
     session->quiet = false;
     session->last_s = now_s(worker);
     session->prev = NULL;
-    session->next = worker->lingerers;
-    if (worker->lingerers) worker->lingerers->prev = session;
-    worker->lingerers = session;
-    worker->lingerer_count++;
+    session->next = worker->clients.lingerers;
+    if (worker->clients.lingerers) worker->clients.lingerers->prev = session;
+    worker->clients.lingerers = session;
+    worker->clients.lingerer_count++;
     session->stream.user = &lingerer;
     kw_stream_read(&session->stream, true);
     return true;
@@ -71,7 +71,7 @@ bool kw_linger_begin(struct kw_session *session) {
 
 void kw_linger_tick(struct kw_worker *worker) {
     struct kw_session *next;
-    for (struct kw_session *session = worker->lingerers; session; session = next) {
+    for (struct kw_session *session = worker->clients.lingerers; session; session = next) {
         next = session->next;
         uint32_t age_s = now_s(worker) - session->last_s;
         if (kw_delivery_pending(session) && kw_delivery_is_known(session)) {
@@ -85,5 +85,5 @@ void kw_linger_tick(struct kw_worker *worker) {
 }
 
 void kw_linger_stop(struct kw_worker *worker) {
-    while (worker->lingerers) end(worker->lingerers);
+    while (worker->clients.lingerers) end(worker->clients.lingerers);
 }

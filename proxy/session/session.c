@@ -69,8 +69,8 @@ static void leave_lists(struct kw_session *session) {
         worker->sessions = session->next;
     }
     if (session->next) session->next->prev = session->prev;
-    worker->session_count--;
-    atomic_fetch_sub_explicit(&worker->load, 1, memory_order_relaxed);
+    worker->clients.count--;
+    atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
 }
 
 void kw_session_close(struct kw_session *session) {
@@ -81,7 +81,7 @@ void kw_session_close(struct kw_session *session) {
     kw_release_all(&session->pipeline);
     kw_session_reader.closing(session);
     kw_session_logout(session);
-    if (session->pipeline.stalls_link) worker->recheck_paused = true;
+    if (session->pipeline.stalls_link) worker->links.recheck_paused = true;
     kw_stream_read(&session->stream, false);
     /* The handle is closed at the end of the turn: callers may still look at the session. */
     kw_session_mark_dirty(session);
@@ -114,7 +114,7 @@ static void stop_reading(struct kw_session *session) {
     session->paused = true;
     if (!session->stuck_ms) session->stuck_ms = kw_worker_mark_ms(session->worker);
     /* Links that were paused until this client reads go on, or both sides would wait. */
-    if (session->pipeline.stalls_link) session->worker->recheck_paused = true;
+    if (session->pipeline.stalls_link) session->worker->links.recheck_paused = true;
 }
 
 /*
@@ -182,7 +182,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
     session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
     worker->stats.bytes_in += len;
     if (KW_UNLIKELY(is_deaf(session))) return;
-    worker->came_us = kw_worker_now_us(worker);
+    worker->clock.came_us = kw_worker_now_us(worker);
     kw_intake_bytes(session, worker->rbuf, 0, len);
     if (session->pipeline.closing || !kw_intake_waiting(session)) return;
     if (!kw_flow_full(session)) {
@@ -242,7 +242,7 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
     session->next = worker->sessions;
     if (worker->sessions) worker->sessions->prev = session;
     worker->sessions = session;
-    worker->session_count++;
+    worker->clients.count++;
     worker->stats.connections++;
     if (kw_stream_open(&session->stream, fd) ||
         (port_kind & KW_PORT_TLS && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {
@@ -284,7 +284,7 @@ static void flush(struct kw_session *session) {
     if (!write_out(session)) return;
     if (session->pipeline.stalls_link && kw_flow_caught_up(session)) {
         session->pipeline.stalls_link = false;
-        worker->recheck_paused = true;
+        worker->links.recheck_paused = true;
     }
     if (session->pipeline.close_after_reply && everything_left(session)) {
         session->answered = true;
@@ -295,7 +295,7 @@ static void flush(struct kw_session *session) {
 }
 
 void kw_session_flush_large(struct kw_worker *worker) {
-    for (struct kw_pipeline *pipeline = worker->dirty_pipelines; pipeline; pipeline = pipeline->dirty_next) {
+    for (struct kw_pipeline *pipeline = worker->clients.dirty; pipeline; pipeline = pipeline->dirty_next) {
         if (pipeline->out.bytes >= KW_REF_MIN && !pipeline->closing) write_out(kw_session_of(pipeline));
     }
 }
@@ -312,9 +312,9 @@ static void end_connection(struct kw_session *session) {
 
 void kw_session_flush_all(struct kw_worker *worker) {
     struct kw_pipeline *pipeline;
-    while ((pipeline = worker->dirty_pipelines)) {
+    while ((pipeline = worker->clients.dirty)) {
         struct kw_session *session = kw_session_of(pipeline);
-        worker->dirty_pipelines = pipeline->dirty_next;
+        worker->clients.dirty = pipeline->dirty_next;
         pipeline->dirty = false;
         if (!session->pipeline.closing && session->intake_due) {
             session->intake_due = false;

@@ -32,8 +32,8 @@ static struct kw_session *session_by_id(struct kw_worker *worker, uint64_t id) {
 }
 
 static struct kw_session *target_by_id(struct kw_worker *worker, uint64_t id) {
-    for (size_t i = 0; i < worker->target_count; i++) {
-        if (worker->targets[i]->pipeline.id == id) return worker->targets[i];
+    for (size_t i = 0; i < worker->tracking->target_count; i++) {
+        if (worker->tracking->targets[i]->pipeline.id == id) return worker->tracking->targets[i];
     }
     return NULL;
 }
@@ -41,15 +41,16 @@ static struct kw_session *target_by_id(struct kw_worker *worker, uint64_t id) {
 void kw_tracking_make_target(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (target_by_id(worker, session->pipeline.id)) return;
-    worker->targets = kw_realloc(worker->targets, (worker->target_count + 1) * sizeof(struct kw_session *));
-    worker->targets[worker->target_count++] = session;
+    worker->tracking->targets =
+        kw_realloc(worker->tracking->targets, (worker->tracking->target_count + 1) * sizeof(struct kw_session *));
+    worker->tracking->targets[worker->tracking->target_count++] = session;
 }
 
 void kw_tracking_leave_target(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
-    for (size_t i = 0; i < worker->target_count; i++) {
-        if (worker->targets[i] != session) continue;
-        worker->targets[i] = worker->targets[--worker->target_count];
+    for (size_t i = 0; i < worker->tracking->target_count; i++) {
+        if (worker->tracking->targets[i] != session) continue;
+        worker->tracking->targets[i] = worker->tracking->targets[--worker->tracking->target_count];
         return;
     }
 }

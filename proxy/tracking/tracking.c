@@ -390,9 +390,9 @@ static struct kw_tracker *tracker_new(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     struct kw_tracker *tracker = kw_calloc(1, sizeof(*tracker));
     tracker->session = session;
-    tracker->next = worker->trackers;
-    if (worker->trackers) worker->trackers->prev = tracker;
-    worker->trackers = tracker;
+    tracker->next = worker->tracking->trackers;
+    if (worker->tracking->trackers) worker->tracking->trackers->prev = tracker;
+    worker->tracking->trackers = tracker;
     return tracker;
 }
 
@@ -421,7 +421,7 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     *options = (struct kw_tracking_options){0};
     tracker->broken = false;
     session->pipeline.tracking = true;
-    session->worker->route_seq++;
+    session->worker->routes.seq++;
     if (again && !before.redirect == !tracker->options.redirect) {
         /* The nodes keep what they have recorded. */
         say_again(tracker, tracker->options.prefix_count - before.prefix_count);
@@ -462,7 +462,7 @@ void kw_tracking_stop(struct kw_session *session) {
     if (tracker->prev) {
         tracker->prev->next = tracker->next;
     } else {
-        worker->trackers = tracker->next;
+        worker->tracking->trackers = tracker->next;
     }
     if (tracker->next) tracker->next->prev = tracker->prev;
     kw_tracking_options_deinit(&tracker->options);
@@ -470,7 +470,7 @@ void kw_tracking_stop(struct kw_session *session) {
     session->rare->tracker = NULL;
     session->pipeline.tracking = false;
     session->pipeline.caching = KW_CACHING_UNSAID;
-    worker->route_seq++;
+    worker->routes.seq++;
 }
 
 /* Changes the protocol of the links, while the nodes go on tracking. A link on which that fails is closed. */
@@ -510,7 +510,7 @@ void kw_tracking_next_command(struct kw_session *session, const struct kw_comman
 
 void kw_tracking_flush_all(struct kw_worker *worker) {
     struct kw_tracker *next;
-    for (struct kw_tracker *tracker = worker->trackers; tracker; tracker = next) {
+    for (struct kw_tracker *tracker = worker->tracking->trackers; tracker; tracker = next) {
         next = tracker->next;
         if (!tracker->session->pipeline.closing) flush(tracker);
     }
@@ -519,7 +519,7 @@ void kw_tracking_flush_all(struct kw_worker *worker) {
 /* In BCAST mode every primary sends invalidations, so a link to each is needed. */
 void kw_tracking_tick(struct kw_worker *worker) {
     struct kw_tracker *next_tracker;
-    for (struct kw_tracker *tracker = worker->trackers; tracker; tracker = next_tracker) {
+    for (struct kw_tracker *tracker = worker->tracking->trackers; tracker; tracker = next_tracker) {
         next_tracker = tracker->next;
         struct tracked_node *next;
         for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = next) {

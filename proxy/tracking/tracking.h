@@ -26,6 +26,13 @@ struct kw_request;
 struct kw_session;
 struct kw_worker;
 
+/* A worker's share of CLIENT TRACKING. Starts as all zeros. */
+struct kw_tracking_state {
+    struct kw_tracker *trackers; /* list; the sessions own them */
+    struct kw_session **targets; /* owned array of the clients that receive redirected invalidations */
+    size_t target_count;
+};
+
 struct kw_tracking_options {
     bool bcast, optin, optout, noloop;
     uint64_t redirect;        /* client id; 0: none */

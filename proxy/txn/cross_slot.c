@@ -84,7 +84,7 @@ static bool function_may_leave_slot(const struct kw_worker *worker, const struct
                                     const struct kw_arg *first_key) {
     if (kw_library_has(name)) return false;
     bool tagged = first_key && kw_slot_has_tag(first_key->data, first_key->len);
-    return kw_functions_reach(worker->functions, name) & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS);
+    return kw_functions_reach(worker->scripts.functions, name) & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS);
 }
 
 static bool has_text(struct kw_worker *worker, const struct kw_script_use *use) {
@@ -105,7 +105,7 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
     if (words && (kw_arg_is(&argv[words], "sort") || kw_arg_is(&argv[words], "sort_ro"))) return true;
     const struct kw_arg *first_key = plan->slot >= 0 ? &argv[3] : NULL;
     const struct kw_script_use *use =
-        worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
     unsigned reach;
     if (use && use->function) { /* even if it has been rewritten as a script */
         reach = function_may_leave_slot(worker, &(struct kw_arg){use->name, strlen(use->name)}, first_key)
@@ -127,7 +127,7 @@ bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_co
                                   size_t argc, const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
     const struct kw_script_use *use =
-        worker->script_uses ? kw_script_use_at(worker->script_uses, worker->script_use) : NULL;
+        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
     if (use && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && !use->function && use->reach &&
         !(use->reach & KW_REACH_ROAMS))
         return false;
@@ -141,7 +141,7 @@ static struct kw_script_profile *profile_of_call(struct kw_worker *worker, const
     struct kw_scripts *scripts = worker->server->scripts;
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_profile_of_text(profiles, scripts, &word);
     if (kw_name_rule(cmd) == KW_NAMES_FUNCTION)
-        word = (struct kw_arg){kw_functions_script(worker->functions, &word, scripts), KW_SHA1_HEX};
+        word = (struct kw_arg){kw_functions_script(worker->scripts.functions, &word, scripts), KW_SHA1_HEX};
     return word.data ? kw_script_profile_of_digest(profiles, scripts, &word) : NULL;
 }
 
@@ -199,7 +199,8 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
         kw_script_profile_runtime(kw_txn_engine_profiles(worker), profile, worker->server->scripts);
     bool read_only = is_read_only_call(cmd, profile);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
-    if (!read_only && kw_txn_engine_can_lock(worker)) kw_txn_engine_new_name(worker, worker->names_durable, name);
+    if (!read_only && kw_txn_engine_can_lock(worker))
+        kw_txn_engine_new_name(worker, worker->keyspace.names_durable, name);
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + argc);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);
@@ -290,7 +291,7 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
 
 static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
-    req->replicas = session->worker->names_durable;
+    req->replicas = session->worker->keyspace.names_durable;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
     session->pipeline.wait_idle = true;
     return req;
@@ -319,7 +320,7 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
     add_command(session->worker, &job, cmd, argv, argc);
     if (is_script(cmd)) { /* for KEYWAY SCRIPTS */
         job.client->flags |= KW_REQF_SCRIPT;
-        job.client->script_use = session->worker->script_use;
+        job.client->script_use = session->worker->scripts.use;
         job.client->sent_us = job.client->start_us;
         job.client->slot = (int16_t)job.program.commands[0].slot;
     }

@@ -108,7 +108,7 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
     if (form ? read_timeout(timeout, now_us, &want.until_us, &frame)
              : read_streams(cmd, argv, argc, now_us, &want, &frame)) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
-        req->replicas = session->worker->names_durable;
+        req->replicas = session->worker->keyspace.names_durable;
         if (pipeline->space) kw_names_mark(req, pipeline->space);
         kw_str_resp_array(&frame, argc);
         for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);

@@ -35,7 +35,7 @@ struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
 static void on_timer(uv_timer_t *timer) {
     struct kw_txn_engine *engine = timer->data;
     engine->timer_fired = true;
-    uv_async_send(&engine->worker->wakeup); /* the loop would otherwise wait for I/O first */
+    kw_worker_wake(engine->worker); /* the loop would otherwise wait for I/O first */
 }
 
 struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker) {
@@ -65,7 +65,7 @@ static void arm_timer(struct kw_txn_engine *engine, uint64_t wake_us) {
 
 static unsigned shard_of(void *ctx, unsigned slot) {
     const struct kw_worker *worker = ctx;
-    return worker->owner[slot];
+    return worker->routes.owner[slot];
 }
 
 static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
@@ -357,7 +357,7 @@ void kw_txn_engine_turn(struct kw_worker *worker) {
 /* Applies SCRIPT KILL and 'script-kill-after', and publishes what another SCRIPT KILL would find. */
 static void check_long_scripts(struct kw_worker *worker) {
     uint64_t kill_us = kw_server_limits(worker->server)->script_kill_us;
-    bool requested = atomic_exchange(&worker->kill_long_scripts, false);
+    bool requested = atomic_exchange(&worker->scripts.kill_long_running, false);
     unsigned states = 0;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         enum kw_txn_script_state state = kw_txn_script_state(run->txn);
@@ -370,14 +370,14 @@ static void check_long_scripts(struct kw_worker *worker) {
             states |= 1U << state;
         }
     }
-    atomic_store(&worker->long_scripts, states);
+    atomic_store(&worker->scripts.long_running, states);
 }
 
 enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
     unsigned states = 0;
     for (unsigned i = 0; i < server->worker_count; i++) {
-        unsigned own = atomic_load(&server->workers[i].long_scripts);
-        if (own & 1U << KW_TXN_SCRIPT_KILLABLE) atomic_store(&server->workers[i].kill_long_scripts, true);
+        unsigned own = atomic_load(&server->workers[i].scripts.long_running);
+        if (own & 1U << KW_TXN_SCRIPT_KILLABLE) atomic_store(&server->workers[i].scripts.kill_long_running, true);
         states |= own;
     }
     if (states & 1U << KW_TXN_SCRIPT_KILLABLE) return KW_TXN_SCRIPT_KILLABLE;
@@ -392,7 +392,7 @@ void kw_txn_engine_abandon(struct kw_worker *worker) {
         kw_txn_run_wake(run);
     }
     for (struct kw_node *node = worker->nodes; node; node = node->next) kw_node_close_links(node, "shutting down");
-    uv_async_send(&worker->wakeup);
+    kw_worker_wake(worker);
 }
 
 void kw_txn_engine_tick(struct kw_worker *worker) {
@@ -404,7 +404,7 @@ void kw_txn_engine_tick(struct kw_worker *worker) {
     }
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
-    if (kw_txn_engine_has_work(worker)) uv_async_send(&worker->wakeup);
+    if (kw_txn_engine_has_work(worker)) kw_worker_wake(worker);
 }
 
 void kw_txn_engine_stop(struct kw_worker *worker) {

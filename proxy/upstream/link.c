@@ -274,14 +274,14 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
 void kw_link_mark_dirty(struct kw_link *link) {
     if (link->dirty) return;
     link->dirty = true;
-    link->dirty_next = link->worker->dirty_links;
-    link->worker->dirty_links = link;
+    link->dirty_next = link->worker->links.dirty;
+    link->worker->links.dirty = link;
 }
 
 void kw_link_flush_all(struct kw_worker *worker) {
     struct kw_link *link;
-    while ((link = worker->dirty_links)) {
-        worker->dirty_links = link->dirty_next;
+    while ((link = worker->links.dirty)) {
+        worker->links.dirty = link->dirty_next;
         link->dirty = false;
         if (link->closing) {
             start_close(link);
@@ -313,7 +313,7 @@ static void fifo_push(struct kw_link *link, struct kw_request *req) {
         link->head = req;
     }
     link->tail = req;
-    link->worker->awaited++;
+    link->worker->links.awaited++;
     req->sent_us = kw_worker_now_us(link->worker);
 }
 
@@ -324,7 +324,7 @@ struct kw_request *kw_link_pop(struct kw_link *link) {
         link->tail = NULL;
         link->repeated = 0;
     }
-    link->worker->awaited--;
+    link->worker->links.awaited--;
     req->link_next = NULL;
     kw_request_prefetch(link->head);
     return req;
@@ -538,7 +538,7 @@ void kw_link_check_pause(struct kw_link *link) {
     if (pause) link->head->pipeline->stalls_link = true;
     if (pause == link->paused) return;
     link->paused = pause;
-    link->worker->route_seq++;
+    link->worker->routes.seq++;
     if (pause) {
         kw_stream_read(&link->stream, false);
     } else if (!link->closing) {

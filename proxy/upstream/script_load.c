@@ -41,7 +41,7 @@ bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t
  */
 static uint64_t eviction_clock(struct kw_worker *worker) {
     if (!kw_command_accepts_newer()) return 0;
-    return worker->eval_calls + kw_scripts_moment(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
+    return worker->links.eval_calls + kw_scripts_moment(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
 }
 
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
@@ -107,5 +107,5 @@ void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const
     kw_script_seed_prepare(link, req->sets_seed);
     if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
     kw_script_marker_send(link, req, KW_MARKER_SCRIPT);
-    link->worker->eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
+    link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }

@@ -40,16 +40,16 @@ void kw_node_set_name(struct kw_node *node, const char *name) {
 /* Gives the node the lowest free row of the worker's table. Row 0 is never used. */
 static void take_index(struct kw_worker *worker, struct kw_node *node) {
     unsigned at = 1;
-    while (at < worker->node_table_size && worker->node_table[at]) at++;
-    if (at >= worker->node_table_size) {
-        unsigned size = worker->node_table_size * 2;
+    while (at < worker->routes.node_table_size && worker->routes.node_table[at]) at++;
+    if (at >= worker->routes.node_table_size) {
+        unsigned size = worker->routes.node_table_size * 2;
         KW_ASSERT(size <= UINT16_MAX + 1U);
-        worker->node_table = kw_realloc(worker->node_table, size * sizeof(struct kw_node *));
-        memset(worker->node_table + worker->node_table_size, 0,
-               (size - worker->node_table_size) * sizeof(struct kw_node *));
-        worker->node_table_size = size;
+        worker->routes.node_table = kw_realloc(worker->routes.node_table, size * sizeof(struct kw_node *));
+        memset(worker->routes.node_table + worker->routes.node_table_size, 0,
+               (size - worker->routes.node_table_size) * sizeof(struct kw_node *));
+        worker->routes.node_table_size = size;
     }
-    worker->node_table[at] = node;
+    worker->routes.node_table[at] = node;
     node->index = (uint16_t)at;
 }
 
@@ -74,8 +74,8 @@ void kw_node_close_links(struct kw_node *node, const char *why) {
 }
 
 static bool node_is_named(struct kw_worker *worker, const struct kw_node *node) {
-    for (uint32_t at = 0; at < worker->irregular_count; at++) {
-        for (struct kw_request *req = worker->irregular[at]->active_head; req; req = req->active_next) {
+    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++) {
+        for (struct kw_request *req = worker->dispatch.irregular[at]->active_head; req; req = req->active_next) {
             if (req->target == node) return true;
         }
     }
@@ -98,7 +98,7 @@ void kw_node_sweep(struct kw_worker *worker) {
         }
         *at = node->next;
         forget_successor(worker, node);
-        worker->node_table[node->index] = NULL;
+        worker->routes.node_table[node->index] = NULL;
         kw_free(node->replicas);
         kw_str_deinit(&node->functions.best);
         kw_free(node->host);
@@ -128,7 +128,7 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     if (!link) return NULL;
     node->links[kind][node->link_count[kind]++] = link;
     /* Clients' next requests may now take another link than those in flight. */
-    if (count > 0) node->worker->route_seq++;
+    if (count > 0) node->worker->routes.seq++;
     return link;
 }
 
@@ -150,7 +150,7 @@ struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint6
     struct kw_link *more = add_link(node, kind);
     if (more || count == 0) return more;
     /* No link can be added. A link that is paused for its only client has to go on reading for the others. */
-    node->worker->recheck_paused = true;
+    node->worker->links.recheck_paused = true;
     return links[client_id % count];
 }
 
@@ -169,9 +169,9 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
 static bool has_room(struct kw_node *node) {
     struct kw_worker *worker = node->worker;
     uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us < worker->no_room_until_us) return false;
+    if (now_us < worker->links.no_room_until_us) return false;
     if (kw_server_has_room(worker->server, uv_backend_fd(&worker->loop))) return true;
-    worker->no_room_until_us = now_us + NO_ROOM_US;
+    worker->links.no_room_until_us = now_us + NO_ROOM_US;
     snprintf(node->last_error, sizeof(node->last_error), "no file descriptor available for a dedicated connection");
     return false;
 }
@@ -251,7 +251,7 @@ static void leave_shared(struct kw_link *link) {
             node->links[kind][node->link_count[kind]] = NULL;
         }
     }
-    node->worker->route_seq++;
+    node->worker->routes.seq++;
 }
 
 void kw_upstream_forget(struct kw_link *link) {
@@ -277,7 +277,7 @@ static void check_held(struct kw_link *link, uint64_t now_us) {
     bool held = req && req->flags & KW_REQF_SCRIPT && now_us - req->sent_us > HELD_US;
     if (held == link->held) return;
     link->held = held;
-    link->worker->route_seq++;
+    link->worker->routes.seq++;
 }
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
@@ -332,7 +332,7 @@ void kw_upstream_tick(struct kw_worker *worker) {
 }
 
 void kw_upstream_recheck_paused(struct kw_worker *worker) {
-    worker->recheck_paused = false;
+    worker->links.recheck_paused = false;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         for (struct kw_link *link = node->all; link; link = link->next) {
             if (link->paused) kw_link_check_pause(link);

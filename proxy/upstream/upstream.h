@@ -64,7 +64,7 @@ struct kw_node {
     struct kw_worker *worker;
     char *host; /* own */
     unsigned port;
-    uint16_t index;                                            /* in worker->node_table */
+    uint16_t index;                                            /* in worker->routes.node_table */
     char *addr;                                                /* own; host:port */
     char *alias;                                               /* own; name:port of redirects; NULL: none */
     struct kw_link *links[KW_LINK_SHARED_KINDS][KW_LINKS_MAX]; /* own; by kind, packed */

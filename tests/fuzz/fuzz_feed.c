@@ -128,14 +128,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     worker->server = &server;
     worker->pool = kw_pool_new();
     worker->pubsub = kw_pubsub_new(worker);
-    worker->now_valid = true;
+    worker->clock.now_valid = true;
     worker->nodes = &node;
     node.worker = worker;
     static struct kw_node *table[] = {NULL, &node};
-    worker->node_table = table;
-    worker->node_table_size = KW_ARRAY_LEN(table);
+    worker->routes.node_table = table;
+    worker->routes.node_table_size = KW_ARRAY_LEN(table);
     node.index = 1;
-    for (unsigned i = 0; i < KW_SLOT_COUNT; i++) worker->owner[i] = node.index;
+    for (unsigned i = 0; i < KW_SLOT_COUNT; i++) worker->routes.owner[i] = node.index;
     for (unsigned i = 0; i < CLIENTS; i++) {
         sessions[i] = kw_calloc(1, sizeof(*sessions[i]));
         sessions[i]->worker = sessions[i]->pipeline.worker = worker;
@@ -144,19 +144,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     feed_bytes(worker, sessions, data, size);
     kw_outq_clear(&feed_link.push, worker->pool);
-    worker->home_slot = -1; /* no other link is asked for any more */
-    memset(worker->owner, 0, sizeof(worker->owner));
+    worker->routes.home_slot = -1; /* no other link is asked for any more */
+    memset(worker->routes.owner, 0, sizeof(worker->routes.owner));
     worker->nodes = NULL;
     if (feed_link.owner) feed_link.owner->lost(&feed_link);
     KW_ASSERT(!feed_link.owner);
     for (unsigned i = 0; i < CLIENTS; i++) session_free(worker, sessions[i]);
     KW_ASSERT(kw_receivers_count(receivers, KW_TOPIC_CHANNEL) + kw_receivers_count(receivers, KW_TOPIC_PATTERN) == 0);
     kw_pubsub_free(worker->pubsub);
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
+    kw_request_pool_deinit(worker);
     kw_str_deinit(&worker->scratch);
     kw_pool_free(worker->pool);
     kw_receivers_free(receivers);

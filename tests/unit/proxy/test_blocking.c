@@ -28,7 +28,7 @@ static struct kw_request *made; /* of this test, if it is still there */
 static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
     worker->pool = kw_pool_new();
-    worker->now_valid = true;
+    worker->clock.now_valid = true;
     return 0;
 }
 
@@ -39,12 +39,7 @@ static void release(void) {
 
 static int tear_down(void **state KW_UNUSED) {
     if (made) release();
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
-    kw_outq_clear(&worker->park, worker->pool);
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(worker);
     return 0;
@@ -85,7 +80,7 @@ static void assert_frame(const struct kw_request *req, const char *line) {
 
 static struct kw_request *sent_request_of(const char *line) {
     struct kw_request *req = request_of(line);
-    worker->now_us = PARSED_US;
+    worker->clock.now_us = PARSED_US;
     kw_blocking_begin(worker, req);
     assert_frame(req, line); /* the first time it goes as it is */
     return req;
@@ -94,7 +89,7 @@ static struct kw_request *sent_request_of(const char *line) {
 /* What `line` becomes when it is sent again so long after it was sent first. */
 static void assert_shortened(const char *line, uint64_t passed_us, const char *want) {
     struct kw_request *req = sent_request_of(line);
-    worker->now_us = PARSED_US + passed_us;
+    worker->clock.now_us = PARSED_US + passed_us;
     kw_blocking_begin(worker, req);
     assert_frame(req, want);
     release();
@@ -167,10 +162,10 @@ static void test_names_are_no_options(void **state KW_UNUSED) {
 
 static void test_twice_takes_off_each_second_once(void **state KW_UNUSED) {
     struct kw_request *req = sent_request_of("BLPOP k 9");
-    worker->now_us = PARSED_US + 2000 * 1000;
+    worker->clock.now_us = PARSED_US + 2000 * 1000;
     kw_blocking_begin(worker, req);
     assert_frame(req, "BLPOP k 7.000");
-    worker->now_us += 500 * 1000;
+    worker->clock.now_us += 500 * 1000;
     kw_blocking_begin(worker, req);
     assert_frame(req, "BLPOP k 6.500");
     release();
@@ -187,7 +182,7 @@ static void test_what_is_no_timeout_is_left_to_the_node(void **state KW_UNUSED) 
 static void test_large_frames_are_left_alone(void **state KW_UNUSED) {
     struct kw_request *req = sent_request_of("BLPOP k 9");
     assert_non_null(kw_outq_copy_try(&req->frame.rest, worker->pool, "x", 1, 64));
-    worker->now_us = PARSED_US + 1500 * 1000;
+    worker->clock.now_us = PARSED_US + 1500 * 1000;
     kw_blocking_begin(worker, req);
     assert_frame(req, "BLPOP k 9");
     release();
@@ -203,8 +198,8 @@ static void test_without_memory_the_frame_stays(void **state KW_UNUSED) {
     unsigned stayed = 0;
     for (long nth = 1; nth <= 4; nth++) {
         struct kw_request *req = sent_request_of("BLPOP k 9");
-        worker->now_us = PARSED_US + 1500 * 1000;
-        kw_outq_clear(&worker->park, worker->pool); /* room for a copy has to be asked for */
+        worker->clock.now_us = PARSED_US + 1500 * 1000;
+        kw_outq_clear(&worker->requests.park, worker->pool); /* room for a copy has to be asked for */
         size_t old_len = req->frame.len;
         kw_alloc_fail_nth(nth);
         kw_blocking_begin(worker, req);

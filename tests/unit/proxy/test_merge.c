@@ -83,11 +83,7 @@ static void stage_expect(struct stage *stage, const char *want, size_t len) {
     free(got);
     kw_outq_clear(&pipeline->out, worker->pool);
     kw_str_deinit(&worker->scratch);
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(pipeline);
     kw_free(worker);

@@ -47,12 +47,7 @@ static int tear_down(void **state KW_UNUSED) {
         pipeline->active_head = req->active_next;
         kw_request_free(worker, req);
     }
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
-    kw_outq_clear(&worker->park, worker->pool);
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(links[0]);
     kw_free(links[1]);
@@ -153,7 +148,7 @@ static void test_a_later_one_in_flight_holds_it_back(void **state KW_UNUSED) {
 }
 
 static void test_a_slot_that_is_being_moved_takes_one_at_a_time(void **state KW_UNUSED) {
-    worker->open_slots[5 / 64] |= 1ULL << 5;
+    worker->routes.open_slots[5 / 64] |= 1ULL << 5;
     assert_true(kw_slots_is_open(worker, 5));
     struct kw_request *first = add(5, NULL, 0);
     assert_pass(1, NULL);
@@ -264,9 +259,9 @@ static void test_stamps_survive_the_generation_wrapping(void **state KW_UNUSED) 
     add(5, links[0], 0);
     add(5, links[1], 0);
     add(5, NULL, 0);
-    worker->pass_generation = UINT32_MAX - 2;
+    worker->pass.generation = UINT32_MAX - 2;
     for (int i = 0; i < 6; i++) assert_pass(0, NULL);
-    assert_true(worker->pass_generation > 0 && worker->pass_generation < 100);
+    assert_true(worker->pass.generation > 0 && worker->pass.generation < 100);
 }
 
 /* ---- overtaken ---- */

@@ -51,12 +51,7 @@ static int set_up(void **state KW_UNUSED) {
 
 static int tear_down(void **state KW_UNUSED) {
     kw_request_free(worker, req);
-    while (worker->free_requests) {
-        struct kw_request *next = worker->free_requests;
-        worker->free_requests = next->queue_next;
-        kw_free(next);
-    }
-    kw_outq_clear(&worker->park, worker->pool);
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(upstream);
     kw_free(worker);

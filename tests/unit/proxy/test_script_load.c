@@ -55,18 +55,13 @@ static void drain(void) {
         kw_request_free(worker, req);
     }
     upstream->tail = NULL;
-    worker->awaited = 0;
+    worker->links.awaited = 0;
 }
 
 static int tear_down(void **state KW_UNUSED) {
     drain();
     kw_script_set_deinit(&upstream->scripts);
-    while (worker->free_requests) {
-        struct kw_request *req = worker->free_requests;
-        worker->free_requests = req->queue_next;
-        kw_free(req);
-    }
-    kw_outq_clear(&worker->park, worker->pool);
+    kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(upstream);
     kw_free(worker);
@@ -98,7 +93,7 @@ static size_t ensure(const char *sha1) {
     drain();
     kw_script_ensure(upstream, &req, frame.data, frame.len);
     kw_str_deinit(&frame);
-    return worker->awaited;
+    return worker->links.awaited;
 }
 
 static void assert_queued(const char *want) {
@@ -132,16 +127,16 @@ static void test_a_script_is_sent_once_a_link(void **state KW_UNUSED) {
 static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     kw_command_accept_newer(true);
-    worker->now_valid = true; /* stops the clock */
+    worker->clock.now_valid = true; /* stops the clock */
     known(1, sha1);
     assert_int_equal(ensure(sha1), 1);
     for (int i = 0; i < 5; i++) {
-        worker->eval_calls += 200;
+        worker->links.eval_calls += 200;
         assert_int_equal(ensure(sha1), 0);
     }
-    worker->eval_calls += 300;
+    worker->links.eval_calls += 300;
     assert_int_equal(ensure(sha1), 1);
-    worker->now_us += 1000000;
+    worker->clock.now_us += 1000000;
     assert_int_equal(ensure(sha1), 1);
 }
 
@@ -173,7 +168,7 @@ static void test_what_came_later_is_not_known(void **state KW_UNUSED) {
     known(4, sha1);
     append_command(&frame, "EVALSHA", sha1);
     kw_script_ensure(upstream, &before, frame.data, frame.len);
-    assert_int_equal(worker->awaited, 0);
+    assert_int_equal(worker->links.awaited, 0);
     assert_false(kw_script_send(upstream, sha1, KW_SHA1_HEX, before.moment));
     known(4, sha1); /* once more: known since then all the same */
     assert_int_equal(ensure(sha1), 1);
@@ -289,7 +284,7 @@ static void test_frames_that_end_early(void **state KW_UNUSED) {
             drain();
             kw_script_set_deinit(&upstream->scripts);
             kw_script_ensure(upstream, &req, exact, len);
-            assert_int_equal(worker->awaited, !transaction && len >= digest_end);
+            assert_int_equal(worker->links.awaited, !transaction && len >= digest_end);
             free(exact);
         }
     }
@@ -314,7 +309,7 @@ static void test_the_digest_of_what_is_kept(void **state KW_UNUSED) {
     drain();
     req.moment = kw_scripts_moment(scripts);
     kw_script_ensure(upstream, &req, NULL, 0);
-    assert_int_equal(worker->awaited, 1);
+    assert_int_equal(worker->links.awaited, 1);
     kw_frame_clear(worker, &req.frame);
     kw_str_deinit(&frame);
 }

@@ -26,8 +26,8 @@ static struct kw_worker *worker;
 static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
     worker->pubsub = kw_pubsub_new(worker);
-    worker->node_table_size = 16;
-    worker->node_table = kw_calloc(worker->node_table_size, sizeof(struct kw_node *));
+    worker->routes.node_table_size = 16;
+    worker->routes.node_table = kw_calloc(worker->routes.node_table_size, sizeof(struct kw_node *));
     return 0;
 }
 
@@ -36,7 +36,7 @@ static int tear_down(void **state KW_UNUSED) {
     kw_node_sweep(worker);
     kw_topology_unref(worker->topology);
     kw_pubsub_free(worker->pubsub);
-    kw_free(worker->node_table);
+    kw_free(worker->routes.node_table);
     kw_free(worker);
     return 0;
 }

@@ -78,8 +78,8 @@ static int set_up(void **state KW_UNUSED) {
     worker->server = &server;
     worker->pool = kw_pool_new();
     worker->slowlog = kw_slowlog_new();
-    worker->now_us = NOW_US;
-    worker->now_valid = true;
+    worker->clock.now_us = NOW_US;
+    worker->clock.now_valid = true;
     session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     session->pipeline.id = 1;
@@ -95,12 +95,7 @@ static int set_up(void **state KW_UNUSED) {
 
 static int tear_down(void **state KW_UNUSED) {
     kw_request_free(worker, req);
-    while (worker->free_requests) {
-        struct kw_request *next = worker->free_requests;
-        worker->free_requests = next->queue_next;
-        kw_free(next);
-    }
-    kw_outq_clear(&worker->park, worker->pool);
+    kw_request_pool_deinit(worker);
     kw_slowlog_free(worker->slowlog);
     kw_pool_free(worker->pool);
     kw_free(session);
@@ -407,7 +402,7 @@ static void test_a_full_ring_costs_nothing(void **state KW_UNUSED) {
     assert_int_equal(allocations, 0);
     assert_int_equal(peers_asked, 0);
     assert_int_equal(clock_reads, 0);
-    worker->now_us++; /* the next turn */
+    worker->clock.now_us++; /* the next turn */
     record();
     record();
     assert_int_equal(clock_reads, 1);

@@ -1,0 +1,35 @@
+/*
+ * The message queue of a thread. Any thread can post a message. The owner's event loop wakes up and runs the messages
+ * in the order in which they were posted.
+ */
+#ifndef KW_PROXY_CORE_MAILBOX_H
+#define KW_PROXY_CORE_MAILBOX_H
+
+#include <stdbool.h>
+#include <uv.h>
+
+struct kw_worker;
+
+/* `run` is called on the receiving thread and takes ownership of the message. `worker` is NULL on the main thread. */
+struct kw_message {
+    struct kw_message *next;
+    void (*run)(struct kw_worker *worker, struct kw_message *message);
+};
+
+struct kw_mailbox {
+    uv_async_t wakeup; /* the owner initializes and closes it, and calls kw_mailbox_run() from its callback */
+    uv_mutex_t lock;
+    struct kw_message *newest; /* owned list */
+    bool closed;
+};
+
+/* Queues the message and takes ownership. Returns false, leaving it with the caller, if the mailbox is closed. */
+bool kw_mailbox_post(struct kw_mailbox *mailbox, struct kw_message *message);
+
+/* Runs the queued messages, passing `worker` to each. Owner's thread. */
+void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker);
+
+/* Closes the mailbox if it is empty, and returns whether it did. Owner's thread. */
+bool kw_mailbox_close_if_empty(struct kw_mailbox *mailbox);
+
+#endif

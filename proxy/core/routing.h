@@ -1,0 +1,59 @@
+/*
+ * The per-slot tables that a worker uses to route and order requests. They are embedded in struct kw_worker because
+ * every request reads them. Only the worker's thread uses them.
+ */
+#ifndef KW_PROXY_CORE_ROUTING_H
+#define KW_PROXY_CORE_ROUTING_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "cluster/slot.h"
+
+/* The routing table: the latest topology, corrected by redirects. request/slots.c maintains it. */
+struct kw_routes {
+    uint64_t topology_us;        /* when the topology arrived */
+    struct kw_node **node_table; /* owned array, by node->index; NULL marks a free row. Row 0 is never used */
+    unsigned node_table_size;
+    uint16_t owner[KW_SLOT_COUNT];           /* row in node_table; 0: none. Small, so that it stays in the CPU cache */
+    uint64_t open_slots[KW_SLOT_COUNT / 64]; /* a bit for each slot that is known to be migrating */
+    uint64_t open_until_us;                  /* when to clear the bits that redirects have set */
+    bool any_open;
+    int home_slot;    /* lowest slot with an owner, whose node carries the channels; -1: none */
+    uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
+    unsigned durable; /* the most replicas that any write is known to need; see request/durable.h */
+};
+
+/* The number of multi-key commands that are parked or in flight for one slot. */
+struct kw_slot_use {
+    uint32_t all;
+    uint32_t writes;
+};
+
+/* The active requests of all the worker's clients. request/send.c maintains it. */
+struct kw_dispatch_state {
+    struct kw_slot_use multikey[KW_SLOT_COUNT];
+    uint32_t arrivals;                        /* counts the requests for nodes; wraps */
+    uint32_t last_arrival[KW_SLOT_COUNT + 1]; /* of the newest request for each slot, by slot + 1 */
+    struct kw_pipeline **irregular;           /* owned array of the pipelines with parked requests */
+    uint32_t irregular_count, irregular_cap;
+    bool retry_wanted; /* start the retry timer at the end of this loop iteration */
+};
+
+/* Which later requests of a slot may be sent in a dispatch pass: all, reads only, or none. */
+enum { KW_PASS_FREE, KW_PASS_READS, KW_PASS_BLOCKED };
+
+/* Scratch space for one pass over a pipeline (request/order.c). A slot's row is valid if its stamp is `generation`. */
+struct kw_order_pass {
+    uint32_t generation;
+    uint32_t stamp[KW_SLOT_COUNT];
+    struct kw_link *link[KW_SLOT_COUNT];
+    uint8_t blocked[KW_SLOT_COUNT];
+    bool write;                     /* an earlier request of the pass is a write */
+    bool barrier;                   /* no later request may be sent */
+    const struct kw_request *group; /* parent of the most recent parts that concern all slots */
+    bool group_free;                /* no request precedes the first of these parts */
+    const struct kw_request *seen;  /* the most recent request; NULL: none */
+};
+
+#endif
