@@ -1,6 +1,6 @@
 /*
- * The coordinator's state, shared by coordinator.c, which decides, steps.c, which writes the requests, and reply.c,
- * which writes the client's reply.
+ * The coordinator's state, shared by coordinator.c, which decides, steps.c, which writes the requests, step_replies.c,
+ * which parses the nodes' replies, and reply.c, which writes the client's reply.
  */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
@@ -68,6 +68,41 @@ struct kw_txn_reply {
     bool ran;
 };
 
+/* The locks and the commit state of one attempt. Each attempt starts with all zeros. */
+struct kw_txn_attempt {
+    uint64_t started_us;
+    struct kw_slot_set locked; /* slots that may have its locks */
+    bool can_lock, has_token;
+    bool distributed; /* it took locks before BEGIN */
+    bool locks_home;  /* also on the home shard */
+    bool committed;
+    bool retry_after_release;
+};
+
+/* Progress through a program that runs in hops. */
+struct kw_txn_hops {
+    size_t cursor, window_end; /* the first unfinished command, and the end of those that the hop gets */
+    unsigned count;            /* of finished hops */
+    struct kw_str segments;    /* own; the journal of the command at `cursor`, as RESP strings */
+    size_t segment_count;
+    struct kw_str entry_key; /* own; where the next hop starts, unless `at_home` */
+    char nonce[KW_TXN_ID_SIZE];
+    bool at_home, has_written, acquired, deadlocked;
+    bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
+    bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
+    bool was_lost;         /* such a hop may still reach its node */
+    bool skips_fast_path;  /* a hop has needed the full runtime, so the next ones will too */
+};
+
+/* Deadlock detection, while the transaction waits for an undeclared key. */
+struct kw_txn_wait {
+    uint64_t blocked_us;
+    char holder[KW_TXN_ID_SIZE];    /* the transaction that has the key; empty: not waiting */
+    char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
+    unsigned chain_length;
+    bool is_victim;
+};
+
 struct kw_txn {
     struct kw_txn_program program;
     struct kw_txn_options options;
@@ -94,35 +129,11 @@ struct kw_txn {
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
     bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
 
-    /* The current attempt. */
-    uint64_t attempt_us;
-    struct kw_slot_set locked; /* slots that may have its locks */
-    bool can_lock, has_token;
-    bool distributed; /* it took locks before BEGIN */
-    bool locks_home;  /* also on the home shard */
-    bool committed;
-    bool retry_after_release;
-    struct kw_txn_reply *replies; /* own; one for each command */
+    struct kw_txn_attempt attempt;
+    struct kw_txn_hops hops;
+    struct kw_txn_wait wait;
+    struct kw_txn_reply *replies; /* own; one for each command, from the current attempt */
     struct kw_str reply_bytes;    /* own */
-
-    /* Progress through the hops. */
-    size_t cursor, window_end; /* the first unfinished command, and the end of those that the hop gets */
-    unsigned hop;
-    struct kw_str segments; /* own; the journal of the command at `cursor`, as RESP strings */
-    size_t segment_count;
-    struct kw_str entry_key; /* own; where the next hop starts, unless `at_home` */
-    char nonce[KW_TXN_ID_SIZE];
-    bool at_home, has_written, acquired, deadlocked;
-    bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
-    bool hop_takes_lock;   /* on `entry_key`, without ACQUIRING and CONFIRMING */
-    bool skips_fast_path;  /* a hop has needed the full runtime, so the next ones will too */
-    bool hop_was_lost;     /* such a hop may still reach its node */
-
-    /* Deadlock detection. */
-    uint64_t blocked_us;
-    char waits_for[KW_TXN_ID_SIZE], inspected[KW_TXN_ID_SIZE];
-    unsigned chain_length;
-    bool is_victim;
 
     /* Recovery. */
     bool recovering, takes_over;
@@ -153,8 +164,22 @@ struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn);
 
 void kw_txn_step_free(struct kw_txn_step *step);
 
+/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_take(). */
+enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply,
+                                         const struct kw_txn_time *time);
+
+/* Returns a static text for the client that explains why a node with this status refuses to take locks. */
+const char *kw_txn_lock_failure(enum kw_txn_status status);
+
+struct kw_txn_id_fields {
+    long long deadline_ms; /* on the home node's wall clock */
+    uint16_t home_slot;
+    bool has_token;
+};
+
 /* Reads the fields of an ID. Returns false if it is malformed. */
-bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token);
+bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields);
 
 /* The following functions set the client's reply, unless it already has one. */
 

@@ -29,12 +29,12 @@ void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time
  * commit, and a transaction that has not written can be dropped to break a deadlock.
  */
 static bool is_irrevocable(const struct kw_txn *txn) {
-    return !txn->program.needs_hops || (txn->hop > 0 && txn->has_written);
+    return !txn->program.needs_hops || (txn->hops.count > 0 && txn->hops.has_written);
 }
 
 void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (!kw_txn_program_may_write(&txn->program)) {
-        txn->retry_after_release = true;
+        txn->attempt.retry_after_release = true;
     } else if (is_irrevocable(txn)) {
         kw_txn_reply_error(
             txn, time, "INDOUBT ",
@@ -59,7 +59,7 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
 
 void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.ran = true;
-    txn->summary.read_at_home = txn->hop == 1 && !txn->has_written;
+    txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
     for (size_t i = 0; i < txn->program.command_count; i++) {
         const struct kw_txn_reply *result = &txn->replies[i];
         if (result->len == 0) {
@@ -80,7 +80,8 @@ void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
 void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
     bool began =
         (txn->phase == KW_PHASE_BEGINNING && txn->planned && !txn->tries_home) || txn->phase == KW_PHASE_RESOLVING;
-    bool committed = txn->committed && !txn->retry_after_release, may_write = kw_txn_program_may_write(&txn->program);
+    bool committed = txn->attempt.committed && !txn->attempt.retry_after_release,
+         may_write = kw_txn_program_may_write(&txn->program);
     if (may_write && committed && is_irrevocable(txn)) {
         kw_txn_reply_error(
             txn, time, "INDOUBT ",

@@ -45,13 +45,12 @@ void kw_txn_append_slot(struct kw_str *out, unsigned slot) {
     kw_str_append_text(out, "\r\n");
 }
 
-bool kw_txn_parse_id(const char *id, long long *deadline_ms, uint16_t *home_slot, bool *has_token) {
+bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
     char *rest;
-    *deadline_ms = strtoll(id, &rest, 10);
+    long long deadline_ms = strtoll(id, &rest, 10);
     long slot = rest > id && *rest == '-' ? strtol(rest + 1, &rest, 10) : -1;
     if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-') return false;
-    *home_slot = (uint16_t)slot;
-    *has_token = rest[1] == 'T';
+    *fields = (struct kw_txn_id_fields){deadline_ms, (uint16_t)slot, rest[1] == 'T'};
     return true;
 }
 
@@ -160,7 +159,7 @@ static size_t add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step,
         if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
     }
     size_t count = header->key_count;
-    if (txn->has_token && kw_txn_shard(txn, token_slot()) == step->shard) {
+    if (txn->attempt.has_token && kw_txn_shard(txn, token_slot()) == step->shard) {
         add_key(header, KW_TXN_TOKEN, strlen(KW_TXN_TOKEN), token_slot());
         if (adds_slots) add_slot(step, token_slot());
     }
@@ -169,8 +168,8 @@ static size_t add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step,
 
 /* Calls `visit` for each slot that may have the transaction's locks. */
 static void each_locked_slot(struct kw_txn *txn, void (*visit)(struct kw_txn *txn, unsigned slot)) {
-    for (unsigned word = 0; word < KW_ARRAY_LEN(txn->locked.bits); word++) {
-        for (uint64_t bits = txn->locked.bits[word]; bits; bits &= bits - 1) {
+    for (unsigned word = 0; word < KW_ARRAY_LEN(txn->attempt.locked.bits); word++) {
+        for (uint64_t bits = txn->attempt.locked.bits[word]; bits; bits &= bits - 1) {
             visit(txn, word * 64 + (unsigned)__builtin_ctzll(bits));
         }
     }
@@ -233,7 +232,7 @@ static bool is_single_slot(const struct kw_txn_command *command) {
  */
 static size_t window_end(const struct kw_txn *txn) {
     const struct kw_txn_command *commands = txn->program.commands;
-    size_t end = txn->cursor + 1, bytes = 0;
+    size_t end = txn->hops.cursor + 1, bytes = 0;
     for (; end < txn->program.command_count; end++) {
         bytes += commands[end].len;
         if (bytes > WINDOW_BYTES && !(is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]))) break;
@@ -241,19 +240,19 @@ static size_t window_end(const struct kw_txn *txn) {
     return end < txn->program.command_count ? end : txn->program.command_count;
 }
 
-/* Writes the commands from txn->cursor to txn->window_end, and the scripts that they call. */
+/* Writes the commands from txn->hops.cursor to txn->hops.window_end, and the scripts that they call. */
 static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
     bool embedded = program->runtime != NULL;
     struct kw_str kinds = {0};
     step->call.script = embedded ? program->runtime : kw_txn_script(KW_TXN_SCRIPT_HOPS);
     put_number(step, (unsigned long long)txn->options.max_bytes);
-    for (size_t i = txn->cursor; i < txn->window_end; i++) {
+    for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
     }
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
-    for (size_t i = txn->cursor; i < txn->window_end; i++) put_frame(step, program, i);
+    for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) put_frame(step, program, i);
     put_number(step, program->source_count);
     for (size_t i = 0; i < program->source_count; i++) {
         put_text(step, program->sources[i].sha1);
@@ -263,22 +262,23 @@ static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) 
 }
 
 static void put_hop_state(const struct kw_txn *txn, struct kw_txn_step *step) {
-    put_number(step, txn->hop);
-    put_text(step, txn->nonce);
-    put_bytes(step, txn->entry_key.data, txn->deadlocked ? txn->entry_key.len : 0);
-    put_list(step, &txn->segments, txn->segment_count);
+    put_number(step, txn->hops.count);
+    put_text(step, txn->hops.nonce);
+    put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
+    put_list(step, &txn->hops.segments, txn->hops.segment_count);
 }
 
 static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
-    set_flag(&header, "can_lock", txn->can_lock);
-    set_flag(&header, "lone_script", txn->program.command_count == 1 && txn->program.runtime && !txn->skips_fast_path);
+    set_flag(&header, "can_lock", txn->attempt.can_lock);
+    set_flag(&header, "lone_script",
+             txn->program.command_count == 1 && txn->program.runtime && !txn->hops.skips_fast_path);
     return header;
 }
 
 static unsigned entry_slot(const struct kw_txn *txn) {
-    return txn->at_home ? txn->home_slot : kw_slot_of_key(txn->entry_key.data, txn->entry_key.len);
+    return txn->hops.at_home ? txn->home_slot : kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len);
 }
 
 /* ---- Phases */
@@ -298,7 +298,7 @@ static void plan_read(struct kw_txn *txn) {
     for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
         step_for(txn, txn->program.keys[i]->slot);
     }
-    txn->window_end = window_end(txn);
+    txn->hops.window_end = window_end(txn);
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = command_header(txn, step, "read");
         add_shard_keys(txn, step, &header, false);
@@ -318,9 +318,10 @@ static void plan_lock(struct kw_txn *txn) {
     unsigned home = kw_txn_shard(txn, txn->home_slot);
     for (size_t i = 0; i < txn->program.key_count; i++) {
         unsigned slot = txn->program.keys[i]->slot;
-        if (txn->locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
+        if (txn->attempt.locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
     }
-    if (txn->has_token && (txn->locks_home || kw_txn_shard(txn, token_slot()) != home)) step_for(txn, token_slot());
+    if (txn->attempt.has_token && (txn->attempt.locks_home || kw_txn_shard(txn, token_slot()) != home))
+        step_for(txn, token_slot());
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = new_header(txn, "lock");
         header.reserve_ms = txn->reserve_ms;
@@ -334,24 +335,24 @@ static void plan_begin(struct kw_txn *txn) {
     const struct kw_txn_program *program = &txn->program;
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = command_header(txn, step, "begin");
-    bool will_lock = txn->distributed || txn->has_token, may_write = kw_txn_program_may_write(program);
+    bool will_lock = txn->attempt.distributed || txn->attempt.has_token, may_write = kw_txn_program_may_write(program);
     bool is_lone_script = !program->is_multi && program->source_count > 0; /* the node applies its own rule to that */
     header.reserve_ms = txn->reserve_ms;
-    add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->locks_home);
-    set_flag(&header, "distributed", txn->distributed);
+    add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
+    set_flag(&header, "distributed", txn->attempt.distributed);
     set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
     set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
     set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
     put_header(step, &header, program->resp);
-    txn->window_end = program->command_count;
+    txn->hops.window_end = program->command_count;
     if (program->needs_hops) {
         put_hop_program(txn, step);
     } else {
         put_batch(txn, step);
         put_remote_frames(txn, step);
-        step->call.read_only = !may_write && !txn->distributed;
+        step->call.read_only = !may_write && !txn->attempt.distributed;
     }
     step->call.replicate = will_lock || (txn->options.durable && may_write);
     if (txn->options.client_watches && !txn->watches_consumed) {
@@ -385,21 +386,21 @@ static void plan_apply(struct kw_txn *txn) {
 static void plan_hop(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, entry_slot(txn));
     struct header header = command_header(txn, step, "hop");
-    txn->window_end = window_end(txn);
-    add_key(&header, txn->entry_key.data, txn->at_home ? 0 : txn->entry_key.len, entry_slot(txn));
-    if (!txn->locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
+    txn->hops.window_end = window_end(txn);
+    add_key(&header, txn->hops.entry_key.data, txn->hops.at_home ? 0 : txn->hops.entry_key.len, entry_slot(txn));
+    if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
     set_flag(&header, "distributed", true);
-    set_flag(&header, "at_home", txn->at_home);
-    set_flag(&header, "has_written", txn->has_written);
-    set_flag(&header, "has_more", txn->window_end < txn->program.command_count);
-    set_flag(&header, "releases", !txn->locked_on_demand);
-    set_flag(&header, "deadlocked", txn->deadlocked);
-    set_flag(&header, "takes_lock", txn->hop_takes_lock);
+    set_flag(&header, "at_home", txn->hops.at_home);
+    set_flag(&header, "has_written", txn->hops.has_written);
+    set_flag(&header, "has_more", txn->hops.window_end < txn->program.command_count);
+    set_flag(&header, "releases", !txn->hops.locked_on_demand);
+    set_flag(&header, "deadlocked", txn->hops.deadlocked);
+    set_flag(&header, "takes_lock", txn->hops.takes_lock);
     put_header(step, &header, txn->program.resp);
     put_hop_program(txn, step);
     put_hop_state(txn, step);
     step->call.replicate = true;
-    step->call.needs_barrier = txn->hop == 0; /* this only fetches a result */
+    step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
 }
 
 /* A committed transaction has the highest priority, and holds a reservation while it waits. */
@@ -408,20 +409,20 @@ static void plan_acquire(struct kw_txn *txn) {
     struct header header = new_header(txn, "acquire");
     header.since_ms = 0;
     header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
-    step->call.replicate = txn->recovering || txn->hop_was_lost;
+    step->call.replicate = txn->recovering || txn->hops.was_lost;
     set_flag(&header, "leaves_tombstone", step->call.replicate);
-    add_key(&header, txn->entry_key.data, txn->entry_key.len, entry_slot(txn));
+    add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len, entry_slot(txn));
     add_slot(step, entry_slot(txn));
     put_header(step, &header, txn->program.resp);
-    snprintf(txn->nonce, sizeof(txn->nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
-    put_text(step, txn->nonce);
+    snprintf(txn->hops.nonce, sizeof(txn->hops.nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
+    put_text(step, txn->hops.nonce);
 }
 
 static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
     struct header header = new_header(txn, "renew");
     put_header(step, &header, txn->program.resp);
-    put_number(step, txn->hop);
-    put_text(step, txn->waits_for);
+    put_number(step, txn->hops.count);
+    put_text(step, txn->wait.holder);
 }
 
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
@@ -431,14 +432,12 @@ struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
 }
 
 static void plan_inspect(struct kw_txn *txn) {
-    long long deadline_ms;
-    uint16_t home_slot;
-    bool has_token;
-    if (!kw_txn_parse_id(txn->inspected, &deadline_ms, &home_slot, &has_token)) return;
+    struct kw_txn_id_fields other;
+    if (!kw_txn_parse_id(txn->wait.inspected, &other)) return;
     struct header header = new_header(txn, "inspect");
-    header.id = txn->inspected;
-    header.home_slot = home_slot;
-    put_header(step_for(txn, home_slot), &header, txn->program.resp);
+    header.id = txn->wait.inspected;
+    header.home_slot = other.home_slot;
+    put_header(step_for(txn, other.home_slot), &header, txn->program.resp);
 }
 
 static void plan_resolve(struct kw_txn *txn) {
@@ -461,7 +460,7 @@ static void plan_release(struct kw_txn *txn) {
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = new_header(txn, "release");
-        if (txn->retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
+        if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
         set_flag(&header, "everywhere", txn->phase == KW_PHASE_PURGING);
         put_header(step, &header, txn->program.resp);
@@ -491,7 +490,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }
-    bool contested = txn->recovering || txn->retries || time->now_us - txn->attempt_us > UNCONTESTED_US;
+    bool contested = txn->recovering || txn->retries || time->now_us - txn->attempt.started_us > UNCONTESTED_US;
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         step->call.needs_barrier |= contested || txn->options.durable;
     }

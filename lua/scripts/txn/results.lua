@@ -1,6 +1,6 @@
 -- The end of a hop.
 
--- take_hop_result() in cluster/txn/coordinator.c reads these fields and names the flags. A list of slots is one string.
+-- take_hop_result() in cluster/txn/step_replies.c reads these fields and names the flags. A slot list is one string.
 local function hop_result(replies, locked_slots, released_slots)
   local log = hop.suspended and hop.log[1] and cmsgpack.pack(hop.log) or ''
   local wanted = hop.wanted or {}

@@ -1,0 +1,251 @@
+/*
+ * Parses the nodes' replies to the steps, and records what they say in the coordinator's state. It never changes the
+ * phase. Replies are not trusted: a malformed one becomes KW_STATUS_ERROR.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator_internal.h"
+
+const char *kw_txn_lock_failure(enum kw_txn_status status) {
+    return status == KW_STATUS_EVICTING
+               ? "A node is close to 'maxmemory' and could evict the locks. Add memory, choose a "
+                 "volatile-* eviction policy, or give the keys a common hash tag."
+               : "A node does not have the Keyway module. Run `keyway-cli doctor`, or give the keys a common hash tag.";
+}
+
+bool kw_txn_is_transient_error(const char *reply, size_t len) {
+    static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
+                                           "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
+    for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
+        if (kw_txn_starts_with(reply, len, prefixes[i])) return true;
+    }
+    return false;
+}
+
+static void set_text(struct kw_str *str, const struct kw_arg *text) {
+    kw_str_clear(str);
+    kw_str_append(str, text->data, text->len);
+}
+
+static enum kw_txn_status parse_status(const struct kw_arg *word) {
+    static const char *const names[] = {
+        [KW_STATUS_OK] = "OK",
+        [KW_STATUS_COMMITTED] = "COMMITTED",
+        [KW_STATUS_ABORTED] = "ABORTED",
+        [KW_STATUS_GONE] = "GONE",
+        [KW_STATUS_RESTART] = "RESTART",
+        [KW_STATUS_WRITE] = "WRITE",
+        [KW_STATUS_CONFLICT] = "CONFLICT",
+        [KW_STATUS_RESERVED] = "RESERVED",
+        [KW_STATUS_PAUSED] = "PAUSED",
+        [KW_STATUS_LATE] = "LATE",
+        [KW_STATUS_MOVED] = "MOVED",
+        [KW_STATUS_NOMODULE] = "NOMODULE",
+        [KW_STATUS_EVICTING] = "EVICTING",
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        if (names[i] && kw_arg_is(word, names[i])) return (enum kw_txn_status)i;
+    }
+    return KW_STATUS_ERROR;
+}
+
+/* Stores one command's reply, in the form that lua/scripts/txn/frames.lua describes. */
+static void take_command_reply(struct kw_txn *txn, size_t index, struct kw_resp_reader *reader) {
+    struct kw_arg bytes = {"", 0};
+    size_t offset = txn->reply_bytes.len;
+    if (kw_resp_peek(reader) == '$') {
+        bytes = kw_resp_take_string(reader);
+    } else if (kw_resp_peek(reader) != '*') {
+        (void)kw_resp_take_raw(reader);
+    } else if (kw_resp_take_array(reader) > 0) {
+        bytes = kw_resp_take_raw(reader);
+    } else {
+        kw_str_resp_null(&txn->reply_bytes, txn->program.resp);
+    }
+    kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
+    txn->replies[index] = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, true};
+}
+
+static void mark_step_slots(struct kw_txn *txn, const struct kw_txn_step *step, bool locked) {
+    for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++) {
+        (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->attempt.locked, ((const uint16_t *)step->slots.data)[i]);
+    }
+}
+
+static void take_batch_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
+    size_t count = step->commands.len / sizeof(size_t);
+    reader->failed |= kw_resp_take_array(reader) != count;
+    for (size_t i = 0; i < count && !reader->failed; i++) {
+        take_command_reply(txn, ((const size_t *)step->commands.data)[i], reader);
+    }
+}
+
+static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bool locked) {
+    struct kw_arg list = kw_resp_take_string(reader);
+    for (size_t at = 0; at + KW_TXN_SLOT_LEN <= list.len; at += KW_TXN_SLOT_LEN) {
+        unsigned slot = kw_slot_of_key(list.data + at, KW_TXN_SLOT_LEN);
+        (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->attempt.locked, slot);
+        txn->attempt.committed |= locked;
+    }
+}
+
+/* The first hop has made no call. Starting at the key that it wants would have saved it. */
+static void note_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
+    const struct kw_txn_key *key = kw_txn_program_find_key(&txn->program, wanted);
+    for (size_t i = 0; key && key->declared && i < txn->program.key_count; i++) {
+        if (txn->program.keys[i] == key) txn->summary.better_home = i;
+    }
+}
+
+/* Reads the fields of hop_result() in lua/scripts/txn/results.lua. */
+static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, USED_FULL_RUNTIME = 4 };
+    long long flags = kw_resp_take_integer(reader);
+    txn->hops.has_written = flags & WROTE;
+    txn->hops.acquired = flags & HOLDS_WANTED_KEY;
+    txn->hops.skips_fast_path = flags & USED_FULL_RUNTIME;
+    size_t finished = kw_resp_take_array(reader);
+    reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
+    for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, reader);
+    if (finished > 0) {
+        kw_str_clear(&txn->hops.segments);
+        txn->hops.segment_count = 0;
+    }
+    take_slot_list(txn, reader, true);
+    take_slot_list(txn, reader, false);
+    struct kw_arg segment = kw_resp_take_string(reader);
+    if (segment.len > 0) {
+        kw_str_resp_bulk(&txn->hops.segments, segment.data, segment.len);
+        txn->hops.segment_count++;
+    }
+    txn->hops.at_home = kw_resp_peek(reader) != '$';
+    for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
+        struct kw_arg key = kw_resp_take_string(reader);
+        if (i == 0) set_text(&txn->hops.entry_key, &key);
+        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) note_better_home(txn, &key);
+        if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
+    }
+    txn->hops.count++;
+    txn->hops.nonce[0] = '\0';
+    txn->hops.deadlocked = txn->hops.takes_lock = txn->hops.was_lost = false;
+}
+
+static void take_id(char id[KW_TXN_ID_SIZE], const struct kw_arg *text) {
+    snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text->len, text->data);
+}
+
+static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
+    struct kw_arg text;
+    switch (txn->phase) {
+    case KW_PHASE_LOCKING: mark_step_slots(txn, step, true); break;
+    case KW_PHASE_READING:
+    case KW_PHASE_BEGINNING:
+    case KW_PHASE_HOPPING:
+        if (txn->program.needs_hops) {
+            take_hop_result(txn, reader);
+        } else {
+            take_batch_replies(txn, step, reader);
+        }
+        break;
+    case KW_PHASE_APPLYING:
+        take_batch_replies(txn, step, reader);
+        mark_step_slots(txn, step, false);
+        break;
+    case KW_PHASE_ACQUIRING:
+        text = kw_resp_take_string(reader);
+        take_id(txn->hops.nonce, &text);
+        mark_step_slots(txn, step, true);
+        break;
+    case KW_PHASE_CONFIRMING: txn->hops.at_home = kw_resp_take_integer(reader) != 0; break;
+    case KW_PHASE_INSPECTING:
+        text = kw_resp_take_string(reader);
+        take_id(txn->wait.inspected, &text);
+        break;
+    default: mark_step_slots(txn, step, false);
+    }
+}
+
+static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    struct kw_arg name = kw_resp_take_string(reader);
+    bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
+    struct kw_arg module = kw_resp_take_string(reader);
+    unsigned slot = kw_txn_program_add_key(&txn->program, &name)->slot;
+    if (!had_keys && !touched_keys) {
+        txn->home_slot = (uint16_t)slot;
+        txn->has_moved = true;
+        return;
+    }
+    if (txn->attempt.can_lock && !kw_arg_is(&module, "OK"))
+        txn->lock_failure = kw_txn_lock_failure(parse_status(&module));
+    txn->wants_token = true;
+    txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
+}
+
+/* Returns false if the record is not one that this proxy can run. */
+static bool take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    if (!kw_txn_program_load(&txn->program, reader)) return false;
+    txn->replies = kw_realloc(txn->replies, (txn->program.command_count + 1) * sizeof(*txn->replies));
+    memset(txn->replies, 0, txn->program.command_count * sizeof(*txn->replies));
+    return true;
+}
+
+static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
+    /* After the commit point, only a failure inside the step's own script can have left partial work. */
+    bool is_final = memmem(reply->data, reply->len, "script: ", 8) != NULL ||
+                    (!txn->attempt.committed && !kw_txn_is_transient_error(reply->data, reply->len));
+    set_text(is_final ? &txn->detail : &txn->last_error, reply);
+    return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;
+}
+
+static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply,
+                                     const struct kw_txn_time *time) {
+    static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
+    struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
+    if (kw_resp_peek(&reader) == '-') return take_error(txn, reply);
+    if (kw_resp_peek(&reader) == '_' || kw_txn_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
+    (void)kw_resp_take_array(&reader);
+    struct kw_arg word = kw_resp_take_string(&reader);
+    enum kw_txn_status status = parse_status(&word);
+    if (status == KW_STATUS_OK) {
+        take_success(txn, step, &reader);
+    } else if (status == KW_STATUS_CONFLICT) {
+        word = kw_resp_take_string(&reader);
+        take_id(txn->wait.holder, &word);
+    } else if (status == KW_STATUS_LATE) {
+        txn->skew_ms = kw_resp_take_integer(&reader) - time->wall_ms;
+    } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
+        take_restart(txn, &reader);
+    } else if (status == KW_STATUS_COMMITTED) {
+        long long heartbeat = kw_resp_take_integer(&reader);
+        if (txn->recovering && txn->heartbeat >= 0 && heartbeat != txn->heartbeat && !txn->takes_over) {
+            status = KW_STATUS_CONFLICT; /* its coordinator is alive */
+        } else if (txn->takes_over && !take_record(txn, &reader)) {
+            reader.failed = true;
+        }
+        txn->heartbeat = heartbeat;
+    }
+    if (status != KW_STATUS_ERROR && !reader.failed) return status;
+    set_text(&txn->detail, &(struct kw_arg){malformed, strlen(malformed)});
+    return KW_STATUS_ERROR;
+}
+
+static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step) {
+    if (txn->phase == KW_PHASE_LOCKING || txn->phase == KW_PHASE_ACQUIRING) mark_step_slots(txn, step, true);
+    /* If the batch turns out to have committed, these commands have run. */
+    for (size_t i = 0; i < step->commands.len / sizeof(size_t) && txn->phase == KW_PHASE_BEGINNING; i++) {
+        txn->replies[((const size_t *)step->commands.data)[i]].ran = true;
+    }
+}
+
+enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply,
+                                         const struct kw_txn_time *time) {
+    if (outcome == KW_TXN_REPLIED) return take_reply(txn, step, reply, time);
+    if (outcome == KW_TXN_NOT_SENT) return reply ? take_error(txn, reply) : KW_STATUS_MOVED;
+    take_loss(txn, step);
+    return KW_STATUS_LOST;
+}
