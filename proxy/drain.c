@@ -9,6 +9,7 @@
 
 #include "base/log.h"
 #include "proxy/core/request.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/group.h"
@@ -44,10 +45,10 @@ static void give_up(struct kw_worker *worker) {
     kw_put_back_give_up(worker);
 }
 
-bool kw_drain_step(struct kw_worker *worker, uint64_t deadline_us) {
+bool kw_drain_step(struct kw_worker *worker) {
     struct kw_session *next;
     unsigned clients = 0, requests = 0;
-    bool late = kw_worker_now_us(worker) >= deadline_us;
+    bool late = kw_worker_now_us(worker) >= worker->server->drain_deadline_us;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         if (!late && !is_done(session)) continue;
@@ -63,7 +64,7 @@ bool kw_drain_step(struct kw_worker *worker, uint64_t deadline_us) {
     }
     if (late) kw_txn_engine_abandon(worker);
     /* Requests that other threads answer (a visit, a job) are answered soon, and need this worker until then. */
-    if (worker->sessions || worker->async_requests) return false;
+    if (worker->sessions || worker->async_count || kw_txn_engine_is_busy(worker)) return false;
     if (late) give_up(worker);
     return late || (!worker->abandoned && !worker->put_backs);
 }

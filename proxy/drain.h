@@ -6,11 +6,10 @@
 #define KW_PROXY_DRAIN_H
 
 #include <stdbool.h>
-#include <stdint.h>
 
 struct kw_worker;
 
 /* Called about ten times a second from SIGTERM on. True: the worker may end. */
-bool kw_drain_step(struct kw_worker *worker, uint64_t deadline_us);
+bool kw_drain_step(struct kw_worker *worker);
 
 #endif

@@ -91,10 +91,6 @@ static bool is_settled(const struct kw_worker *worker) {
     return clients_are_settled(worker, since_us) && links_are_settled(worker, since_us);
 }
 
-static bool has_come(const struct kw_worker *worker KW_UNUSED) {
-    return true;
-}
-
 /* Whether the client blocks on a key that gets another name. */
 static bool blocks_on_moving_key(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
@@ -105,9 +101,8 @@ static bool blocks_on_moving_key(const struct kw_session *session) {
                                     req->frame.len);
 }
 
-static void end_blocked(struct kw_worker *worker, struct kw_message *message) {
+static void end_blocked(struct kw_worker *worker, void *ctx KW_UNUSED) {
     struct kw_session *next;
-    kw_free(message);
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         if (blocks_on_moving_key(session)) kw_session_close(session);
@@ -132,11 +127,10 @@ static void rename_session(struct kw_session *session) {
 }
 
 /* The worker has the new families: what it has made by the old ones goes. */
-static void rename_all(struct kw_worker *worker, struct kw_message *message) {
+static void rename_all(struct kw_worker *worker, void *ctx KW_UNUSED) {
     const struct kw_names_change *change = worker->server->names_change;
     bool alike = kw_families_store_alike(atomic_load(&change->from), atomic_load(&change->next));
     struct kw_session *next;
-    kw_free(message);
     kw_script_mapper_free(worker->keyspace.family_mapper);
     worker->keyspace.family_mapper = NULL;
     kw_free(worker->keyspace.family_uses); /* other numbers */
@@ -150,14 +144,6 @@ static void rename_all(struct kw_worker *worker, struct kw_message *message) {
 }
 
 /* ---- The phases. */
-
-static void each_worker(struct kw_families_work *work, void (*run)(struct kw_worker *, struct kw_message *)) {
-    for (unsigned i = 0; i < work->server->worker_count; i++) {
-        struct kw_message *message = kw_calloc(1, sizeof(*message));
-        message->run = run;
-        if (!kw_worker_post(&work->server->workers[i], message)) kw_free(message);
-    }
-}
 
 /* A question to all workers, which the next phase makes void. */
 struct asked {
@@ -192,7 +178,7 @@ static void release(struct kw_families_work *work) {
     atomic_store(&work->change.phase, KW_NAMES_ORDINARY);
     atomic_fetch_and(&work->server->alert.word, ~(uint32_t)KW_ALERT_FAMILIES);
     kw_pause_recheck(work->server);
-    ask(work, has_come, on_all_done);
+    ask(work, NULL, on_all_done);
 }
 
 static void on_renamed(struct kw_families_work *work, bool good KW_UNUSED) {
@@ -204,8 +190,8 @@ static void use_next(struct kw_families_work *work) {
     const struct kw_families *next = atomic_load(&work->change.next);
     kw_space_use_families(next);
     kw_log(KW_LOG_NOTICE, "Key families updated (%zu active).", kw_families_count(next));
-    each_worker(work, rename_all);
-    ask(work, has_come, on_renamed);
+    kw_server_broadcast(work->server, rename_all, NULL);
+    ask(work, NULL, on_renamed);
 }
 
 /* Why the change may not be, after what clients have written; NULL: it may. */
@@ -256,7 +242,7 @@ static void set_phase(struct kw_families_work *work, int phase, uint64_t since_u
 
 static void hold(struct kw_families_work *work) {
     set_phase(work, KW_NAMES_HELD, UINT64_MAX);
-    each_worker(work, end_blocked);
+    kw_server_broadcast(work->server, end_blocked, NULL);
     ask_whether_settled(work);
 }
 
@@ -305,14 +291,14 @@ void kw_families_work_enter(void *ctx, enum kw_family_phase phase, const char *l
         _exit(1);
     }
     if (!next) {
-        ask(work, has_come, on_unknown);
+        ask(work, NULL, on_unknown);
         return;
     }
     atomic_store(&work->change.next, next);
     if (phase == KW_FAMILIES_WATCHED) {
         forget_written(work);
         set_phase(work, KW_NAMES_WATCHED, 0);
-        ask(work, has_come, on_watched);
+        ask(work, NULL, on_watched);
     } else {
         hold(work);
     }

@@ -55,8 +55,7 @@ struct kw_worker_thread {
     uv_check_t after_poll;
     uv_timer_t tick, retry;
     bool retry_armed;
-    uint64_t trim_due_us;       /* when to release unused memory next */
-    uint64_t drain_deadline_us; /* set with worker->draining */
+    uint64_t trim_due_us; /* when to release unused memory next */
     struct kw_move_latency move_latency;
 };
 
@@ -157,7 +156,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_take(worker->server->history, &worker->stats, kw_worker_now_us(worker));
-    if (worker->draining && kw_drain_step(worker, worker->thread->drain_deadline_us)) begin_stop(worker);
+    if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
 }
 
 static void on_loop_ended(struct kw_worker *worker) {
@@ -246,68 +245,38 @@ void kw_worker_deinit(struct kw_worker *worker) {
 }
 
 struct client_message {
-    struct kw_message message;
     uint64_t id;
     int fd;
     unsigned port_kind;
 };
 
-static void take_client(struct kw_worker *worker, struct kw_message *message) {
-    struct client_message *client = KW_CONTAINER_OF(message, struct client_message, message);
+static void take_client(struct kw_worker *worker, void *ctx) {
+    struct client_message *client = ctx;
     kw_session_accept(worker, client->fd, client->id, client->port_kind);
     kw_free(client);
 }
 
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind) {
-    struct client_message *client = kw_calloc(1, sizeof(*client));
-    client->message.run = take_client;
-    client->id = kw_server_next_client_id(worker->server);
-    client->fd = fd;
-    client->port_kind = port_kind;
+    struct client_message *client = kw_malloc(sizeof(*client));
+    /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
+    *client = (struct client_message){atomic_fetch_add(&worker->server->next_client_id, 1), fd, port_kind};
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
-    if (kw_worker_post(worker, &client->message)) return;
+    if (kw_mailbox_call(&worker->mailbox, take_client, client)) return;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     close(fd);
     kw_free(client);
 }
 
-struct topology_message {
-    struct kw_message message;
-    struct kw_topology *topology; /* own reference */
-};
-
-static void take_topology(struct kw_worker *worker, struct kw_message *message) {
-    struct topology_message *news = KW_CONTAINER_OF(message, struct topology_message, message);
-    if (!worker->stopping) kw_slots_topology(worker, news->topology);
-    kw_topology_unref(news->topology);
-    kw_free(news);
+static void take_topology(struct kw_worker *worker, void *topology) {
+    if (!worker->stopping) kw_slots_topology(worker, topology);
+    kw_topology_unref(topology);
 }
 
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology) {
-    struct topology_message *news = kw_calloc(1, sizeof(*news));
-    news->message.run = take_topology;
-    news->topology = kw_topology_ref(topology);
-    if (kw_worker_post(worker, &news->message)) return;
-    kw_topology_unref(news->topology);
-    kw_free(news);
+    if (!kw_mailbox_call(&worker->mailbox, take_topology, kw_topology_ref(topology))) kw_topology_unref(topology);
 }
 
-struct drain_message {
-    struct kw_message message;
-    uint64_t deadline_us;
-};
-
-static void take_drain(struct kw_worker *worker, struct kw_message *message) {
-    struct drain_message *drain = KW_CONTAINER_OF(message, struct drain_message, message);
+void kw_worker_drain(struct kw_worker *worker, void *ctx KW_UNUSED) {
     worker->draining = true;
-    worker->thread->drain_deadline_us = drain->deadline_us;
-    kw_free(drain);
-    if (kw_drain_step(worker, worker->thread->drain_deadline_us)) begin_stop(worker);
-}
-
-void kw_worker_post_drain(struct kw_worker *worker, uint64_t deadline_us) {
-    struct drain_message *drain = kw_calloc(1, sizeof(*drain));
-    drain->message.run = take_drain;
-    drain->deadline_us = deadline_us;
-    if (!kw_worker_post(worker, &drain->message)) kw_free(drain);
+    if (kw_drain_step(worker)) begin_stop(worker);
 }

@@ -5,9 +5,6 @@
 #ifndef KW_PROXY_LOOP_H
 #define KW_PROXY_LOOP_H
 
-#include <stdbool.h>
-#include <stdint.h>
-
 struct kw_server;
 struct kw_topology;
 struct kw_worker;
@@ -19,9 +16,11 @@ void kw_worker_join(struct kw_worker *worker);
 /* To be called when every thread that might post to the worker has ended. */
 void kw_worker_deinit(struct kw_worker *worker);
 
-/* These send the worker a message: a new client, a new topology, or that it has to end. Any thread. */
+/* These send the worker a new client or a new topology. Any thread. */
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind);
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology);
-void kw_worker_post_drain(struct kw_worker *worker, uint64_t deadline_us);
+
+/* Starts the worker's shutdown; see drain.h. A kw_thread_fn that ignores `ctx`. */
+void kw_worker_drain(struct kw_worker *worker, void *ctx);
 
 #endif

@@ -311,9 +311,8 @@ static void on_signal(uv_signal_t *handle, int signum) {
     kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.",
            signum == SIGINT ? "SIGINT" : "SIGTERM", process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
-    uint64_t deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
-    for (unsigned i = 0; i < process->server.worker_count; i++)
-        kw_worker_post_drain(&process->server.workers[i], deadline_us);
+    process->server.drain_deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
+    kw_server_broadcast(&process->server, kw_worker_drain, NULL);
     uv_thread_create(&process->joiner, join_workers, process);
 }
 

@@ -18,13 +18,9 @@
 typedef void edit_fn(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
 
 struct order {
+    struct kw_job job;
     struct kw_users_change change;
-    struct kw_message message;
-    struct kw_worker *home;
-    struct kw_request *req;  /* borrowed; asynchronous until the reply is back */
     bool has_database_rules; /* whether the shards' server has db= rules */
-    size_t count;
-    struct kw_arg words[]; /* own bytes; those behind the subcommand */
 };
 
 static struct order *order_of(struct kw_users_change *change) {
@@ -33,31 +29,14 @@ static struct order *order_of(struct kw_users_change *change) {
 
 /* ---- there and back */
 
-static void at_home(struct kw_worker *worker, struct kw_message *message) {
-    struct order *order = KW_CONTAINER_OF(message, struct order, message);
-    kw_request_finish_async(worker, order->req, &order->change.reply);
-    for (size_t i = 0; i < order->count; i++) {
-        explicit_bzero((char *)order->words[i].data, order->words[i].len);
-        kw_free((char *)order->words[i].data);
-    }
-    kw_str_deinit(&order->change.reply);
-    kw_free(order);
-}
-
-static void on_in_force(void *ctx, bool good KW_UNUSED) {
-    struct order *order = ctx;
-    order->message.run = at_home;
-    bool posted = kw_worker_post(order->home, &order->message);
-    KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
-}
-
 static void on_done(struct kw_users_change *change) {
-    kw_server_barrier(order_of(change)->home->server, NULL, on_in_force, order_of(change));
+    order_of(change)->job.out = change->reply;
+    kw_job_publish(&order_of(change)->job);
 }
 
-static void at_main(struct kw_worker *worker KW_UNUSED, struct kw_message *message) {
-    struct order *order = KW_CONTAINER_OF(message, struct order, message);
-    kw_keeper_change(order->home->server->keeper, &order->change);
+static void at_main(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct order *order = ctx;
+    kw_keeper_change(order->job.home->server->keeper, &order->change);
 }
 
 static bool has_database_rules(const struct kw_topology *topology) {
@@ -69,28 +48,22 @@ static void start(struct kw_command_call *call, edit_fn *edit) {
         kw_str_resp_error(call->out, "NOQUORUM" KW_USERS_UNKNOWN);
         return;
     }
-    struct order *order = kw_calloc(1, sizeof(*order) + (call->argc - 2) * sizeof(order->words[0]));
+    struct order *order = kw_calloc(1, sizeof(*order));
     order->change = (struct kw_users_change){.edit = edit, .done = on_done};
-    order->message.run = at_main;
-    order->home = call->session->worker;
-    order->has_database_rules = has_database_rules(order->home->topology);
-    order->req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    for (const struct kw_arg *word = call->argv + 2; word < call->argv + call->argc; word++) {
-        order->words[order->count++] = (struct kw_arg){kw_strndup(word->data, word->len), word->len};
-    }
-    order->home->async_requests++;
-    kw_server_post(order->home->server, &order->message);
+    order->has_database_rules = has_database_rules(call->session->worker->topology);
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    kw_job_submit(&order->job, call->session->worker, req, call->argv, call->argc, at_main);
 }
 
 /* ---- the commands */
 
 static void set_user(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context) {
     const struct order *order = order_of(change);
-    struct kw_user *user = kw_users_add(*users, &order->words[0], context);
+    struct kw_user *user = kw_users_add(*users, &order->job.argv[2], context);
     struct kw_acl_fault fault;
     struct kw_acl_context as_server = *context;
     as_server.no_database_rules = !order->has_database_rules;
-    if (kw_user_apply(user, order->words + 1, order->count - 1, &as_server, &fault)) {
+    if (kw_user_apply(user, order->job.argv + 3, order->job.argc - 3, &as_server, &fault)) {
         kw_str_resp_simple(&change->reply, "OK");
     } else if (fault.why) {
         kw_str_resp_error(&change->reply, "ERR Error in ACL SETUSER modifier '%s': %s", fault.rule.data, fault.why);
@@ -113,12 +86,12 @@ static void delete_users(struct kw_users_change *change, struct kw_users **users
                          const struct kw_acl_context *context KW_UNUSED) {
     const struct order *order = order_of(change);
     long long deleted = 0;
-    for (size_t i = 0; i < order->count; i++) {
-        if (kw_users_find(*users, &order->words[i]) == (*users)->default_user) {
+    for (size_t i = 2; i < order->job.argc; i++) {
+        if (kw_users_find(*users, &order->job.argv[i]) == (*users)->default_user) {
             kw_str_resp_error(&change->reply, "ERR The 'default' user cannot be removed");
             return;
         }
-        deleted += kw_users_remove(*users, &order->words[i]);
+        deleted += kw_users_remove(*users, &order->job.argv[i]);
     }
     kw_str_resp_int(&change->reply, deleted);
 }
@@ -144,7 +117,7 @@ static bool has_file(struct kw_command_call *call) {
 static void load(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context) {
     struct kw_str errors = {0};
     kw_users_unref(*users);
-    *users = kw_users_load(order_of(change)->home->server->aclfile, context, &errors);
+    *users = kw_users_load(order_of(change)->job.home->server->aclfile, context, &errors);
     if (*users) {
         kw_str_resp_simple(&change->reply, "OK");
     } else {

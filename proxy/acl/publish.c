@@ -3,18 +3,12 @@
 
 #include <string.h>
 
-#include "base/alloc.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
-
-struct news {
-    struct kw_message message;
-    struct kw_users *users; /* own reference */
-};
 
 /* Whoever deletes its own user hears that it was done. */
 static void dismiss(struct kw_session *session) {
@@ -39,14 +33,12 @@ static void follow(struct kw_session *session, const struct kw_users *users) {
     kw_session_set_user(session, user);
 }
 
-static void take(struct kw_worker *worker, struct kw_message *message) {
-    struct news *news = KW_CONTAINER_OF(message, struct news, message);
-    struct kw_users *older = worker->users;
+static void take(struct kw_worker *worker, void *ctx) {
+    struct kw_users *users = ctx, *older = worker->users;
     /* Clients that came early were let in on the assumption that the default user has no rules. */
-    bool has_rules = news->users->state == KW_USERS_FINAL ? !kw_users_default_is_plain(news->users)
-                                                          : !news->users->default_user->enabled;
+    bool has_rules = users->state == KW_USERS_FINAL ? !kw_users_default_is_plain(users) : !users->default_user->enabled;
     bool mistaken = older->state != KW_USERS_FINAL && has_rules;
-    worker->users = news->users;
+    worker->users = users;
     for (struct kw_session *session = worker->sessions, *next; session; session = next) {
         next = session->next;
         if (mistaken && session->authenticated) {
@@ -56,7 +48,6 @@ static void take(struct kw_worker *worker, struct kw_message *message) {
         }
     }
     kw_users_unref(older);
-    kw_free(news);
 }
 
 void kw_users_publish(struct kw_server *server, struct kw_users *users) {
@@ -67,10 +58,6 @@ void kw_users_publish(struct kw_server *server, struct kw_users *users) {
     uv_mutex_unlock(&server->users_lock);
     kw_users_unref(older);
     for (unsigned i = 0; i < server->worker_count; i++) {
-        struct news *news = kw_malloc(sizeof(*news));
-        *news = (struct news){.message.run = take, .users = kw_users_ref(users)};
-        if (kw_worker_post(&server->workers[i], &news->message)) continue;
-        kw_users_unref(news->users);
-        kw_free(news);
+        if (!kw_mailbox_call(&server->workers[i].mailbox, take, kw_users_ref(users))) kw_users_unref(users);
     }
 }

@@ -20,8 +20,7 @@ enum { PATIENCE_MS = 500 };
 struct round {
     struct kw_snapshot snapshot;
     struct kw_snapshot_order order;
-    struct kw_message message;
-    unsigned visited; /* workers; belongs to the thread that has the message */
+    unsigned visited; /* workers; read it only when `back` is set */
     unsigned awaited; /* replies */
     uv_timer_t patience;
     bool back, late, delivered;
@@ -59,22 +58,14 @@ static void on_late(uv_timer_t *timer) {
 
 /* ---- workers ---- */
 
-static void on_back(struct kw_worker *worker KW_UNUSED, struct kw_message *message) {
-    struct round *round = KW_CONTAINER_OF(message, struct round, message);
+static void on_back(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct round *round = ctx;
     round->back = true;
     settle(round);
 }
 
-static void pass_on(struct round *round) {
-    struct kw_server *server = round->order.server;
-    if (round->visited < server->worker_count && kw_worker_post(&server->workers[round->visited], &round->message))
-        return;
-    round->message.run = on_back;
-    kw_server_post(server, &round->message);
-}
-
-static void visit(struct kw_worker *worker, struct kw_message *message) {
-    struct round *round = KW_CONTAINER_OF(message, struct round, message);
+static void visit(struct kw_worker *worker, void *ctx) {
+    struct round *round = ctx;
     struct kw_snapshot *snapshot = &round->snapshot;
     kw_census_add(&snapshot->stats, worker);
     snapshot->workers[round->visited++] = (struct kw_snapshot_worker){
@@ -90,7 +81,6 @@ static void visit(struct kw_worker *worker, struct kw_message *message) {
         kw_hot_ranking_add(&snapshot->hot, &worker->hot_keys);
         kw_slow_list_add(&snapshot->slow, worker->slowlog, KW_SNAPSHOT_ROWS);
     }
-    pass_on(round);
 }
 
 /* ---- nodes and the metadata service ---- */
@@ -145,8 +135,7 @@ void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_order *order) {
     uv_timer_start(&round->patience, on_late, PATIENCE_MS, 0);
     if (order->parts & KW_SNAPSHOT_NODES) ask_nodes(round);
     if (order->parts & KW_SNAPSHOT_SERVICE) ask_service(round);
-    round->message.run = visit;
-    pass_on(round);
+    kw_server_walk(order->server, &order->server->mailbox, visit, on_back, round);
 }
 
 long long kw_snapshot_linked(const struct kw_snapshot *snapshot, unsigned node) {

@@ -99,8 +99,7 @@ static void on_timer(uv_timer_t *timer) {
     }
 }
 
-static void take_end(struct kw_worker *worker, struct kw_message *message) {
-    kw_free(message);
+static void take_end(struct kw_worker *worker, void *ctx KW_UNUSED) {
     if (worker->stopping) return;
     uv_timer_stop(&worker->unpause);
     wake_all(worker);
@@ -115,11 +114,7 @@ void kw_pause_end(struct kw_server *server) {
 }
 
 void kw_pause_recheck(struct kw_server *server) {
-    for (unsigned i = 0; i < server->worker_count; i++) {
-        struct kw_message *message = kw_calloc(1, sizeof(*message));
-        message->run = take_end;
-        if (!kw_worker_post(&server->workers[i], message)) kw_free(message);
-    }
+    kw_server_broadcast(server, take_end, NULL);
 }
 
 /*

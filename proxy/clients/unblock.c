@@ -25,7 +25,6 @@
 enum { AGAIN_MS = 2 };
 
 struct search {
-    struct kw_message message;
     uv_timer_t again;
     struct kw_worker *home;
     struct kw_request *req; /* borrowed; asynchronous until the search has returned to `home` */
@@ -89,19 +88,16 @@ static bool look_at(struct search *search, struct kw_request *req) {
     return true;
 }
 
-static void search_step(struct kw_worker *worker, struct kw_message *message);
-static void search_home(struct kw_worker *worker, struct kw_message *message);
+static kw_thread_fn search_step, search_home;
 
 static void search_on(struct search *search) {
     struct kw_server *server = search->home->server;
     bool found = search->done || search->node_client_id;
-    search->message.run = search_step;
     while (!found && search->next < server->worker_count) {
-        if (kw_worker_post(&server->workers[search->next], &search->message)) return;
+        if (kw_mailbox_call(&server->workers[search->next].mailbox, search_step, search)) return;
         search->next++;
     }
-    search->message.run = search_home;
-    bool posted = kw_worker_post(search->home, &search->message);
+    bool posted = kw_mailbox_call(&search->home->mailbox, search_home, search);
     KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
 }
 
@@ -113,8 +109,8 @@ static void on_again(uv_timer_t *timer) {
     uv_close((uv_handle_t *)timer, on_again_closed);
 }
 
-static void search_step(struct kw_worker *worker, struct kw_message *message) {
-    struct search *search = KW_CONTAINER_OF(message, struct search, message);
+static void search_step(struct kw_worker *worker, void *ctx) {
+    struct search *search = ctx;
     struct kw_request *req = blocked_request(worker, search->id);
     if (req && !worker->stopping && !look_at(search, req)) {
         uv_timer_init(&worker->loop, &search->again);
@@ -138,8 +134,8 @@ static void ask_node(struct kw_worker *worker, struct search *search) {
     kw_str_resp_text(&text, "UNBLOCK");
     kw_str_resp_text(&text, id);
     kw_str_resp_text(&text, search->error ? "ERROR" : "TIMEOUT");
-    worker->async_requests--;
-    req->flags &= ~(uint32_t)(KW_REQF_ASYNC | KW_REQF_LOCAL);
+    kw_request_end_async(worker, req);
+    req->flags &= ~(uint32_t)KW_REQF_LOCAL;
     req->flags |= KW_REQF_ADMIN;
     kw_frame_clear(worker, &req->frame); /* the copy for SLOWLOG */
     req->has_call = false;
@@ -148,8 +144,8 @@ static void ask_node(struct kw_worker *worker, struct search *search) {
     kw_str_deinit(&text);
 }
 
-static void search_home(struct kw_worker *worker, struct kw_message *message) {
-    struct search *search = KW_CONTAINER_OF(message, struct search, message);
+static void search_home(struct kw_worker *worker, void *ctx) {
+    struct search *search = ctx;
     if (search->node_client_id && search->req->pipeline) {
         ask_node(worker, search);
     } else {
@@ -184,6 +180,5 @@ void kw_cmd_client_unblock(struct kw_command_call *call) {
     search->req = kw_request_new_async(&call->session->pipeline, call->cmd);
     search->id = (uint64_t)id;
     search->error = error;
-    search->home->async_requests++;
     search_on(search);
 }

@@ -43,17 +43,14 @@ static bool is_ours(const struct kw_arg *name) {
     return false;
 }
 
-typedef void job_run(struct kw_server *, const struct kw_arg *, size_t, int, struct kw_str *);
-
-static void start(struct kw_command_call *call, job_run *run) {
+static void start(struct kw_command_call *call, kw_job_fn *run) {
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
     kw_job_start(call->session->worker, req, call->argv, call->argc, run);
 }
 
 /* The nodes have replied. The main thread continues with the request and completes it. */
 static bool go_on(struct kw_worker *worker, struct kw_request *parent, const struct kw_arg *argv, size_t argc,
-                  job_run *run) {
-    parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
+                  kw_job_fn *run) {
     kw_job_start(worker, parent, argv, argc, run);
     return false;
 }
@@ -255,7 +252,6 @@ static void on_stored(struct kw_worker *worker, struct kw_request *req, const st
         kw_request_finish_async(worker, req, &out);
     } else {
         kw_job_start(worker, req, ours->argv, ours->argc, set);
-        worker->async_requests--; /* the job counts the request again */
     }
     kw_str_deinit(&out);
     args_free(ours);
@@ -275,7 +271,6 @@ static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *pare
         }
     }
     if (!failed && context->store.argc) {
-        parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
         kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored,
                         args_copy(ours->argv, ours->argc));
         return false;
@@ -465,7 +460,6 @@ static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *pa
                           "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
                           kw_group_part_name(worker, part), text);
     }
-    parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
     reset_ours(worker, parent, reset);
     return false;
 }

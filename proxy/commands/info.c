@@ -367,7 +367,6 @@ static bool shards_answered(struct kw_worker *worker, struct kw_request *parent)
     kw_info_merge_derive(&info->text);
     if (info->counts) set_keyspace(info);
     if (info->servers && info->answered == 0) take_skeleton(info, info->words, info->word_count);
-    parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
     start_visit(worker, parent, info);
     return false;
 }

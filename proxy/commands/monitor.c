@@ -32,11 +32,6 @@ struct batch {
     struct kw_str lines;
 };
 
-struct delivery {
-    struct kw_message message;
-    struct batch *batch; /* holds one reference */
-};
-
 void kw_monitor_begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (session->monitor) return;
@@ -216,21 +211,15 @@ static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
     if (chunk) kw_chunk_unref(chunk);
 }
 
-static void take_lines(struct kw_worker *worker, struct kw_message *message) {
-    struct delivery *delivery = KW_CONTAINER_OF(message, struct delivery, message);
-    deliver(worker, &delivery->batch->lines);
-    batch_put(delivery->batch);
-    kw_free(delivery);
+static void take_lines(struct kw_worker *worker, void *ctx) {
+    struct batch *batch = ctx;
+    deliver(worker, &batch->lines);
+    batch_put(batch);
 }
 
 static void post(struct kw_worker *to, struct batch *batch) {
-    struct delivery *delivery = kw_calloc(1, sizeof(*delivery));
-    delivery->message.run = take_lines;
-    delivery->batch = batch;
     atomic_fetch_add(&batch->refs, 1);
-    if (kw_worker_post(to, &delivery->message)) return;
-    batch_put(batch);
-    kw_free(delivery);
+    if (!kw_mailbox_call(&to->mailbox, take_lines, batch)) batch_put(batch);
 }
 
 void kw_monitor_flush(struct kw_worker *worker) {

@@ -22,6 +22,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/visit.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/script_marker.h"
@@ -184,8 +185,7 @@ static void complete_requests(struct kw_worker *worker, struct kw_str *list) {
     *list = (struct kw_str){0};
     for (size_t i = 0; i < requests.len / sizeof(struct kw_request *); i++) {
         struct kw_request *req = ((struct kw_request **)requests.data)[i];
-        worker->async_requests--;
-        req->flags &= ~(uint32_t)KW_REQF_ASYNC;
+        kw_request_end_async(worker, req);
         kw_request_complete(worker, req);
     }
     if (requests.len) kw_worker_wake(worker); /* this can run from a timer */
@@ -209,12 +209,8 @@ static void advance_round(struct kw_worker *worker) {
 /* Adds a request without a reply to the pipeline, unless no feed can be waited for. */
 static void synchronize(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
-    struct kw_request *req = kw_request_new(worker);
-    req->cmd = cmd;
-    req->flags |= KW_REQF_LOCAL | KW_REQF_ASYNC | KW_REQF_SILENT;
-    req->start_us = kw_worker_now_us(worker);
-    kw_request_enqueue(&session->pipeline, req);
-    worker->async_requests++;
+    struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
+    req->flags |= KW_REQF_SILENT;
     kw_str_append(&worker->monitor->script_feeds->next_round, &req, sizeof(struct kw_request *));
     advance_round(worker);
 }

@@ -16,6 +16,9 @@ struct kw_message {
     void (*run)(struct kw_worker *worker, struct kw_message *message);
 };
 
+/* A function that runs on another thread. `worker` is NULL on the main thread. */
+typedef void kw_thread_fn(struct kw_worker *worker, void *ctx);
+
 struct kw_mailbox {
     uv_async_t wakeup; /* the owner initializes and closes it, and calls kw_mailbox_run() from its callback */
     uv_mutex_t lock;
@@ -25,6 +28,9 @@ struct kw_mailbox {
 
 /* Queues the message and takes ownership. Returns false, leaving it with the caller, if the mailbox is closed. */
 bool kw_mailbox_post(struct kw_mailbox *mailbox, struct kw_message *message);
+
+/* Like kw_mailbox_post(), but allocates a message that calls `fn`. */
+bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx);
 
 /* Runs the queued messages, passing `worker` to each. Owner's thread. */
 void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker);

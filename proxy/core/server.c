@@ -9,10 +9,6 @@
 #include "cluster/acl/users.h"
 #include "proxy/core/worker.h"
 
-uint64_t kw_server_next_client_id(struct kw_server *server) {
-    return atomic_fetch_add(&server->next_client_id, 1);
-}
-
 struct kw_users *kw_server_users(struct kw_server *server) {
     uv_mutex_lock(&server->users_lock);
     struct kw_users *users = kw_users_ref(server->users);
@@ -48,51 +44,63 @@ bool kw_server_has_room(struct kw_server *server, int any) {
     return false;
 }
 
-void kw_server_post(struct kw_server *server, struct kw_message *message) {
-    kw_mailbox_post(&server->mailbox, message);
+void kw_server_broadcast(struct kw_server *server, kw_thread_fn *fn, void *ctx) {
+    for (unsigned i = 0; i < server->worker_count; i++) kw_mailbox_call(&server->workers[i].mailbox, fn, ctx);
+}
+
+struct walk {
+    struct kw_server *server;
+    unsigned next; /* index of the next worker */
+    struct kw_mailbox *home;
+    kw_thread_fn *visit, *done;
+    void *ctx;
+};
+
+/* Visits `worker`, unless it is NULL, and moves on to the next worker that still runs. */
+static void walk_on(struct kw_worker *worker, void *ctx) {
+    struct walk *walk = ctx;
+    if (worker) walk->visit(worker, walk->ctx);
+    while (walk->next < walk->server->worker_count) {
+        if (kw_mailbox_call(&walk->server->workers[walk->next++].mailbox, walk_on, walk)) return;
+    }
+    bool posted = kw_mailbox_call(walk->home, walk->done, walk->ctx);
+    KW_ASSERT(posted);
+    kw_free(walk);
+}
+
+void kw_server_walk(struct kw_server *server, struct kw_mailbox *home, kw_thread_fn *visit, kw_thread_fn *done,
+                    void *ctx) {
+    struct walk *walk = kw_malloc(sizeof(*walk));
+    *walk = (struct walk){server, 0, home, visit, done, ctx};
+    walk_on(NULL, walk);
 }
 
 struct barrier {
-    struct kw_message back; /* to the main thread */
     struct kw_server *server;
-    _Atomic unsigned left; /* workers that have not come to it yet */
-    _Atomic bool refused;  /* one of them said no */
+    _Atomic unsigned left; /* workers that have not reached it yet */
+    _Atomic bool refused;  /* `test` has returned false */
     bool (*test)(const struct kw_worker *worker);
     void (*done)(void *ctx, bool good);
     void *ctx;
-    struct barrier_part {
-        struct kw_message message;
-        struct barrier *barrier;
-    } parts[];
 };
 
-static void all_passed(struct kw_worker *worker, struct kw_message *message) {
-    struct barrier *barrier = KW_CONTAINER_OF(message, struct barrier, back);
-    (void)worker;
+static void all_passed(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct barrier *barrier = ctx;
     barrier->done(barrier->ctx, !atomic_load(&barrier->refused));
     kw_free(barrier);
 }
 
-static void pass_one(struct kw_worker *worker, struct kw_message *message) {
-    struct barrier *barrier = KW_CONTAINER_OF(message, struct barrier_part, message)->barrier;
+static void pass_one(struct kw_worker *worker, void *ctx) {
+    struct barrier *barrier = ctx;
     if (worker && barrier->test && !barrier->test(worker)) atomic_store(&barrier->refused, true);
-    if (atomic_fetch_sub(&barrier->left, 1) == 1) kw_server_post(barrier->server, &barrier->back);
+    if (atomic_fetch_sub(&barrier->left, 1) == 1) kw_mailbox_call(&barrier->server->mailbox, all_passed, barrier);
 }
 
 void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
                        void (*done)(void *ctx, bool good), void *ctx) {
-    struct barrier *barrier = kw_calloc(1, sizeof(*barrier) + server->worker_count * sizeof(barrier->parts[0]));
-    barrier->back.run = all_passed;
-    barrier->server = server;
-    barrier->test = test;
-    barrier->done = done;
-    barrier->ctx = ctx;
-    atomic_init(&barrier->left, server->worker_count);
-    unsigned count = server->worker_count; /* the last worker may end the barrier at once */
-    for (unsigned i = 0; i < count; i++) {
-        struct barrier_part *part = &barrier->parts[i];
-        part->message.run = pass_one;
-        part->barrier = barrier;
-        if (!kw_worker_post(&server->workers[i], &part->message)) pass_one(NULL, &part->message);
+    struct barrier *barrier = kw_malloc(sizeof(*barrier));
+    *barrier = (struct barrier){server, server->worker_count, false, test, done, ctx};
+    for (unsigned i = 0; i < server->worker_count; i++) {
+        if (!kw_mailbox_call(&server->workers[i].mailbox, pass_one, barrier)) pass_one(NULL, barrier);
     }
 }

@@ -52,7 +52,8 @@ struct kw_server {
     uv_mutex_t users_lock;
     struct kw_client_limit client_limit;
     struct kw_server_facts facts;
-    const char *address; /* host:port by which clients reach the proxy; borrowed */
+    const char *address;        /* host:port by which clients reach the proxy; borrowed */
+    uint64_t drain_deadline_us; /* monotonic; set before the workers are told to drain */
     _Atomic uint64_t next_client_id;
     _Atomic uint64_t rejected_connections; /* refused because of maxclients */
     _Atomic uint64_t evicts_us; /* when a node was last seen whose maxmemory-policy may delete locks; 0: never */
@@ -94,12 +95,6 @@ static inline bool kw_server_is_stranded(const struct kw_server *server) {
 }
 
 /*
- * The next number for CLIENT ID. It is taken when a client is accepted, not by the worker that gets the client, so
- * that numbers rise in the order of arrival.
- */
-uint64_t kw_server_next_client_id(struct kw_server *server);
-
-/*
  * Whether a file descriptor is left for one more private link, beside those that shared links need. If not, it is
  * logged. `any` is an open descriptor.
  */
@@ -112,7 +107,14 @@ bool kw_server_has_room(struct kw_server *server, int any);
 void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
                        void (*done)(void *ctx, bool good), void *ctx);
 
-/* Runs message->run soon on the main thread, with NULL as its worker. Takes ownership. */
-void kw_server_post(struct kw_server *server, struct kw_message *message);
+/* Runs `fn` soon on every worker that has not exited, concurrently. */
+void kw_server_broadcast(struct kw_server *server, kw_thread_fn *fn, void *ctx);
+
+/*
+ * Runs `visit` on every worker that has not exited, one at a time, so `ctx` needs no lock. Then runs `done` on the
+ * thread of `home`, which must stay open until then.
+ */
+void kw_server_walk(struct kw_server *server, struct kw_mailbox *home, kw_thread_fn *visit, kw_thread_fn *done,
+                    void *ctx);
 
 #endif

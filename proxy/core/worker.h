@@ -102,7 +102,7 @@ struct kw_worker {
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
     bool draining, stopping;       /* see drain.h */
-    unsigned async_requests;       /* the worker keeps running until they complete; see request/visit.h */
+    unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
     uint32_t abandoned;            /* blocked requests whose clients have left; see request/abandoned.h */
     struct kw_put_back *put_backs; /* owned list; see request/requeue.h */
 

@@ -164,7 +164,6 @@ static bool sized(struct kw_worker *worker, struct kw_request *parent) {
             snprintf(census->rows[n].shard, sizeof(census->rows[n].shard), "%s", owner->addr);
         }
     }
-    parent->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
     kw_visit_start(worker, parent, &(struct kw_visit){count_commands, print_census, kw_free, census});
     return false;
 }

@@ -60,7 +60,6 @@ enum step { BEGIN, WATCH, SCAN, DECIDE };
 
 struct change {
     struct kw_steps steps;
-    struct kw_message to_main;
     struct kw_worker *home;
     enum step step;
     struct kw_arg *words; /* own, with their bytes: those of the family's line, or its name */
@@ -87,17 +86,16 @@ static void release(struct change *change) {
     kw_free(change);
 }
 
-static void on_drop(struct kw_worker *worker KW_UNUSED, struct kw_message *message) {
-    struct change *change = KW_CONTAINER_OF(message, struct change, to_main);
+static void on_drop(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct change *change = ctx;
     kw_family_change_drop(kw_follow_families(change->home->server->follow));
     release(change);
 }
 
 static void change_free(void *context) {
     struct change *change = context;
-    change->to_main.run = on_drop;
     if (change->open) {
-        kw_server_post(change->home->server, &change->to_main);
+        kw_mailbox_call(&change->home->server->mailbox, on_drop, change);
         return;
     }
     release(change);
@@ -127,8 +125,8 @@ static void on_done(void *ctx, const char *why) {
     kw_steps_return(change->home, &change->steps);
 }
 
-static void on_main(struct kw_worker *worker KW_UNUSED, struct kw_message *message) {
-    struct change *change = KW_CONTAINER_OF(message, struct change, to_main);
+static void on_main(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct change *change = ctx;
     struct kw_families_follow *follow = kw_follow_families(change->home->server->follow);
     if (change->step == WATCH)
         kw_family_change_watch(follow, kw_families_text(change->from), kw_families_text(change->to), on_done, change);
@@ -140,9 +138,8 @@ static void on_main(struct kw_worker *worker KW_UNUSED, struct kw_message *messa
 static bool leave_for(struct kw_worker *worker, struct kw_request *parent, enum step step) {
     struct change *change = parent->group->context;
     change->step = step;
-    change->to_main.run = on_main;
     kw_steps_leave(worker, parent);
-    kw_server_post(worker->server, &change->to_main);
+    kw_mailbox_call(&worker->server->mailbox, on_main, change);
     return false;
 }
 

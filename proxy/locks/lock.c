@@ -266,7 +266,7 @@ void kw_lock_leave(struct kw_session *session) {
     while (session->rare->leases) drop_lease(&session->rare->leases);
     if (!lock) return;
     session->rare->lock = NULL;
-    session->worker->async_requests--;
+    kw_request_end_async(session->worker, lock->req);
     kw_request_free(session->worker, lock->req);
     kw_leader_leave(session->worker->leader, lock->call);
     lock_free(lock);
@@ -289,7 +289,6 @@ static struct kw_lock_call *begin(struct kw_command_call *call, bool grants) {
     lock->req->flags &= ~(uint32_t)KW_REQF_LOCAL;
     lock->req->flags |= KW_REQF_EXCLUSIVE;
     session->pipeline.hold = true;
-    session->worker->async_requests++;
     kw_session_rare(session)->lock = lock;
     return lock;
 }

@@ -18,16 +18,8 @@
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 
 struct question {
-    struct kw_message message;
-    struct kw_server *server;
-    struct kw_worker *home;
-    struct kw_request *req; /* borrowed; asynchronous until the reply is back */
-    char **argv;            /* own, with their bytes */
-    size_t *argv_len;       /* own */
-    size_t argc;
-    int resp;
+    struct kw_job job;
     bool changes;
-    struct kw_str out;            /* own */
     kw_keyway_reply_fn *on_reply; /* NULL: the client gets the reply */
     void *ctx;
 };
@@ -56,93 +48,74 @@ static void put_error(struct kw_str *out, int err, bool changes) {
     }
 }
 
-static void question_home(struct kw_worker *worker, struct kw_message *message) {
-    struct question *question = KW_CONTAINER_OF(message, struct question, message);
-    if (question->on_reply) {
-        question->on_reply(worker, question->req, &question->out, question->ctx);
-    } else {
-        kw_request_finish_async(worker, question->req, &question->out);
-    }
-    kw_str_deinit(&question->out);
-    for (size_t i = 0; i < question->argc; i++) kw_free(question->argv[i]);
-    kw_free((void *)question->argv);
-    kw_free(question->argv_len);
-    kw_free(question);
-}
-
 static void on_answer(void *ctx, int err, const char *reply, size_t len) {
     struct question *question = ctx;
     if (err) {
-        put_error(&question->out, err, question->changes);
+        put_error(&question->job.out, err, question->changes);
     } else {
-        kw_str_append(&question->out, reply, len);
+        kw_str_append(&question->job.out, reply, len);
     }
-    question->message.run = question_home;
-    bool posted = kw_worker_post(question->home, &question->message);
-    KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
+    kw_job_return(&question->job);
 }
 
 /* Runs on the main thread. */
-static void question_ask(struct kw_worker *worker, struct kw_message *message) {
-    struct question *question = KW_CONTAINER_OF(message, struct question, message);
+static void question_ask(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct question *question = ctx;
+    const struct kw_job *job = &question->job;
+    const char **argv = (const char **)kw_calloc(job->argc, sizeof(char *));
+    size_t *argv_len = kw_calloc(job->argc, sizeof(*argv_len));
+    for (size_t i = 0; i < job->argc; i++) {
+        argv[i] = job->argv[i].data;
+        argv_len[i] = job->argv[i].len;
+    }
     struct kw_meta_client_ask ask = {
-        .argc = question->argc,
-        .argv = (const char *const *)question->argv,
-        .argv_len = question->argv_len,
-        .resp = question->resp,
+        .argc = job->argc,
+        .argv = argv,
+        .argv_len = argv_len,
+        .resp = question->on_reply ? 2 : job->resp,
         .repeatable = true,
         .fn = on_answer,
         .ctx = question,
     };
-    (void)worker;
-    int err = kw_follow_ask(question->server->follow, &ask);
+    int err = kw_follow_ask(job->home->server->follow, &ask);
     if (err) on_answer(question, err, NULL, 0);
+    kw_free((void *)argv);
+    kw_free(argv_len);
 }
 
-static void add_arg(struct question *question, const char *bytes, size_t len) {
-    question->argv[question->argc] = kw_strndup(bytes, len);
-    question->argv_len[question->argc++] = len;
-}
-
-/* Appends ID and 32 hexadecimal digits. */
-static void add_request_id(struct question *question) {
-    char text[KW_REQUEST_ID_TEXT];
-    kw_random_hex(text, sizeof(text));
-    add_arg(question, "ID", 2);
-    add_arg(question, text, sizeof(text) - 1);
-}
-
-static struct question *question_new(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
-                                     size_t argc, bool changes) {
-    struct question *question = kw_calloc(1, sizeof(*question));
-    question->message.run = question_ask;
-    question->server = worker->server;
-    question->home = worker;
-    question->req = req;
-    question->changes = changes;
-    question->argv = (char **)kw_calloc(argc + EXTRA_ARGS, sizeof(char *));
-    question->argv_len = kw_calloc(argc + EXTRA_ARGS, sizeof(*question->argv_len));
-    add_arg(question, argv[0].data, argv[0].len);
-    if (changes) add_request_id(question);
-    for (size_t i = 1; i < argc; i++) add_arg(question, argv[i].data, argv[i].len);
-    worker->async_requests++;
-    return question;
+/* Sends the command, with a request ID after KEYWAY if it is a write. */
+static void submit(struct question *question, struct kw_worker *worker, struct kw_request *req,
+                   const struct kw_arg *argv, size_t argc, bool checked) {
+    struct kw_arg *args = kw_calloc(argc + EXTRA_ARGS, sizeof(*args));
+    char id[KW_REQUEST_ID_TEXT];
+    size_t count = 0;
+    args[count++] = argv[0];
+    if (question->changes) {
+        kw_random_hex(id, sizeof(id));
+        args[count++] = (struct kw_arg){"ID", 2};
+        args[count++] = (struct kw_arg){id, sizeof(id) - 1};
+    }
+    for (size_t i = 1; i < argc; i++) args[count++] = argv[i];
+    if (checked) args[count++] = (struct kw_arg){"CHECKED", 7};
+    kw_job_submit(&question->job, worker, req, args, count, question_ask);
+    kw_free(args);
 }
 
 void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked) {
-    struct kw_worker *worker = call->session->worker;
+    struct question *question = kw_calloc(1, sizeof(*question));
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    struct question *question = question_new(worker, req, call->argv, call->argc, changes);
-    question->resp = call->resp;
-    if (checked) add_arg(question, "CHECKED", 7);
-    kw_server_post(worker->server, &question->message);
+    question->changes = changes;
+    submit(question, call->session->worker, req, call->argv, call->argc, checked);
+}
+
+static void pass_reply(struct kw_job *job) {
+    struct question *question = KW_CONTAINER_OF(job, struct question, job);
+    question->on_reply(job->home, job->req, &job->out, question->ctx);
 }
 
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                      kw_keyway_reply_fn *on_reply, void *ctx) {
-    struct question *question = question_new(worker, req, argv, argc, true);
-    question->resp = 2;
-    question->on_reply = on_reply;
-    question->ctx = ctx;
-    kw_server_post(worker->server, &question->message);
+    struct question *question = kw_malloc(sizeof(*question));
+    *question = (struct question){{.finish = pass_reply}, true, on_reply, ctx};
+    submit(question, worker, req, argv, argc, false);
 }

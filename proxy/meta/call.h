@@ -16,7 +16,7 @@ typedef void kw_keyway_reply_fn(struct kw_worker *worker, struct kw_request *req
 
 /*
  * Sends the write `argv` (copied, starting with KEYWAY) with a request ID. A metadata service must be configured.
- * Counts `req` in worker->async_requests. `on_reply` runs once, later, on the same worker.
+ * Makes `req` asynchronous. `on_reply` runs once, later, on the same worker.
  */
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                      kw_keyway_reply_fn *on_reply, void *ctx);

@@ -3,12 +3,12 @@
 
 #include "base/base.h"
 #include "proxy/core/request.h"
+#include "proxy/request/visit.h"
 
 static void go_on(struct kw_worker *worker, struct kw_message *message) {
     struct kw_steps *steps = KW_CONTAINER_OF(message, struct kw_steps, message);
     struct kw_request *parent = steps->parent;
-    parent->flags &= ~(uint32_t)KW_REQF_ASYNC;
-    worker->async_requests--;
+    kw_request_end_async(worker, parent);
     if (parent->pipeline) {
         steps->next(worker, parent);
     } else {
@@ -20,8 +20,7 @@ bool kw_steps_leave(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_steps *steps = parent->group->context;
     steps->parent = parent;
     steps->message.run = go_on;
-    parent->flags |= KW_REQF_ASYNC;
-    worker->async_requests++;
+    kw_request_begin_async(worker, parent);
     return false;
 }
 

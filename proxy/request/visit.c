@@ -1,4 +1,4 @@
-/* See visit.h. A visit is one message that goes from worker to worker. */
+/* See visit.h. */
 #include "proxy/request/visit.h"
 
 #include <string.h>
@@ -14,37 +14,38 @@
 #include "proxy/request/script_count.h"
 
 struct walk {
-    struct kw_message message;
     struct kw_visit round;
-    struct kw_worker *home;
     struct kw_request *req;
-    unsigned next;
 };
 
-struct job {
-    struct kw_message message;
-    struct kw_server *server;
-    struct kw_worker *home;
-    struct kw_request *req;
-    void (*run)(struct kw_server *, const struct kw_arg *, size_t, int, struct kw_str *);
-    int resp;
-    struct kw_arg *argv; /* own, with their bytes */
-    size_t argc;
-    struct kw_str out;
+struct simple_job {
+    struct kw_job job;
+    kw_job_fn *run;
 };
+
+void kw_request_begin_async(struct kw_worker *worker, struct kw_request *req) {
+    if (!(req->flags & KW_REQF_ASYNC)) worker->async_count++;
+    req->flags |= KW_REQF_ASYNC;
+}
+
+void kw_request_end_async(struct kw_worker *worker, struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_ASYNC && worker->async_count > 0);
+    req->flags &= ~(uint32_t)KW_REQF_ASYNC;
+    worker->async_count--;
+}
 
 struct kw_request *kw_request_new_async(struct kw_pipeline *pipeline, const struct kw_command *cmd) {
     struct kw_request *req = kw_request_new(pipeline->worker);
     req->cmd = cmd;
-    req->flags |= KW_REQF_LOCAL | KW_REQF_ASYNC;
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_begin_async(pipeline->worker, req);
     req->start_us = kw_worker_now_us(pipeline->worker);
     kw_request_enqueue(pipeline, req);
     return req;
 }
 
 void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply) {
-    worker->async_requests--;
-    req->flags &= ~(uint32_t)KW_REQF_ASYNC;
+    kw_request_end_async(worker, req);
     kw_stats_command(&worker->stats, req->cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
     if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
     kw_request_reply_text(worker, req, reply->data, reply->len);
@@ -59,8 +60,8 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
     kw_request_complete(worker, req);
 }
 
-static void walk_home(struct kw_worker *worker, struct kw_message *message) {
-    struct walk *walk = KW_CONTAINER_OF(message, struct walk, message);
+static void walk_home(struct kw_worker *worker, void *ctx) {
+    struct walk *walk = ctx;
     struct kw_str out = {0};
     walk->round.finish(worker, walk->round.context, kw_request_resp(walk->req), &out);
     /* Nothing written: other code completes the request. */
@@ -70,72 +71,71 @@ static void walk_home(struct kw_worker *worker, struct kw_message *message) {
     kw_free(walk);
 }
 
-/* Posts the message to the next worker that still runs, or home. That one runs as long as it has such a request. */
-static void walk_on(struct walk *walk) {
-    struct kw_server *server = walk->home->server;
-    while (walk->next < server->worker_count) {
-        if (kw_worker_post(&server->workers[walk->next++], &walk->message)) return;
-    }
-    walk->message.run = walk_home;
-    bool posted = kw_worker_post(walk->home, &walk->message);
-    KW_ASSERT(posted);
-}
-
-static void walk_step(struct kw_worker *worker, struct kw_message *message) {
-    struct walk *walk = KW_CONTAINER_OF(message, struct walk, message);
+static void walk_step(struct kw_worker *worker, void *ctx) {
+    struct walk *walk = ctx;
     walk->round.visit(worker, walk->round.context);
-    walk_on(walk);
 }
 
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round) {
-    struct walk *walk = kw_calloc(1, sizeof(*walk));
-    walk->message.run = walk_step;
-    walk->round = *round;
-    walk->home = home;
-    walk->req = req;
-    home->async_requests++;
-    walk_on(walk);
+    struct walk *walk = kw_malloc(sizeof(*walk));
+    *walk = (struct walk){*round, req};
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_begin_async(home, req);
+    kw_server_walk(home->server, &home->mailbox, walk_step, walk_home, walk);
 }
 
-static void job_home(struct kw_worker *worker, struct kw_message *message) {
-    struct job *job = KW_CONTAINER_OF(message, struct job, message);
-    kw_request_finish_async(worker, job->req, &job->out);
+void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv,
+                   size_t argc, kw_thread_fn *run) {
+    job->home = home;
+    job->req = req;
+    job->resp = kw_request_resp(req);
+    job->argc = argc;
+    job->argv = kw_calloc(argc, sizeof(*job->argv));
+    for (size_t i = 0; i < argc; i++)
+        job->argv[i] = (struct kw_arg){kw_strndup(argv[i].data, argv[i].len), argv[i].len};
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_begin_async(home, req);
+    kw_mailbox_call(&home->server->mailbox, run, job);
+}
+
+static void job_home(struct kw_worker *worker, void *ctx) {
+    struct kw_job *job = ctx;
+    if (job->finish) {
+        job->finish(job);
+    } else {
+        kw_request_finish_async(worker, job->req, &job->out);
+    }
     kw_str_deinit(&job->out);
-    for (size_t i = 0; i < job->argc; i++) kw_free((void *)job->argv[i].data);
+    for (size_t i = 0; i < job->argc; i++) {
+        explicit_bzero((void *)job->argv[i].data, job->argv[i].len);
+        kw_free((void *)job->argv[i].data);
+    }
     kw_free(job->argv);
     kw_free(job);
 }
 
-static void job_in_force(void *ctx, bool good) {
-    (void)good;
-    struct job *job = ctx;
-    job->message.run = job_home;
-    bool posted = kw_worker_post(job->home, &job->message);
+void kw_job_return(struct kw_job *job) {
+    bool posted = kw_mailbox_call(&job->home->mailbox, job_home, job);
     KW_ASSERT(posted);
 }
 
-static void job_run(struct kw_worker *worker, struct kw_message *message) {
-    (void)worker;
-    struct job *job = KW_CONTAINER_OF(message, struct job, message);
-    job->run(job->server, job->argv, job->argc, job->resp, &job->out);
-    kw_server_barrier(job->server, NULL, job_in_force, job);
+static void on_published(void *job, bool good KW_UNUSED) {
+    kw_job_return(job);
+}
+
+void kw_job_publish(struct kw_job *job) {
+    kw_server_barrier(job->home->server, NULL, on_published, job);
+}
+
+static void run_simple_job(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct kw_job *job = ctx;
+    ((struct simple_job *)ctx)->run(job->home->server, job->argv, job->argc, job->resp, &job->out);
+    kw_job_publish(job);
 }
 
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
-                  void (*run)(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp,
-                              struct kw_str *out)) {
-    struct job *job = kw_calloc(1, sizeof(*job));
-    job->message.run = job_run;
-    home->async_requests++;
-    job->server = home->server;
-    job->home = home;
-    job->req = req;
-    job->run = run;
-    job->argc = argc;
-    job->resp = kw_request_resp(req);
-    job->argv = kw_calloc(argc, sizeof(*job->argv));
-    for (size_t i = 0; i < argc; i++) {
-        job->argv[i] = (struct kw_arg){kw_strndup(argv[i].data, argv[i].len), argv[i].len};
-    }
-    kw_server_post(home->server, &job->message);
+                  kw_job_fn *run) {
+    struct simple_job *simple = kw_calloc(1, sizeof(*simple));
+    simple->run = run;
+    kw_job_submit(&simple->job, home, req, argv, argc, run_simple_job);
 }

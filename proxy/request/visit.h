@@ -1,16 +1,14 @@
 /*
- * Answers that need other threads. A visit calls a function on each worker's
- * thread, one after the other, and comes back to the worker where it began
- * (home) with what it gathered. A job runs on the main thread. The request
- * waits in pipeline->queue meanwhile.
+ * Asynchronous requests, and the two ways to answer one with the help of other threads. A visit calls a function on
+ * each worker in turn. A job runs on the main thread. Both return to the worker where they began (home), and the
+ * request waits in pipeline->queue until then. These functions run on the home worker unless noted.
  */
 #ifndef KW_PROXY_REQUEST_VISIT_H
 #define KW_PROXY_REQUEST_VISIT_H
 
-#include <stdbool.h>
-
 #include "base/arg.h"
 #include "base/str.h"
+#include "proxy/core/mailbox.h"
 #include "proxy/core/request.h"
 
 struct kw_server;
@@ -23,19 +21,46 @@ struct kw_visit {
     void *context; /* own */
 };
 
-/* Makes a request in pipeline->queue that is to be completed by kw_request_finish_async. */
+/*
+ * Set and clear KW_REQF_ASYNC; nothing else may. While it is set, the request outlives its client and the worker does
+ * not exit. Beginning twice has no further effect.
+ */
+void kw_request_begin_async(struct kw_worker *worker, struct kw_request *req);
+void kw_request_end_async(struct kw_worker *worker, struct kw_request *req);
+
+/* Appends an asynchronous request to pipeline->queue. */
 struct kw_request *kw_request_new_async(struct kw_pipeline *pipeline, const struct kw_command *cmd);
+/* Completes an asynchronous request with a copy of `reply`. */
 void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply);
 
-/* Starts at once; completes `req` (asynchronous) on `home`. */
+/* Makes `req` asynchronous and starts the visit that completes it. */
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round);
 
+struct kw_job {
+    struct kw_worker *home;
+    struct kw_request *req; /* borrowed; only `home` may use it */
+    struct kw_arg *argv;    /* owned copy, NUL-terminated; erased at the end because it may have secrets */
+    size_t argc;
+    int resp;          /* the client's RESP version, 2 or 3 */
+    struct kw_str out; /* owned; the reply */
+    /* Optional. Runs on `home` at the end. It must complete `req`, which otherwise gets `out`. */
+    void (*finish)(struct kw_job *job);
+};
+
 /*
- * Runs `run` on the main thread with a copy of the arguments. Completes `req` on `home` when all workers have heard
- * of what it has changed: whoever reads the reply may turn to another one at once.
+ * Makes `req` asynchronous and calls run(NULL, job) on the main thread, which must lead to one call of kw_job_return()
+ * or kw_job_publish(). Takes ownership of `job`, which is the first member of a zeroed heap object.
  */
+void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv,
+                   size_t argc, kw_thread_fn *run);
+/* Sends the job home, where it completes its request and is freed. Main thread. */
+void kw_job_return(struct kw_job *job);
+/* Does the same once every worker has seen the job's changes, so that they apply to any client's next command. */
+void kw_job_publish(struct kw_job *job);
+
+/* Submits a job that `run` finishes in one call, and publishes it. */
+typedef void kw_job_fn(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out);
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
-                  void (*run)(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp,
-                              struct kw_str *out));
+                  kw_job_fn *run);
 
 #endif

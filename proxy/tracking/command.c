@@ -216,7 +216,6 @@ void kw_cmd_client_tracking(struct kw_command_call *call) {
     }
     if (wants_start(call->session, &wish, call->out)) {
         begin(call->session, &wish.options);
-        call->session->worker->async_requests++;
         kw_tracking_confirm(call->session, reply_later(call));
     }
     wish_deinit(&wish);

@@ -238,7 +238,8 @@ static void hand_to_engine(struct kw_request *req, struct kw_txn_job *job) {
     struct kw_worker *worker = req->pipeline->worker;
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
-    req->flags |= KW_REQF_ASYNC | KW_REQF_LOCAL;
+    req->flags |= KW_REQF_LOCAL;
+    kw_request_begin_async(worker, req);
     kw_dispatch_park(req, 0);
     kw_txn_engine_start(worker, job);
 }
@@ -454,6 +455,5 @@ void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cm
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
     for (size_t i = 1; i < argc; i++) kw_watch_set_add(set, &argv[i], NULL);
     *pending = (struct pending_watch){session->worker, new_request(session, cmd)};
-    session->worker->async_requests++;
     kw_watch_set_wait(set, on_watching, pending);
 }

@@ -174,7 +174,6 @@ static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *t
         .next = engine->runs, .engine = engine, .txn = txn, .replicas = required_replicas(engine->worker, replicas)};
     if (engine->runs) engine->runs->prev = run;
     engine->runs = run;
-    engine->worker->async_requests++;
     return run;
 }
 
@@ -195,7 +194,6 @@ static void remove_run(struct kw_txn_run *run) {
     struct kw_txn_engine *engine = run->engine;
     *(run->prev ? &run->prev->next : &engine->runs) = run->next;
     if (run->next) run->next->prev = run->prev;
-    engine->worker->async_requests--;
     leave_queue(run);
     log_outcome(run->txn);
     kw_watch_set_free(run->client_watches);
@@ -298,7 +296,6 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     run->ctx = job->ctx;
     run->client_watches = job->watches;
     job->watches = NULL;
-    if (!job->on_reply) worker->async_requests++; /* for the client's request */
     if (!job->resumed_id.data && kw_txn_will_lock(txn)) join_queue(run, job->takes_token);
     if (run->predecessors == 0) kw_txn_run_wake(run);
 }
@@ -382,6 +379,10 @@ enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
     }
     if (states & 1U << KW_TXN_SCRIPT_KILLABLE) return KW_TXN_SCRIPT_KILLABLE;
     return states ? KW_TXN_SCRIPT_HAS_WRITTEN : KW_TXN_NO_SCRIPT;
+}
+
+bool kw_txn_engine_is_busy(const struct kw_worker *worker) {
+    return worker->txn && worker->txn->runs;
 }
 
 void kw_txn_engine_abandon(struct kw_worker *worker) {

@@ -65,4 +65,7 @@ void kw_txn_engine_abandon(struct kw_worker *worker);
 void kw_txn_engine_stop(struct kw_worker *worker);
 void kw_txn_engine_deinit(struct kw_worker *worker);
 
+/* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
+bool kw_txn_engine_is_busy(const struct kw_worker *worker);
+
 #endif

@@ -554,7 +554,6 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     *engine->waits->last = wait;
     engine->waits->last = &wait->next;
     engine->waits_due = true;
-    worker->async_requests++;
 }
 
 void kw_txn_waits_deinit(struct kw_txn_engine *engine) {
