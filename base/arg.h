@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 struct kw_arg {
     const char *data; /* borrowed; not NUL-terminated; NULL when the argument is large and not contiguous */
@@ -26,6 +27,11 @@ static inline size_t kw_digits(const char *at, const char *end) {
         number = number * 10 + (size_t)(*at - '0');
     }
     return at > first ? number : SIZE_MAX;
+}
+
+/* Returns true if the `len` bytes at `text` start with `prefix`. */
+static inline bool kw_starts_with(const char *text, size_t len, const char *prefix) {
+    return len >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
 }
 
 /* As strtoll(), for bytes that need not end with a NUL: the number that begins at `at`, or 0. */

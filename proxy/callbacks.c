@@ -12,6 +12,7 @@
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
 #include "proxy/request/send.h"
 #include "proxy/request/slots.h"
@@ -28,6 +29,7 @@ const struct kw_link_user kw_link_user = {
     .received = kw_reply_received,
     .read_out = kw_session_flush_large,
     .lost = kw_reply_link_lost,
+    .confirmed = kw_durable_confirmed,
     .tick = kw_reply_tick,
 };
 

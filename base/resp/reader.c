@@ -41,3 +41,8 @@ bool kw_resp_is_error(const char *reply, size_t len, const char *code) {
     return len > end && reply[0] == '-' && memcmp(reply + 1, code, end - 1) == 0 &&
            (reply[end] == ' ' || reply[end] == '\r');
 }
+
+size_t kw_resp_line_len(const char *reply, size_t len) {
+    const char *end = memchr(reply, '\r', len);
+    return end ? (size_t)(end - reply) : len;
+}

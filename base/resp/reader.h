@@ -40,4 +40,7 @@ long long kw_resp_take_integer(struct kw_resp_reader *reader);
  */
 bool kw_resp_is_error(const char *reply, size_t len, const char *code);
 
+/* Returns the length of the first line of a reply, without CRLF, or `len` if the line is incomplete. */
+size_t kw_resp_line_len(const char *reply, size_t len);
+
 #endif

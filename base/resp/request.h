@@ -75,6 +75,13 @@ enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct
  */
 bool kw_request_word(const char *frame, size_t len, unsigned nth, struct kw_arg *out);
 
+/*
+ * Parses the multibulk request at the start of `*rest` and advances past it. Reallocates `*words`, which starts as NULL
+ * and which the caller frees, and fills it with arguments that borrow from `*rest`. Returns their number, or 0 if no
+ * complete request is left.
+ */
+size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words);
+
 /* Whether a request has begun and is not complete. */
 bool kw_request_parse_started(const struct kw_request_parse *p);
 

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/resp/command.h"
 
 /*
  * The rules also allow the commands with KW_TRAIT_CLIENT_USER. Such a command is dangerous only to a client that
@@ -19,16 +20,11 @@ bool kw_client_user_may(const struct kw_command *cmd) {
 }
 
 void kw_client_user_make(struct kw_str *out, const char *name, const char *password) {
-    static const char *const rules[] = {"reset", "on", "~*", "&*", "+@all", "-@admin", "-@dangerous"};
     const struct kw_serving *row;
     char word[24];
     size_t count = 0;
     for (size_t n = 0; (row = kw_serving_row(n)); n++) count += (row->traits & KW_TRAIT_CLIENT_USER) != 0;
-    kw_str_resp_array(out, 3 + KW_ARRAY_LEN(rules) + count + 1);
-    kw_str_resp_text(out, "ACL");
-    kw_str_resp_text(out, "SETUSER");
-    kw_str_resp_text(out, name);
-    for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) kw_str_resp_text(out, rules[i]);
+    kw_resp_command_start(out, count + 1, "ACL SETUSER %s reset on ~* &* +@all -@admin -@dangerous", name);
     for (size_t n = 0; (row = kw_serving_row(n)); n++) {
         if (!(row->traits & KW_TRAIT_CLIENT_USER)) continue;
         snprintf(word, sizeof(word), "+%s", row->name);

@@ -152,10 +152,6 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
 
-static inline bool kw_txn_starts_with(const char *text, size_t len, const char *prefix) {
-    return len >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
-}
-
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
 void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
 

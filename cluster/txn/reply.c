@@ -47,7 +47,7 @@ void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
 /* Redis rejects a transaction above maxmemory before it starts. */
 void kw_txn_reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->detail.data[strcspn(txn->detail.data, "\r")] = '\0';
-    bool discarded = txn->program.is_multi && kw_txn_starts_with(txn->detail.data, txn->detail.len, "-OOM ");
+    bool discarded = txn->program.is_multi && kw_starts_with(txn->detail.data, txn->detail.len, "-OOM ");
     kw_txn_reply_error(txn, time, discarded ? "EXECABORT Transaction discarded because of: " : "",
                        txn->detail.data + 1);
 }
@@ -66,7 +66,7 @@ void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
             kw_txn_reply_lost(txn, time);
             return;
         }
-        if (kw_txn_starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling"))
+        if (kw_starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling"))
             txn->summary.ran = false;
     }
     struct kw_str *reply = open_reply(txn, time);

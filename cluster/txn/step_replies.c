@@ -21,7 +21,7 @@ bool kw_txn_is_transient_error(const char *reply, size_t len) {
     static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
                                            "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
     for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
-        if (kw_txn_starts_with(reply, len, prefixes[i])) return true;
+        if (kw_starts_with(reply, len, prefixes[i])) return true;
     }
     return false;
 }
@@ -206,7 +206,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
     struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
     if (kw_resp_peek(&reader) == '-') return take_error(txn, reply);
-    if (kw_resp_peek(&reader) == '_' || kw_txn_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
+    if (kw_resp_peek(&reader) == '_' || kw_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
     (void)kw_resp_take_array(&reader);
     struct kw_arg word = kw_resp_take_string(&reader);
     enum kw_txn_status status = parse_status(&word);

@@ -10,9 +10,11 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "raft/client/leader_client.h"
 
@@ -122,9 +124,40 @@ int kw_request_keep_reply(struct kw_worker *worker, struct kw_request *req, stru
     return kw_outq_add_try(&req->reply, worker->pool, chunk, off, len);
 }
 
-void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
+size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv) {
+    struct kw_arg frame = kw_frame_chunk(&req->frame);
+    *argv = NULL;
+    return req->frame.rest.bytes ? 0 : kw_next_words(&frame, argv);
+}
+
+bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req) {
+    kw_key_positions_init(&parsed->keys);
+    parsed->argc = kw_request_args(req, &parsed->argv);
+    return parsed->argc && kw_command_keys(req->cmd, parsed->argv, parsed->argc, &parsed->keys) > 0;
+}
+
+void kw_request_keys_deinit(struct kw_request_keys *parsed) {
+    kw_free(parsed->argv);
+    kw_key_positions_deinit(&parsed->keys);
+}
+
+uint64_t kw_request_timeout_us(const struct kw_worker *worker) {
+    return kw_server_limits(worker->server)->request_timeout_us;
+}
+
+char *kw_request_copy_reply(const struct kw_request *req) {
+    char *text = kw_malloc(req->reply.bytes + 1);
+    text[kw_outq_peek(&req->reply, text, req->reply.bytes)] = '\0';
+    return text;
+}
+
+void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req) {
     if (req->pipeline) req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
+}
+
+void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
+    kw_request_clear_reply(worker, req);
     char *copy = kw_outq_copy_try(&req->reply, worker->pool, bytes, len, len);
     KW_ASSERT(copy || len > 65536); /* texts of the proxy are small; the heap has room for that or the process ends */
     req->reply_type = bytes[0];
@@ -132,17 +165,14 @@ void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, con
 }
 
 void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, const char *fmt, ...) {
-    struct kw_str text = {0};
     struct kw_str line = {0};
     va_list args;
     va_start(args, fmt);
     char plain[512];
     vsnprintf(plain, sizeof(plain), fmt, args);
     va_end(args);
-    kw_str_append_text(&text, plain);
-    kw_str_resp_error(&line, "%s", text.data);
+    kw_str_resp_error(&line, "%s", plain);
     kw_request_reply_text(worker, req, line.data, line.len);
-    kw_str_deinit(&text);
     kw_str_deinit(&line);
 }
 

@@ -2,7 +2,7 @@
  * A request: one command of a client on its way to a node and back, or one part
  * of a split command. It belongs to one worker.
  *
- *   NEW -> PARKED -> INFLIGHT -> DONE      (PARKED <-> INFLIGHT on redirects)
+ *   NEW -> PARKED -> INFLIGHT -> DONE      (PARKED <-> INFLIGHT on redirects; most requests skip PARKED)
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
@@ -29,10 +29,11 @@ struct kw_node;
 struct kw_group;
 struct kw_leader_call;
 struct kw_blocked_place;
+struct kw_reply_handler;
 
 /*                 name      may be followed by */
 #define KW_REQUEST_STATES(X)                                                                                           \
-    X(NEW, BIT(PARKED) | BIT(DONE))                                                                                    \
+    X(NEW, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
     X(PARKED, BIT(INFLIGHT) | BIT(DONE))                                                                               \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
     X(REPLICATING, BIT(DONE))                                                                                          \
@@ -46,51 +47,35 @@ enum kw_request_state {
 
 enum kw_request_flag {
     KW_REQF_READONLY = 1 << 0,     /* a read: it may be sent again */
-    KW_REQF_INTERNAL = 1 << 1,     /* sent by the proxy itself (HELLO, ASKING): no client gets its reply */
+    KW_REQF_INTERNAL = 1 << 1,     /* sent by the proxy itself (HELLO, ASKING): `handler` gets its reply */
     KW_REQF_EXCLUSIVE = 1 << 2,    /* runs alone, on a private link */
     KW_REQF_STREAMED = 1 << 3,     /* its bytes flow through and are not kept: it cannot be sent again */
     KW_REQF_REPLYING = 1 << 4,     /* part of its reply has gone to the client already */
     KW_REQF_CLOSE = 1 << 5,        /* the client is closed after its reply */
     KW_REQF_ANY_SLOT = 1 << 6,     /* concerns all slots: no later request of the client overtakes it */
     KW_REQF_SCRIPT = 1 << 7,       /* runs a script or function, which may answer any error text */
-    KW_REQF_PROBE = 1 << 8,        /* internal: asks whether the node serves the slot */
-    KW_REQF_SHARD = 1 << 9,        /* meant for the shard of `target`: it follows the shard to a new primary */
-    KW_REQF_LOCAL = 1 << 10,       /* answered by the proxy itself */
-    KW_REQF_UNBOUNDED = 1 << 11,   /* blocks as long as its own timeout says: see blocking.h */
-    KW_REQF_ASYNC = 1 << 12,       /* completed later by other code, even when its client has left */
-    KW_REQF_MULTIKEY = 1 << 13,    /* has several keys: the node may refuse it (TRYAGAIN) and yet run a later one */
-    KW_REQF_SILENT = 1 << 14,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
-    KW_REQF_QUEUE_ERROR = 1 << 15, /* a node refused a command queued in MULTI: `reply` holds the error */
-    KW_REQF_RESP3 = 1 << 16,       /* the node is to answer in RESP3 */
-    KW_REQF_CLIENT_ID = 1 << 19,   /* internal: CLIENT ID, the number of the link's connection at its node */
-    KW_REQF_READY = 1 << 20,       /* internal: the link's owner is told when the node has answered it */
-    KW_REQF_CACHING_YES = 1 << 21, /* CLIENT CACHING goes in front of it */
-    KW_REQF_CACHING_NO = 1 << 22,
-    KW_REQF_EVALSHA = 1 << 23,   /* it calls a script by digest, or is a transaction with scripts */
-    KW_REQF_ABANDONED = 1 << 24, /* its client left while it blocked: see abandoned.h */
-    KW_REQF_RTT = 1 << 25,       /* internal: a PING that measures the round trip: see rtt.h */
-    KW_REQF_SETUP = 1 << 28,     /* internal: part of a link's setup, sent again when the node was busy */
-    KW_REQF_PUT_BACK = 1 << 26,  /* internal: gives elements back to a list or sorted set: see requeue.h */
-    KW_REQF_DOUBT = 1 << 27,     /* it was sent and its link was lost: it may have run */
-    KW_REQF_ADMIN = 1 << 29,     /* goes by a link of the configured user: see upstream/login.h */
-    KW_REQF_RUN = 1 << 30,       /* what it means depends on the node's process: see upstream/node_run.h */
-    KW_REQF_WATCH = 1 << 17,     /* WATCH, or EXEC behind it: goes by the link that watches */
-    KW_REQF_PUBLISH = 1 << 18,   /* its reply counts receivers: see publish.h */
+    KW_REQF_SHARD = 1 << 8,        /* meant for the shard of `target`: it follows the shard to a new primary */
+    KW_REQF_LOCAL = 1 << 9,        /* answered by the proxy itself */
+    KW_REQF_UNBOUNDED = 1 << 10,   /* blocks as long as its own timeout says: see blocking.h */
+    KW_REQF_ASYNC = 1 << 11,       /* completed later by other code, even when its client has left */
+    KW_REQF_MULTIKEY = 1 << 12,    /* has several keys: the node may refuse it (TRYAGAIN) and yet run a later one */
+    KW_REQF_SILENT = 1 << 13,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
+    KW_REQF_QUEUE_ERROR = 1 << 14, /* a node refused a command queued in MULTI: `reply` holds the error */
+    KW_REQF_RESP3 = 1 << 15,       /* the node is to answer in RESP3 */
+    KW_REQF_CACHING_YES = 1 << 16, /* CLIENT CACHING goes in front of it */
+    KW_REQF_CACHING_NO = 1 << 17,
+    KW_REQF_EVALSHA = 1 << 18,   /* it calls a script by digest, or is a transaction with scripts */
+    KW_REQF_ABANDONED = 1 << 19, /* its client left while it blocked: see abandoned.h */
+    KW_REQF_DOUBT = 1 << 20,     /* it was sent and its link was lost: it may have run */
+    KW_REQF_ADMIN = 1 << 21,     /* goes by a link of the configured user: see upstream/login.h */
+    KW_REQF_RUN = 1 << 22,       /* what it means depends on the node's process: see upstream/node_run.h */
+    KW_REQF_WATCH = 1 << 23,     /* WATCH, or EXEC behind it: goes by the link that watches */
+    KW_REQF_PUBLISH = 1 << 24,   /* its reply counts receivers: see publish.h */
+    KW_REQF_DURABLE = 1 << 25,   /* a write that replicas must have: see request/durable.h */
+    KW_REQF_NAMES = 1 << 26,     /* its reply may contain key names: see request/names.h */
+    KW_REQF_FCALL = 1 << 27,     /* a transaction that calls functions */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
-    /* Flags of clients' requests and of internal ones may share a bit. */
-    KW_REQF_DURABLE = KW_REQF_RTT,        /* not internal: a write that replicas must have; see request/durable.h */
-    KW_REQF_NAMES = KW_REQF_SETUP,        /* not internal: its reply may have names of keys; see request/names.h */
-    KW_REQF_FCALL = KW_REQF_CLIENT_ID,    /* not internal: a transaction that calls functions */
-    KW_REQF_FUNCTIONS = KW_REQF_MULTIKEY, /* internal: see request/functions.h */
-    KW_REQF_KILL = KW_REQF_EVALSHA,       /* internal: SCRIPT KILL; see upstream/script_kill.h */
-    KW_REQF_BUNDLE = KW_REQF_CACHING_YES, /* internal: begins a bundle; see request/bundle.h */
-    KW_REQF_WAIT = KW_REQF_PUBLISH,       /* internal: asks whether they do; see upstream/confirm.h */
-    KW_REQF_MODULE = KW_REQF_CACHING_NO,  /* internal: probes for the module; see upstream/key_locks.h */
-    KW_REQF_LAST_ID = KW_REQF_SHARD,      /* internal: looks up what `$` means in XREAD; see request/blocking.h */
 };
-
-/* Internal: its whole reply goes to `call`. The last bit, which is too large for an enum. */
-#define KW_REQF_CALL (1U << 31)
 
 /* Whether a script may run only at a node that has all of its slot: see request/bundle.h. */
 enum kw_guard {
@@ -101,12 +86,6 @@ enum kw_guard {
 
 /* What a fenced request carries, which determines the form of its reply: see request/fence.h. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
-
-/* A command of the proxy itself whose whole reply is wanted. */
-struct kw_own_call {
-    /* `text` is own; NULL: the link was lost before the reply was whole. Called once; may not use the link. */
-    void (*answered)(struct kw_own_call *call, char *text, size_t len);
-};
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
 struct kw_frame {
@@ -121,17 +100,22 @@ enum { KW_WRAPPED_CALL_ARG = 8 };
 
 struct kw_request {
     struct kw_request *queue_next;
-    struct kw_request *active_prev, *active_next;
+    union {
+        struct {
+            struct kw_request *active_prev, *active_next;
+        };
+        struct { /* with KW_REQF_INTERNAL: see upstream/internal.h */
+            const struct kw_reply_handler *handler;
+            void *context; /* borrowed; for the handler */
+        };
+    };
     struct kw_request *link_next;
     struct kw_pipeline *pipeline; /* borrowed; NULL once the client is gone */
     struct kw_request *parent;    /* borrowed; set for a part */
     struct kw_group *group;       /* own; set for a request in parts */
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; a node that a redirect or a broadcast names, else NULL */
-    union {
-        const struct kw_command *cmd;
-        struct kw_own_call *call; /* borrowed; with KW_REQF_CALL */
-    };
+    const struct kw_command *cmd;
     struct kw_blocked_place *place; /* own; set for a blocking command that has met a lock: see blocked_order.h */
     struct kw_frame frame;
     struct kw_outq reply;
@@ -236,6 +220,38 @@ static inline size_t kw_frame_bytes(const struct kw_frame *frame) {
     return frame->len + frame->rest.bytes;
 }
 
+/* Returns the bytes in frame->chunk, which may be none. */
+static inline struct kw_arg kw_frame_chunk(const struct kw_frame *frame) {
+    return frame->chunk ? (struct kw_arg){frame->chunk->data + frame->off, frame->len} : (struct kw_arg){"", 0};
+}
+
+/* Returns the frame up to its first large argument. `data` is NULL if the frame was not kept. */
+static inline struct kw_arg kw_frame_head(const struct kw_frame *frame) {
+    const struct kw_seg *first = frame->rest.head;
+    if (frame->chunk) return kw_frame_chunk(frame);
+    return first ? (struct kw_arg){first->chunk->data + first->off, first->len} : (struct kw_arg){NULL, 0};
+}
+
+/*
+ * Sets `*argv` to the arguments of the request's first command, which borrow from its frame. The caller frees the
+ * array. Returns their number, or 0 if the frame is not in one piece.
+ */
+size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv);
+
+/* A request's arguments and the positions of its keys. Both are empty if the frame is not in one piece. */
+struct kw_request_keys {
+    struct kw_arg *argv; /* own array; borrows from the frame */
+    size_t argc;
+    struct kw_key_positions keys;
+};
+
+/* Returns true if the request has keys. Call kw_request_keys_deinit() in either case. */
+bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req);
+void kw_request_keys_deinit(struct kw_request_keys *parsed);
+
+/* Returns the `request-timeout` setting. */
+uint64_t kw_request_timeout_us(const struct kw_worker *worker);
+
 /* Makes a copy of `bytes` (small) the request's frame. 0 or KW_ENOMEM. */
 int kw_request_keep_copy(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len);
 /* Adds a piece to a reply that has to wait. Small replies are packed together, large ones kept by reference. */
@@ -243,6 +259,10 @@ int kw_request_keep_reply(struct kw_worker *worker, struct kw_request *req, stru
                           size_t len);
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
+/* Returns a NUL-terminated copy of the reply, which the caller frees. */
+char *kw_request_copy_reply(const struct kw_request *req);
+/* Drops the reply that the request has kept so far. */
+void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req);
 /* Replaces the reply by this text. */
 void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len);
 void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, const char *fmt, ...) KW_PRINTF(3, 4);

@@ -38,16 +38,8 @@ static bool is_silent(const struct kw_link *link) {
 void kw_unblock(struct kw_link *link, bool error) {
     struct kw_link *shared = link->node_client_id ? kw_link_pick(link->node, KW_LINK_ADMIN, 0) : NULL;
     if (!shared || is_silent(shared)) return;
-    char id[24];
-    snprintf(id, sizeof(id), "%llu", (unsigned long long)link->node_client_id);
-    struct kw_str text = {0};
-    kw_str_resp_array(&text, 4);
-    kw_str_resp_text(&text, "CLIENT");
-    kw_str_resp_text(&text, "UNBLOCK");
-    kw_str_resp_text(&text, id);
-    kw_str_resp_text(&text, error ? "ERROR" : "TIMEOUT");
-    kw_link_send_internal(shared, text.data, text.len, 0, NULL);
-    kw_str_deinit(&text);
+    kw_link_send_command(shared, NULL, "CLIENT UNBLOCK %llu %s", (unsigned long long)link->node_client_id,
+                         error ? "ERROR" : "TIMEOUT");
 }
 
 static bool unblock(const struct kw_request *req) {

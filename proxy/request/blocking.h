@@ -8,7 +8,6 @@
 #define KW_PROXY_REQUEST_BLOCKING_H
 
 #include <stdbool.h>
-#include <stddef.h>
 #include <stdint.h>
 
 struct kw_link;
@@ -38,7 +37,5 @@ uint64_t kw_blocking_key_filter(const struct kw_request *req);
  * lookup of the last ID for each `$`, to go right before the command. Returns their number, or -1 if memory runs out.
  */
 int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req);
-/* Takes the beginning of a lookup's reply, and replaces that `$` in the frame that a retry would send. */
-void kw_blocking_found_id(struct kw_link *link, const struct kw_request *lookup, const char *text, size_t len);
 
 #endif

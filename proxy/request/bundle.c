@@ -6,6 +6,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "proxy/core/pipeline.h"
@@ -47,7 +48,7 @@ static int send_guard(struct kw_link *link, int slot) {
     char text[64];
     int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$13\r\nkeyway:{%.*s}\r\n",
                        (int)KW_SLOT_TAG_LEN, kw_slot_tag((unsigned)slot));
-    return kw_link_send_internal(link, text, (size_t)len, 0, NULL);
+    return kw_link_send_internal(link, NULL, text, (size_t)len);
 }
 
 /* Those that may go together, in order; `first` is one of them. */
@@ -75,10 +76,58 @@ static int send_member(struct kw_link *link, struct kw_request *req) {
     return err;
 }
 
+/* They are answered all at once: each counts with its share of the time, or the quickest script would look slow. */
+static void share_time(struct kw_link *link, const struct kw_request *opener) {
+    uint64_t now_us = kw_worker_now_us(link->worker), share_us = (now_us - opener->sent_us) / opener->part_index;
+    struct kw_request *req = link->head;
+    for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
+}
+
+/*
+ * The slot is not whole. One with very many keys may stay so for long: after half of its time a script takes its
+ * chance, as that of any cluster client does. But not in a numbered database, which promises to be like one Redis.
+ */
+static void hold(struct kw_worker *worker, struct kw_request *req) {
+    enum { PAUSE_MOST_US = 10 * 1000 };
+    uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
+    bool database = req->space && kw_space_is_whole(kw_space_of(req->space));
+    if (!database && waited_us > kw_server_limits(worker->server)->request_timeout_us / 2) req->guard = KW_GUARD_NONE;
+    kw_request_reply_error(worker, req,
+                           "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
+                           req->slot);
+    kw_dispatch_park(req, waited_us / 4 < PAUSE_MOST_US ? waited_us / 4 : PAUSE_MOST_US);
+}
+
+/* `text` starts the reply to EXEC, or is the first error before it. The link's next requests are the members. */
+static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
+    /* EXEC returns nil if the slot's locks have changed since they were watched. */
+    bool locked = text[0] == '_' || kw_starts_with(text, len, "*-") || kw_reply_is_lock_rejection(text, len);
+    if (text[0] == '*' && !locked) {
+        share_time(link, opener);
+        return;
+    }
+    bool halved = kw_resp_is_error(text, len, "ASK") || kw_resp_is_error(text, len, "TRYAGAIN");
+    for (uint32_t i = 0; i < opener->part_index + (opener->guard != KW_GUARD_NONE); i++) {
+        struct kw_request *req = kw_link_pop(link);
+        if (!req->pipeline) {
+            kw_request_free(link->worker, req); /* the guard, or its client has gone */
+            continue;
+        }
+        if (locked && kw_locked_retry(link, req, text, len)) continue;
+        if (req->attempts == 0) req->attempts++;
+        if (req->guard && halved) {
+            hold(link->worker, req);
+            continue;
+        }
+        if (req->guard) req->guard = KW_GUARD_SPARED; /* alone it gets the node's reason, and follows that */
+        kw_dispatch_park(req, 0);
+    }
+}
+
 /* Whoever watches over long scripts sees the opener, while one of the bundle runs. */
 static struct kw_request *begin(struct kw_link *link, struct kw_request *const *members, unsigned count) {
     static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
-    struct kw_request *opener = NULL;
+    static const struct kw_reply_handler handler = {.reply = on_exec_reply, .opens_bundle = true};
     uint32_t script = 0;
     bool guarded = false, watching = false;
     for (unsigned i = 0; i < count; i++) {
@@ -88,7 +137,9 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
     }
     if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_locked_reserve(link, members[0])) return NULL;
     if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
-    if (kw_link_send_internal(link, multi, sizeof(multi) - 1, KW_REQF_BUNDLE | script, &opener)) return NULL;
+    if (kw_link_send_internal(link, &handler, multi, sizeof(multi) - 1)) return NULL;
+    struct kw_request *opener = link->tail;
+    opener->flags |= script;
     opener->part_index = count;
     opener->skip = 1 + count + guarded;
     opener->guard = guarded ? KW_GUARD_WANTED : KW_GUARD_NONE;
@@ -124,51 +175,4 @@ bool kw_bundle_send(struct kw_link *link, struct kw_request *first) {
     }
     for (unsigned i = 0; i < count; i++) members[i]->link_end = link->enqueued;
     return true;
-}
-
-/* They are answered all at once: each counts with its share of the time, or the quickest script would look slow. */
-static void share_time(struct kw_link *link, const struct kw_request *opener) {
-    uint64_t now_us = kw_worker_now_us(link->worker), share_us = (now_us - opener->sent_us) / opener->part_index;
-    struct kw_request *req = link->head;
-    for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
-}
-
-/*
- * The slot is not whole. One with very many keys may stay so for long: after half of its time a script takes its
- * chance, as that of any cluster client does. But not in a numbered database, which promises to be like one Redis.
- */
-static void hold(struct kw_worker *worker, struct kw_request *req) {
-    enum { PAUSE_MOST_US = 10 * 1000 };
-    uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
-    bool database = req->space && kw_space_is_whole(kw_space_of(req->space));
-    if (!database && waited_us > kw_server_limits(worker->server)->request_timeout_us / 2) req->guard = KW_GUARD_NONE;
-    kw_request_reply_error(worker, req,
-                           "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
-                           req->slot);
-    kw_dispatch_park(req, waited_us / 4 < PAUSE_MOST_US ? waited_us / 4 : PAUSE_MOST_US);
-}
-
-void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
-    /* EXEC returns nil if the slot's locks have changed since they were watched. */
-    bool locked = text[0] == '_' || (len > 1 && memcmp(text, "*-", 2) == 0) || kw_reply_is_lock_rejection(text, len);
-    if (text[0] == '*' && !locked) {
-        share_time(link, opener);
-        return;
-    }
-    bool halved = len > 9 && (memcmp(text, "-ASK ", 5) == 0 || memcmp(text, "-TRYAGAIN", 9) == 0);
-    for (uint32_t i = 0; i < opener->part_index + (opener->guard != KW_GUARD_NONE); i++) {
-        struct kw_request *req = kw_link_pop(link);
-        if (!req->pipeline) {
-            kw_request_free(link->worker, req); /* the guard, or its client has gone */
-            continue;
-        }
-        if (locked && kw_locked_retry(link, req, text, len)) continue;
-        if (req->attempts == 0) req->attempts++;
-        if (req->guard && halved) {
-            hold(link->worker, req);
-            continue;
-        }
-        if (req->guard) req->guard = KW_GUARD_SPARED; /* alone it gets the node's reason, and follows that */
-        kw_dispatch_park(req, 0);
-    }
 }

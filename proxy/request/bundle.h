@@ -18,7 +18,6 @@
 #define KW_PROXY_REQUEST_BUNDLE_H
 
 #include <stdbool.h>
-#include <stddef.h>
 
 struct kw_link;
 struct kw_request;
@@ -28,9 +27,5 @@ struct kw_request;
  * go alone, and nothing was sent.
  */
 bool kw_bundle_send(struct kw_link *link, struct kw_request *first);
-
-/* `text` begins the reply to a bundle's EXEC, or the first error before it. The link's next requests are its commands.
- */
-void kw_bundle_answered(struct kw_link *link, struct kw_request *opener, const char *text, size_t len);
 
 #endif

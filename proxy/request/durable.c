@@ -182,10 +182,7 @@ static void finish(struct kw_link *link, struct kw_request *req) {
     kw_request_complete(link->worker, req);
 }
 
-/*
- * Ends all that wait for the link's replicas, `count` of which have it. `doubt`: why nobody can say so; "": it is so.
- */
-static void settle(struct kw_link *link, size_t count, const char *doubt) {
+void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt) {
     struct kw_worker *worker = link->worker;
     struct kw_request *req;
     while ((req = link->confirm.answered)) {
@@ -207,43 +204,12 @@ static void settle(struct kw_link *link, size_t count, const char *doubt) {
     }
 }
 
-void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, const char *text, size_t len) {
-    struct kw_confirm *confirm = &link->confirm;
-    char doubt[WHY_SHOWN + 100] = "";
-    size_t count;
-    enum kw_confirm_result result = kw_confirm_read(link, wait, text, len, &count);
-    if (result == KW_CONFIRM_PENDING) return;
-    bool told = result == KW_CONFIRM_COUNTED;
-    confirm->asked_us = 0;
-    /* Writes that were answered since WAIT was sent ran before it, too. */
-    if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;
-    if (count < confirm->wanted) {
-        confirm->lacking = (unsigned)count + 1;
-    } else if (confirm->wanted >= confirm->lacking) {
-        confirm->lacking = 0;
-    }
-    if (!told) {
-        const char *end = memchr(text, '\r', len);
-        size_t shown = end ? (size_t)(end - text) : len;
-        snprintf(doubt, sizeof(doubt), "its node did not report the replication status (%.*s)",
-                 (int)(shown < WHY_SHOWN ? shown : WHY_SHOWN), text);
-    }
-    settle(link, count, doubt);
-    if (link->closing) return;
-    if (!told) {
-        /* The node may be a replica now, and closes this connection. What has not been sent goes elsewhere. */
-        kw_link_close(link, "the node did not report the replication status of recent writes");
-    } else if (link->out.bytes) {
-        kw_link_mark_dirty(link);
-    }
-}
-
 void kw_durable_lost(struct kw_link *link, const char *why) {
     char doubt[WHY_SHOWN + 400];
     if (!link->confirm.answered) return;
     snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before its replicas confirmed it",
              link->node->addr, WHY_SHOWN, why);
-    settle(link, 0, doubt);
+    kw_durable_confirmed(link, 0, doubt);
 }
 
 void kw_durable_release(struct kw_worker *worker, struct kw_request *req) {

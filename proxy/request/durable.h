@@ -56,8 +56,8 @@ bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req);
 bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req);
 /* The node has answered a durable write, which has left pipeline->active: its reply waits for the replicas. */
 void kw_durable_answered(struct kw_link *link, struct kw_request *req);
-/* `text` is the answer to `wait`, the WAIT behind the link's writes. */
-void kw_durable_waited(struct kw_link *link, const struct kw_request *wait, const char *text, size_t len);
+/* Completes the writes that wait for the link's replicas. See kw_link_user.confirmed. */
+void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt);
 /* The link is lost before that. */
 void kw_durable_lost(struct kw_link *link, const char *why);
 /* The client has left before that. The request stays the caller's. */

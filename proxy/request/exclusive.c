@@ -10,6 +10,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "base/resp/command.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
@@ -31,22 +32,43 @@ static struct kw_upload *upload_of(const struct kw_request *req) {
     return upload && upload->request == req ? upload : NULL;
 }
 
-static void unpark(struct kw_request *req, struct kw_link *link) {
-    kw_dispatch_unpark(req);
-    req->link = link;
+/* If the node serves the slot, the large value may flow. */
+static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNUSED, const char *text, size_t len) {
+    struct kw_request *req = link->streaming;
+    if (!req) return;
+    if (text[0] == '-') {
+        /* The error counts as the reply to the command itself: a redirect parks it, anything else is its answer. */
+        kw_request_reply_text(link->worker, req, text, len);
+        req->flags &= ~(uint32_t)KW_REQF_STREAMED;
+        bool parked = kw_redirect_handle(link, req, text, len);
+        req->flags |= KW_REQF_STREAMED;
+        if (parked) return;
+        kw_exclusive_finished(link, req);
+        kw_upload_forget(req);
+        kw_dispatch_forget(req);
+        kw_request_complete(link->worker, req);
+        return;
+    }
+    if (kw_link_send_asking(link, req)) {
+        kw_link_close(link, "out of memory");
+        return;
+    }
+    struct kw_upload *upload = upload_of(req);
+    KW_ASSERT(upload);
+    upload->open = true;
+    upload->discard |= !kw_key_locks_enforced(&link->locks) || !kw_locked_is_possible(link, req);
+    kw_link_await(link, req);
+    kw_pipeline_client.resume(req->pipeline);
 }
 
-static bool probe(struct kw_link *link, struct kw_request *req) {
-    struct kw_str *text = &link->worker->scratch;
-    const struct kw_arg key = {req->frame.chunk->data + req->frame.off, req->frame.len};
-    kw_str_clear(text);
-    kw_str_resp_array(text, 2);
-    kw_str_resp_text(text, "EXISTS");
-    kw_str_resp_bulk(text, key.data, key.len);
-    if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_locked_reserve(link, req)) return false;
-    if (req->ask && kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL)) return false;
+static int send_probe(struct kw_link *link, struct kw_request *req) {
+    static const struct kw_reply_handler handler = {.reply = on_probe_reply};
+    const struct kw_arg key = kw_frame_chunk(&req->frame);
+    if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_locked_reserve(link, req) ||
+        kw_link_send_asking(link, req))
+        return KW_ENOMEM;
     req->sent_us = kw_worker_now_us(link->worker);
-    return kw_link_send_internal(link, text->data, text->len, KW_REQF_PROBE, NULL) == 0;
+    return kw_link_send_command(link, &handler, "EXISTS %.*s", KW_ARG(key));
 }
 
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
@@ -68,11 +90,12 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
         req->retry_us = kw_worker_now_us(worker) + 10000;
         return false;
     }
-    unpark(req, link);
+    kw_dispatch_unpark(req);
+    req->link = link;
     int err;
     if (req->flags & KW_REQF_STREAMED) {
         link->streaming = req;
-        err = probe(link, req) ? 0 : KW_ENOMEM;
+        err = send_probe(link, req);
     } else {
         err = kw_locked_send(link, req, NULL, 0, false);
     }
@@ -81,34 +104,6 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
         return req->state != KW_REQ_PARKED;
     }
     return true;
-}
-
-void kw_upload_probed(struct kw_link *link, const char *text, size_t len) {
-    struct kw_request *req = link->streaming;
-    if (!req) return;
-    if (text[0] == '-') {
-        /* The error counts as the reply to the command itself: a redirect parks it, anything else is its answer. */
-        kw_request_reply_text(link->worker, req, text, len);
-        req->flags &= ~(uint32_t)KW_REQF_STREAMED;
-        bool parked = kw_redirect_handle(link, req, text, len);
-        req->flags |= KW_REQF_STREAMED;
-        if (parked) return;
-        kw_exclusive_finished(link, req);
-        kw_upload_forget(req);
-        kw_dispatch_forget(req);
-        kw_request_complete(link->worker, req);
-        return;
-    }
-    if (req->ask && kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL)) {
-        kw_link_close(link, "out of memory");
-        return;
-    }
-    struct kw_upload *upload = upload_of(req);
-    KW_ASSERT(upload);
-    upload->open = true;
-    upload->discard |= !kw_key_locks_enforced(&link->locks) || !kw_locked_is_possible(link, req);
-    kw_link_await(link, req);
-    kw_pipeline_client.resume(req->pipeline);
 }
 
 /* Whether only a part of the frame was sent, so that the link is of no use any more. */

@@ -23,9 +23,6 @@ enum { KW_STREAM_KEPT_MAX = 8 * 1024 * 1024 };
 /* Called by a dispatch pass: takes a private link and sends the request. False: not now. */
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req);
 
-/* The node has answered whether it serves the slot; if it does, the large value may flow. */
-void kw_upload_probed(struct kw_link *link, const char *text, size_t len);
-
 /* The reply has come: the link goes back to the pool, or is closed. */
 void kw_exclusive_finished(struct kw_link *link, struct kw_request *req);
 

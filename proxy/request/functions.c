@@ -11,9 +11,12 @@
 
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -25,7 +28,6 @@
 enum {
     WAIT_US = 1000 * 1000,
     BELIEVED_US = 1000 * 1000, /* how long a node counts as complete */
-    PIECE = 64 * 1024,
 };
 
 static const char missing[] = "-ERR Function not found";
@@ -35,21 +37,27 @@ static struct kw_node *subject_of(const struct kw_worker *worker, const struct k
     return req->moment < worker->routes.node_table_size ? worker->routes.node_table[req->moment] : NULL;
 }
 
-static bool ask(struct kw_node *to, struct kw_node *subject, const char *bytes, size_t len) {
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
+
+/* Sends FUNCTION DUMP, or FUNCTION RESTORE if `dump`, a RESP bulk string, is not NULL. */
+static void ask(struct kw_node *to, struct kw_node *subject, const struct kw_str *dump) {
+    static const struct kw_reply_handler handler = {.reply = on_reply, .keeps_reply = true};
     struct kw_link *link = kw_link_pick(to, KW_LINK_ADMIN, 0);
-    struct kw_request *req;
-    if (!link || kw_link_send_internal(link, bytes, len, KW_REQF_FUNCTIONS, &req)) return false;
-    req->moment = subject->index;
+    struct kw_resp_reader reader = kw_resp_reader_over(dump ? dump->data : "", dump ? dump->len : 0);
+    struct kw_arg payload = kw_resp_take_string(&reader);
+    if (!link) return;
+    int err = dump ? kw_link_send_command(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
+                   : kw_link_send_command(link, &handler, "FUNCTION DUMP");
+    if (err) return;
+    link->tail->moment = subject->index;
     subject->functions.pending++;
-    return true;
 }
 
 static void begin(struct kw_node *node) {
-    static const char dump[] = "*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n";
     kw_str_deinit(&node->functions.best);
     node->functions = (struct kw_node_functions){.begun_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
-        if (at == node || at->serves_slots) ask(at, node, dump, sizeof(dump) - 1);
+        if (at == node || at->serves_slots) ask(at, node, NULL);
     }
 }
 
@@ -107,47 +115,22 @@ bool kw_functions_ready(struct kw_node *node) {
 
 /* ---- the nodes' answers */
 
-/* `reply` is a bulk string, and so it can be an argument as it stands. */
-static void restore(struct kw_node *node, const struct kw_str *reply) {
-    struct kw_str frame = {0};
-    kw_str_append_text(&frame, "*4\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n");
-    kw_str_append(&frame, reply->data, reply->len);
-    kw_str_append_text(&frame, "$7\r\nREPLACE\r\n");
-    ask(node, node, frame.data, frame.len);
-    kw_str_deinit(&frame);
-}
-
-static void answered(struct kw_link *link, struct kw_node *node, struct kw_str *reply) {
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len KW_UNUSED) {
+    struct kw_node *node = subject_of(link->worker, req);
+    if (!node || node->functions.pending == 0) return;
     struct kw_node_functions *functions = &node->functions;
-    if (functions->pending == 0 || !reply->data) return;
+    size_t bytes = req->reply.bytes;
     functions->pending--;
-    if (reply->data[0] == '+') {
+    if (text[0] == '+') {
         functions->mended = true;
-    } else if (reply->data[0] == '$' && link->node == node) {
-        functions->own = reply->len;
-    } else if (reply->data[0] == '$' && reply->len > functions->best.len) {
+    } else if (text[0] == '$' && link->node == node) {
+        functions->own = bytes;
+    } else if (text[0] == '$' && bytes > functions->best.len) {
         kw_str_deinit(&functions->best);
-        functions->best = *reply;
-        *reply = (struct kw_str){0};
+        functions->best = (struct kw_str){kw_request_copy_reply(req), bytes, bytes + 1};
     }
     if (functions->pending > 0) return;
-    if (functions->own && functions->best.len > functions->own) restore(node, &functions->best);
+    if (functions->own && functions->best.len > functions->own) ask(node, node, &functions->best);
     kw_str_deinit(&functions->best);
     if (functions->pending == 0) end(node);
-}
-
-int kw_functions_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
-    struct kw_worker *worker = link->worker;
-    if (!kw_outq_copy_try(&req->reply, worker->pool, bytes, len, PIECE)) return KW_ENOMEM;
-    if (!done) return 0;
-    struct kw_str reply = {0};
-    for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {
-        kw_str_append(&reply, seg->chunk->data + seg->off, seg->len);
-    }
-    struct kw_node *node = subject_of(worker, req);
-    kw_link_pop(link);
-    kw_request_free(worker, req);
-    if (node) answered(link, node, &reply);
-    kw_str_deinit(&reply);
-    return 0;
 }

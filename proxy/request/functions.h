@@ -8,7 +8,6 @@
 #define KW_PROXY_REQUEST_FUNCTIONS_H
 
 #include <stdbool.h>
-#include <stddef.h>
 
 struct kw_link;
 struct kw_node;
@@ -21,7 +20,5 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req);
  * then.
  */
 bool kw_functions_ready(struct kw_node *node);
-/* A piece of the reply to a command of this module (KW_REQF_FUNCTIONS). 0 or KW_ENOMEM. */
-int kw_functions_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done);
 
 #endif

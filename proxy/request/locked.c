@@ -60,10 +60,9 @@ int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
-    static const char ping[] = "*1\r\n$4\r\nPING\r\n";
     if (!kw_blocking_is(req)) return kw_key_locks_clear_blocking(link);
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
-    if (req->place && kw_link_send_internal(link, ping, sizeof(ping) - 1, KW_REQF_SILENT, NULL)) return KW_ENOMEM;
+    if (req->place && kw_link_send_command(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
     int lookups = kw_blocking_look_up_ids(link, req);
     /* If the node rejects a lookup, it must reject the command too. */

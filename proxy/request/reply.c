@@ -9,136 +9,37 @@
  */
 #include "proxy/request/reply.h"
 
-#include <stdio.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "base/warning.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/bundle.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/element_cursor.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/fence.h"
-#include "proxy/request/functions.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/redirect.h"
-#include "proxy/request/requeue.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/node_run.h"
-#include "proxy/upstream/script_kill.h"
 
 enum {
     STREAM_FROM = 64 * 1024,
     ERROR_READ_MAX = 512,
     OWN_READ_MAX = 1024,
-    CALL_CHUNK = 4096,
-    ERROR_SHOWN_MAX = 200,
     REFUSED_OFTEN = 16,
     ANSWER_US = 100 * 1000,
     WAIT_GRACE_US = 500 * 1000
 };
-
-/* Logs that a node refused a command of the proxy itself: nobody else would hear of it. */
-static void tell_refused(const struct kw_node *node, const char *text, size_t len) {
-    char subject[320];
-    size_t n = 0;
-    while (n < len && n < ERROR_SHOWN_MAX && text[n] != '\r') n++;
-    snprintf(subject, sizeof(subject), "node %s", node->addr);
-    kw_trouble(subject, 1,
-               "A command that Keyway requires was rejected (%.*s). Check ACL LOG on the node and the permissions of "
-               "'cluster-username'.",
-               (int)n, text);
-}
-
-static void internal_done(struct kw_link *link, const char *text, size_t len) {
-    struct kw_request *req = kw_link_pop(link);
-    struct kw_worker *worker = link->worker;
-    if (KW_UNLIKELY(req->flags & KW_REQF_SETUP) && kw_link_set_up_later(link, req, text, len)) return;
-    if (req->flags & KW_REQF_BUNDLE) {
-        kw_bundle_answered(link, req, text, len);
-    } else if (req->flags & KW_REQF_PROBE) {
-        kw_upload_probed(link, text, len);
-    } else if (req->flags & KW_REQF_MODULE) {
-        kw_key_locks_probed(link, text, len);
-    } else if (req->flags & KW_REQF_LAST_ID) {
-        kw_blocking_found_id(link, req, text, len);
-    } else if (req->flags & KW_REQF_WAIT) {
-        kw_durable_waited(link, req, text, len);
-    } else if (req->flags & KW_REQF_RTT) {
-        kw_rtt_answered(link->node, kw_worker_now_us(worker) - req->sent_us);
-    } else if (req->flags & KW_REQF_PUT_BACK) {
-        kw_put_back_answered(link, req, text, len);
-    } else if (req->flags & KW_REQF_RUN) {
-        kw_node_run_answered(link, text, len);
-    } else if (req->flags & KW_REQF_KILL) {
-        kw_script_kill_answered(link, text, len);
-    } else if (req->flags & KW_REQF_CLIENT_ID && text[0] == ':') {
-        link->node_client_id = kw_digits(text + 1, text + len);
-        if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
-    } else if (req->flags & KW_REQF_READY && text[0] != '-') {
-        if (link->owner && link->owner->ready) link->owner->ready(link);
-    } else if (text[0] == '-' && !(req->flags & KW_REQF_SILENT)) {
-        /* It may have been a SCRIPT LOAD: which scripts the node has is not known any more. */
-        kw_script_set_deinit(&link->scripts);
-        link->seeded = false;
-        if (!kw_node_errors_note(link->node, text, len)) tell_refused(link->node, text, len);
-    }
-    kw_request_free(worker, req);
-}
-
-/* The whole reply goes to whoever made the call. */
-static void call_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
-    struct kw_worker *worker = link->worker;
-    if (len && !kw_outq_copy_try(&req->reply, worker->pool, bytes, len, CALL_CHUNK)) {
-        kw_link_close(link, "out of memory");
-        return;
-    }
-    if (!done) return;
-    size_t whole = req->reply.bytes;
-    char *text = kw_malloc(whole + 1);
-    text[kw_outq_peek(&req->reply, text, whole)] = '\0';
-    kw_link_pop(link);
-    req->call->answered(req->call, text, whole);
-    kw_request_free(worker, req);
-}
-
-/* Takes the reply to a command of the proxy itself. Only its beginning may matter. */
-static void internal_piece(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool done) {
-    if (req->flags & KW_REQF_CALL) {
-        call_piece(link, req, bytes, len, done);
-        return;
-    }
-    if (KW_UNLIKELY(req->flags & KW_REQF_FUNCTIONS)) {
-        if (kw_functions_piece(link, req, bytes, len, done)) kw_link_close(link, "out of memory");
-        return;
-    }
-    if (done && req->reply.bytes == 0) {
-        internal_done(link, bytes, len);
-        return;
-    }
-    size_t room = req->reply.bytes < OWN_READ_MAX ? OWN_READ_MAX - req->reply.bytes : 0;
-    if (len < room) room = len;
-    if (room && !kw_outq_copy_try(&req->reply, link->worker->pool, bytes, room, OWN_READ_MAX)) {
-        kw_link_close(link, "out of memory");
-        return;
-    }
-    if (!done) return;
-    char text[OWN_READ_MAX];
-    internal_done(link, text, kw_outq_peek(&req->reply, text, sizeof(text)));
-}
 
 /* A node that was busy has run a request, so it is free again. */
 static void end_busy(struct kw_link *link, const struct kw_request *req) {
@@ -300,7 +201,7 @@ static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_c
 /* A reply before the one that counts: +OK of MULTI, +QUEUED. The first error among them is kept, to be judged later. */
 static void queued_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
                          bool done) {
-    bool opens_bundle = req->flags & KW_REQF_INTERNAL && req->flags & KW_REQF_BUNDLE;
+    bool opens_bundle = req->flags & KW_REQF_INTERNAL && req->handler->opens_bundle;
     if (req->reply_type == '-' && !(req->flags & KW_REQF_QUEUE_ERROR)) {
         if (req->pipeline) keep_piece(link, req, chunk, off, len);
         /* Without memory it is taken for any other refusal. */
@@ -359,7 +260,7 @@ static void reply_piece(struct kw_link *link, struct kw_request *req, struct kw_
     if (KW_UNLIKELY(req->skip > 0)) {
         queued_piece(link, req, chunk, off, len, done);
     } else if (req->flags & KW_REQF_INTERNAL) {
-        internal_piece(link, req, chunk->data + off, len, done);
+        kw_internal_receive(link, chunk->data + off, len, done);
     } else if (!req->pipeline) {
         unowned_piece(link, req, chunk, off, len, done);
     } else {
@@ -403,10 +304,9 @@ static void fail_in_doubt(struct kw_worker *worker, struct kw_request *req, cons
 static void settle_request(struct kw_link *link, struct kw_request *req, uint64_t sent, const char *why) {
     struct kw_worker *worker = link->worker;
     bool ran = link->connected && req->link_end <= sent;
-    if (req->flags & KW_REQF_INTERNAL || !req->pipeline) {
+    if (!req->pipeline) {
         if (req->flags & KW_REQF_ABANDONED) kw_abandoned_lost(link, req, why);
-        if (req->flags & KW_REQF_PUT_BACK) kw_put_back_lost(worker, req, ran);
-        if (req->flags & KW_REQF_CALL) req->call->answered(req->call, NULL, 0);
+        if (req->flags & KW_REQF_INTERNAL && req->handler->lost) req->handler->lost(link, req, ran);
         kw_request_free(worker, req);
         return;
     }
@@ -467,7 +367,7 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
 static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     struct kw_worker *worker = link->worker;
     struct kw_request *ghost = kw_request_new(worker);
-    ghost->state = KW_REQ_INFLIGHT;
+    kw_request_move(ghost, KW_REQ_INFLIGHT);
     ghost->link = link;
     ghost->link_next = req->link_next;
     ghost->link_end = req->link_end;

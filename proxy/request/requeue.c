@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp/reader.h"
 #include "base/str.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -53,27 +54,6 @@ static void lose(struct kw_worker *worker, struct kw_put_back *lost, const char 
     forget(worker, lost);
 }
 
-static void try_send(struct kw_worker *worker, struct kw_put_back *back) {
-    struct kw_node *owner = back->slot >= 0 ? kw_worker_owner(worker, (unsigned)back->slot) : NULL;
-    struct kw_link *link = owner && !owner->failed ? kw_link_pick(owner, KW_LINK_SHARED, 0) : NULL;
-    struct kw_request *req;
-    back->retry_us = 0;
-    if (link && kw_locked_reserve_since(link, back->slot, back->locked_since_us, back->rejections)) return;
-    if (!link || kw_link_send_internal(link, back->frame.data, back->frame.len, KW_REQF_PUT_BACK, &req)) return;
-    back->sent = req;
-}
-
-void kw_put_back(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame) {
-    struct kw_put_back *back = kw_calloc(1, sizeof(*back));
-    back->frame = *frame;
-    *frame = (struct kw_str){0};
-    back->slot = slot;
-    memcpy(back->name, key->data, key->len < NAME_SHOWN ? key->len : NAME_SHOWN);
-    back->next = worker->put_backs;
-    worker->put_backs = back;
-    try_send(worker, back);
-}
-
 static struct kw_put_back *find(const struct kw_worker *worker, const struct kw_request *req) {
     struct kw_put_back *back = worker->put_backs;
     while (back && back->sent != req) back = back->next;
@@ -82,13 +62,12 @@ static struct kw_put_back *find(const struct kw_worker *worker, const struct kw_
 
 static bool will_pass(const char *text, size_t len) {
     for (size_t i = 0; i < KW_ARRAY_LEN(passing); i++) {
-        size_t n = strlen(passing[i]);
-        if (len >= n && memcmp(text, passing[i], n) == 0) return true;
+        if (kw_starts_with(text, len, passing[i])) return true;
     }
     return false;
 }
 
-void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
     struct kw_put_back *back = find(worker, req);
     if (!back) return;
@@ -104,12 +83,12 @@ void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, co
         back->sent = NULL;
         kw_server_topology_doubt(worker->server);
     } else {
-        const char *end = memchr(text, '\r', len);
-        lose(worker, back, text + 1, end ? (size_t)(end - text) - 1 : len - 1);
+        lose(worker, back, text + 1, kw_resp_line_len(text, len) - 1);
     }
 }
 
-void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bool ran) {
+static void on_lost(struct kw_link *link, struct kw_request *req, bool ran) {
+    struct kw_worker *worker = link->worker;
     static const char doubt[] = "the connection to the node was lost before it confirmed their return";
     struct kw_put_back *back = find(worker, req);
     if (!back) return;
@@ -118,6 +97,26 @@ void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bo
     } else {
         back->sent = NULL;
     }
+}
+
+static void try_send(struct kw_worker *worker, struct kw_put_back *back) {
+    static const struct kw_reply_handler handler = {.reply = on_reply, .lost = on_lost};
+    struct kw_node *owner = back->slot >= 0 ? kw_worker_owner(worker, (unsigned)back->slot) : NULL;
+    struct kw_link *link = owner && !owner->failed ? kw_link_pick(owner, KW_LINK_SHARED, 0) : NULL;
+    back->retry_us = 0;
+    if (!link || kw_locked_reserve_since(link, back->slot, back->locked_since_us, back->rejections)) return;
+    if (kw_link_send_internal(link, &handler, back->frame.data, back->frame.len) == 0) back->sent = link->tail;
+}
+
+void kw_put_back(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame) {
+    struct kw_put_back *back = kw_calloc(1, sizeof(*back));
+    back->frame = *frame;
+    *frame = (struct kw_str){0};
+    back->slot = slot;
+    memcpy(back->name, key->data, key->len < NAME_SHOWN ? key->len : NAME_SHOWN);
+    back->next = worker->put_backs;
+    worker->put_backs = back;
+    try_send(worker, back);
 }
 
 void kw_put_back_tick(struct kw_worker *worker) {

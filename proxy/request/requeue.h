@@ -6,12 +6,9 @@
 #define KW_PROXY_REQUEST_REQUEUE_H
 
 #include <stdbool.h>
-#include <stddef.h>
 
 #include "base/arg.h"
 
-struct kw_link;
-struct kw_request;
 struct kw_str;
 struct kw_worker;
 
@@ -20,11 +17,6 @@ struct kw_worker;
  * a node was lost that may have run it. Worker's thread.
  */
 void kw_put_back(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame);
-
-/* Takes the reply to a request flagged KW_REQF_PUT_BACK. */
-void kw_put_back_answered(struct kw_link *link, const struct kw_request *req, const char *text, size_t len);
-/* The link of such a request is lost; `ran`: the node may have run it. */
-void kw_put_back_lost(struct kw_worker *worker, const struct kw_request *req, bool ran);
 
 /* Tries again what was refused; called about ten times a second. */
 void kw_put_back_tick(struct kw_worker *worker);

@@ -228,7 +228,6 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
         }
         bool plain = !follows && req->slot >= 0 && !req->skip_total;
         if (KW_LIKELY(link != NULL) && (KW_LIKELY(plain) || !held_by_locks(pipeline, link, req, follows))) {
-            kw_request_move(req, KW_REQ_PARKED);
             kw_request_move(req, KW_REQ_INFLIGHT);
             int err = KW_LIKELY(plain) ? kw_link_send(link, req, bytes, len)
                                        : kw_locked_send(link, req, bytes, len, follows && req->slot >= 0);
@@ -262,14 +261,9 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
     const uint32_t several = KW_REQF_MULTIKEY | KW_REQF_READONLY;
     bool bundles = (req->flags & several) == KW_REQF_MULTIKEY || req->guard;
     if (bundles && !(prefer && kw_locked_is_possible(link, req)) && kw_bundle_send(link, req)) return true;
-    struct kw_pipeline *pipeline = req->pipeline;
     kw_dispatch_unpark(req);
     if (req->start_us + 1000 < kw_worker_now_us(worker)) link->repeated++;
-    if (kw_locked_send(link, req, NULL, 0, prefer != NULL) == 0) return true;
-    req->state = KW_REQ_PARKED;
-    pipeline->parked++;
-    irregular_set(pipeline, true);
-    fail_memory(worker, req);
+    if (kw_locked_send(link, req, NULL, 0, prefer != NULL)) fail_memory(worker, req);
     return true;
 }
 

@@ -79,13 +79,7 @@ struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
 
 void kw_watch_release(struct kw_pipeline *pipeline) {
     struct kw_link *link = detach(pipeline);
-    if (!link || link->closing) return;
-    static const char unwatch[] = "*1\r\n$7\r\nUNWATCH\r\n";
-    if (kw_link_send_internal(link, unwatch, sizeof(unwatch) - 1, 0, NULL)) {
-        kw_link_close(link, "out of memory");
-    } else {
-        kw_link_put_private(link);
-    }
+    if (link && !link->closing) kw_watch_return_link(link, true);
 }
 
 /* The first WATCH makes the link the client's; later ones find it there. */

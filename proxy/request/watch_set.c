@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -69,11 +70,11 @@ struct kw_watch_set *kw_watch_set_new(struct kw_worker *worker, int resp) {
     return set;
 }
 
-static void release_link(struct kw_link *link, bool is_watching) {
+void kw_watch_return_link(struct kw_link *link, bool is_watching) {
     static const char unwatch[] = "*1\r\n$7\r\nUNWATCH\r\n";
     link->owner = NULL;
     link->owner_ref = NULL;
-    if (is_watching && kw_link_send_internal(link, unwatch, sizeof(unwatch) - 1, 0, NULL)) {
+    if (is_watching && kw_link_send_internal(link, NULL, unwatch, sizeof(unwatch) - 1)) {
         kw_link_close(link, "out of memory");
     } else {
         kw_link_put_private(link);
@@ -89,7 +90,7 @@ void kw_watch_set_free(struct kw_watch_set *set) {
         if (member->link && member->link->closing) {
             member->link->owner = NULL;
         } else if (member->link) {
-            release_link(member->link, !set->validated || set->changed);
+            kw_watch_return_link(member->link, !set->validated || set->changed);
         }
         kw_str_deinit(&member->slots);
         kw_free(member);
@@ -128,9 +129,7 @@ void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const 
         return;
     }
     struct kw_str frame = {0};
-    kw_str_resp_array(&frame, companion ? 3 : 2);
-    kw_str_resp_text(&frame, "WATCH");
-    kw_str_resp_bulk(&frame, key->data, key->len);
+    kw_resp_command_start(&frame, companion != NULL, "WATCH %.*s", KW_ARG(*key));
     if (companion) kw_str_resp_bulk(&frame, companion->data, companion->len);
     send_command(member, frame.data, frame.len);
     kw_str_append(&member->slots, &slot, sizeof(slot));

@@ -41,4 +41,7 @@ void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *
 /* Returns true if the set is already known to have changed. */
 bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 
+/* Returns a private link to its pool, after sending UNWATCH if `is_watching` is true. */
+void kw_watch_return_link(struct kw_link *link, bool is_watching);
+
 #endif

@@ -270,14 +270,18 @@ static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
 static void on_ready(struct kw_link *link);
 /* Sends CLIENT CACHING right before the command that it was meant for. */
 static int send_caching(struct kw_link *link, const struct kw_request *req) {
-    static const char yes[] = "*3\r\n$6\r\nCLIENT\r\n$7\r\nCACHING\r\n$3\r\nYES\r\n";
-    static const char no[] = "*3\r\n$6\r\nCLIENT\r\n$7\r\nCACHING\r\n$2\r\nNO\r\n";
-    bool say_yes = req->flags & KW_REQF_CACHING_YES;
-    return kw_link_send_internal(link, say_yes ? yes : no, say_yes ? sizeof(yes) - 1 : sizeof(no) - 1, 0, NULL);
+    return kw_link_send_command(link, NULL, "CLIENT CACHING %s", req->flags & KW_REQF_CACHING_YES ? "YES" : "NO");
 }
 
 static const struct kw_link_owner tracking_owner = {
     .pushed = on_pushed, .ready = on_ready, .before = send_caching, .lost = on_lost};
+
+static void on_tracking_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    kw_internal_check_reply(link, req, text, len);
+    if (text[0] != '-' && link->owner == &tracking_owner) on_ready(link);
+}
+
+static const struct kw_reply_handler tracking_handler = {.reply = on_tracking_reply, .is_setup = true};
 
 static bool has_all_keys(const struct kw_tracking_options *options) {
     for (size_t i = 0; i < options->prefix_count; i++) {
@@ -312,7 +316,7 @@ static int send_on(struct kw_link *link, const struct tracked_node *tracked, siz
     if (options->optin) kw_str_resp_text(&text, "OPTIN");
     if (options->optout) kw_str_resp_text(&text, "OPTOUT");
     if (options->noloop) kw_str_resp_text(&text, "NOLOOP");
-    int err = kw_link_send_internal(link, text.data, text.len, KW_REQF_READY | KW_REQF_SETUP, NULL);
+    int err = kw_link_send_internal(link, &tracking_handler, text.data, text.len);
     kw_str_deinit(&text);
     return err;
 }

@@ -10,6 +10,7 @@
 #include "lua/registry/profile.h"
 #include "proxy/core/request.h"
 #include "proxy/txn/engine.h"
+#include "proxy/upstream/internal.h"
 
 enum { KW_TXN_QUEUE_BUCKETS = 16384 };
 

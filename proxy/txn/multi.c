@@ -86,21 +86,6 @@ bool kw_transaction_is_fenced(const struct kw_session *session) {
     return session->transaction && session->transaction->fence.lock.len > 0;
 }
 
-size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words) {
-    struct kw_request_parse parse;
-    size_t count = 0;
-    kw_request_parse_init(&parse);
-    if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
-        *words = kw_realloc(*words, parse.argc * sizeof(**words));
-        for (; count < parse.argc; count++) {
-            (*words)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
-        }
-        *rest = (struct kw_arg){rest->data + parse.frame_len, rest->len - parse.frame_len};
-    }
-    kw_request_parse_deinit(&parse);
-    return count;
-}
-
 void kw_cmd_multi(struct kw_command_call *call) {
     if (kw_transaction_begin(call->session)) {
         kw_str_resp_simple(call->out, "OK");

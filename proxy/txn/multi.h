@@ -6,6 +6,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
+#include "base/resp/request.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
@@ -70,9 +71,6 @@ int kw_transaction_length(const struct kw_session *session);
 
 /* MULTI and the queued commands, as nodes get them. Borrowed; NULL outside a transaction. */
 const struct kw_str *kw_transaction_frames(const struct kw_session *session);
-
-/* Goes through commands in RESP. `*words` is own, and those of the next one. Returns their number; 0: the end. */
-size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words);
 
 /* Returns true if the session is in a transaction that FENCED protects. */
 bool kw_transaction_is_fenced(const struct kw_session *session);

@@ -181,7 +181,7 @@ static bool load_script(struct kw_link *link, const struct kw_txn_script *script
     struct kw_str frame = {0};
     kw_str_append_text(&frame, "*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n");
     kw_str_resp_bulk(&frame, script->text.data, script->text.len);
-    bool sent = kw_link_send_internal(link, frame.data, frame.len, 0, NULL) == 0;
+    bool sent = kw_link_send_internal(link, NULL, frame.data, frame.len) == 0;
     kw_str_deinit(&frame);
     return sent;
 }

@@ -148,7 +148,6 @@ static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost}
 
 /* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
 static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_arg *key) {
-    static const char on[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nTRACKING\r\n$2\r\non\r\n";
     struct kw_node *node = kw_worker_owner(engine->worker, kw_slot_of_key(key->data, key->len));
     if (!node || node->failed) return NULL;
     struct tracker *tracker = engine->waits->trackers;
@@ -161,7 +160,7 @@ static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_
     engine->waits->trackers = tracker;
     link->owner = &owner;
     link->owner_ref = tracker;
-    if (kw_link_send_internal(link, on, sizeof(on) - 1, KW_REQF_SETUP, NULL) == 0) return tracker;
+    if (kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on") == 0) return tracker;
     kw_link_close(link, "out of memory");
     return NULL;
 }
@@ -185,7 +184,7 @@ static void leave_queue(struct wait *wait, size_t key) {
     if (!tracker) return; /* the ticket went away with its connection */
     struct kw_str frame = {0};
     append_queue_command(wait, "LEAVE", key, &frame);
-    if (kw_link_send_internal(tracker->link, frame.data, frame.len, 0, NULL) != 0)
+    if (kw_link_send_internal(tracker->link, NULL, frame.data, frame.len) != 0)
         kw_link_close(tracker->link, "out of memory");
     kw_str_deinit(&frame);
 }

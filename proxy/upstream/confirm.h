@@ -46,16 +46,6 @@ int kw_confirm_barrier(struct kw_link *link);
 /* Appends the barrier command to a frame. It has one reply. */
 void kw_confirm_append_barrier(struct kw_str *frame);
 
-enum kw_confirm_result {
-    KW_CONFIRM_COUNTED, /* the number of replicas that have the writes is known */
-    KW_CONFIRM_PENDING, /* another reply will follow */
-    KW_CONFIRM_FAILED,  /* the node did not report its replication status */
-};
-
-/* Interprets `text`, the reply to `wait`, a request with KW_REQF_WAIT. Sets `*count` with KW_CONFIRM_COUNTED. */
-enum kw_confirm_result kw_confirm_read(struct kw_link *link, const struct kw_request *wait, const char *text,
-                                       size_t len, size_t *count);
-
 /*
  * Whether another write on this shared link would wait in vain for so many replicas: fewer had the last ones, or they
  * have been silent for a while. Asks them again if need be.

@@ -2,12 +2,14 @@
 #include "proxy/upstream/key_locks.h"
 
 #include <ctype.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/resp/reader.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
@@ -17,29 +19,24 @@ static const char locked_reason[] = " a cross-slot transaction";
 static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
 static const char locked_exec[] = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec'";
 
-static bool starts_with(const char *text, size_t len, const char *prefix) {
-    return len > strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
-}
-
 /* Returns the first digit of a rejection's sequence number, or NULL. */
 static const char *find_sequence(const char *text, size_t len) {
-    bool renamed = starts_with(text, len, locked_command);
-    if (!renamed && !starts_with(text, len, locked)) return NULL;
+    bool renamed = kw_starts_with(text, len, locked_command);
+    if (!renamed && !kw_starts_with(text, len, locked)) return NULL;
     size_t first = strlen(renamed ? locked_command : locked), end = first;
     while (end < len && isdigit((unsigned char)text[end])) end++;
     /* An application's script may return an error of its own, such as "LOCKED 30". */
-    return end > first && (renamed || starts_with(text + end, len - end, locked_reason)) ? text + first : NULL;
+    return end > first && (renamed || kw_starts_with(text + end, len - end, locked_reason)) ? text + first : NULL;
 }
 
 bool kw_reply_mentions_lock(const char *text, size_t len) {
-    return find_sequence(text, len) || starts_with(text, len, locked_exec);
+    return find_sequence(text, len) || kw_starts_with(text, len, locked_exec);
 }
 
 bool kw_reply_is_lock_rejection(const char *text, size_t len) {
     if (!kw_reply_mentions_lock(text, len)) return false;
     /* The module marks the rejection of a script's call, because the script can return that error after a write. */
-    const char *end = memchr(text, '\r', len);
-    return !starts_with(text, len, locked) || !memmem(text, end ? (size_t)(end - text) : len, " script", 7);
+    return !kw_starts_with(text, len, locked) || !memmem(text, kw_resp_line_len(text, len), " script", 7);
 }
 
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len) {
@@ -53,12 +50,6 @@ void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t 
     link->locks.tag_len = 0;
 }
 
-void kw_key_locks_probe(struct kw_link *link) {
-    /* WAITAOF arrived in Redis 7.2, together with the client IDs that the module needs. */
-    static const char probe[] = "*4\r\n$7\r\nCOMMAND\r\n$4\r\nINFO\r\n$10\r\nkw.reserve\r\n$7\r\nwaitaof\r\n";
-    kw_link_send_internal(link, probe, sizeof(probe) - 1, KW_REQF_MODULE | KW_REQF_SETUP, NULL);
-}
-
 static bool lists_command(const char *text, size_t len, const char *name) {
     for (size_t at = 0; text[0] == '*' && at + strlen(name) <= len; at++) {
         if (text[at] == '\n' && strncasecmp(text + at, name, strlen(name)) == 0) return true;
@@ -66,13 +57,19 @@ static bool lists_command(const char *text, size_t len, const char *name) {
     return false;
 }
 
-void kw_key_locks_probed(struct kw_link *link, const char *text, size_t len) {
+static void on_probe_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
     if (!lists_command(text, len, "\nkw.reserve\r")) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {
         link->locks.module = lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0;
     }
     link->node->module = link->locks.module;
+}
+
+void kw_key_locks_probe(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_probe_reply, .is_setup = true};
+    /* WAITAOF arrived in Redis 7.2, together with the client IDs that the module needs. */
+    kw_link_send_command(link, &handler, "COMMAND INFO kw.reserve waitaof");
 }
 
 enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
@@ -92,23 +89,11 @@ int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, con
     return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
 }
 
-static void put_number(struct kw_str *out, uint64_t number) {
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)number);
-    kw_str_resp_text(out, text);
-}
-
 int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint64_t ttl_us) {
     if (slot < 0 || !kw_key_locks_enforced(&link->locks)) return 0;
-    struct kw_str text = {0};
-    kw_str_resp_array(&text, 4);
-    kw_str_resp_text(&text, "KW.RESERVE");
-    put_number(&text, (uint64_t)slot);
-    put_number(&text, (kw_clock_wall_us() - (kw_worker_now_us(link->worker) - since_us)) / 1000);
-    put_number(&text, (ttl_us + 999) / 1000);
-    int err = kw_link_send_internal(link, text.data, text.len, KW_REQF_SILENT, NULL);
-    kw_str_deinit(&text);
-    return err;
+    uint64_t since_ms = (kw_clock_wall_us() - (kw_worker_now_us(link->worker) - since_us)) / 1000;
+    return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE %d %" PRIu64 " %" PRIu64, slot, since_ms,
+                                (ttl_us + 999) / 1000);
 }
 
 /* The extra commands for Redis 7.0 do no harm elsewhere, so they are also sent while nothing is known. */
@@ -124,7 +109,7 @@ int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
     if (!*watching) return 0;
     memcpy(strchr(watch, '.'), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);
     /* If WATCH is redirected, the slot has no locks on this node. */
-    return kw_link_send_internal(link, watch, sizeof(watch) - 1, KW_REQF_SILENT, NULL);
+    return kw_link_send_internal(link, &kw_ignore_reply, watch, sizeof(watch) - 1);
 }
 
 int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req) {
@@ -132,13 +117,11 @@ int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request 
     if (!needs_help(link)) return 0;
     link->locks.blocking_declared = true;
     if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;
-    return kw_link_send_internal(link, "", 0, KW_REQF_SILENT, NULL); /* takes the reply */
+    return kw_link_send_internal(link, &kw_ignore_reply, "", 0); /* takes the reply */
 }
 
 int kw_key_locks_clear_blocking(struct kw_link *link) {
-    static const char clear[] = "*1\r\n$11\r\nKW.BLOCKING\r\n";
     if (!link->locks.blocking_declared) return 0;
     link->locks.blocking_declared = false;
-    if (!needs_help(link)) return 0;
-    return kw_link_send_internal(link, clear, sizeof(clear) - 1, KW_REQF_SILENT, NULL);
+    return needs_help(link) ? kw_link_send_command(link, &kw_ignore_reply, "KW.BLOCKING") : 0;
 }

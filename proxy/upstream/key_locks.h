@@ -40,9 +40,8 @@ bool kw_reply_is_lock_rejection(const char *text, size_t len);
 /* The same, but also true for a script that met a lock halfway. */
 bool kw_reply_mentions_lock(const char *text, size_t len);
 
-/* Queues the probe for the module as part of the connection's setup, and takes its reply. */
+/* Queues the probe for the module as part of the connection's setup. */
 void kw_key_locks_probe(struct kw_link *link);
-void kw_key_locks_probed(struct kw_link *link, const char *text, size_t len);
 /* Like link->locks.module, but until the probe is answered it returns what the node's other connections know. */
 enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
 

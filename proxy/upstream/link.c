@@ -29,14 +29,6 @@ enum {
     KEEPALIVE_S = 15,
 };
 
-static void free_refused_setup(struct kw_link *link) {
-    while (link->refused_setup) {
-        struct kw_request *req = link->refused_setup;
-        link->refused_setup = req->queue_next;
-        kw_request_free(link->worker, req);
-    }
-}
-
 static void note_failure(struct kw_node *node, const char *why) {
     uint64_t pause = (uint64_t)BACKOFF_FIRST_US << (node->failures < 6 ? node->failures : 6);
     if (pause > BACKOFF_LAST_US) pause = BACKOFF_LAST_US;
@@ -51,11 +43,15 @@ static void note_failure(struct kw_node *node, const char *why) {
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
-    free_refused_setup(link);
+    while (link->refused_setup) {
+        struct kw_request *req = link->refused_setup;
+        link->refused_setup = req->queue_next;
+        kw_request_free(link->worker, req);
+    }
     kw_outq_clear(&link->out, link->worker->pool);
     kw_outq_clear(&link->push, link->worker->pool);
     kw_script_set_deinit(&link->scripts);
-    kw_login_free(link->login);
+    kw_free(link->login);
     kw_free(link);
 }
 
@@ -94,11 +90,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
     /* The flush at the end of the turn closes the handle. */
-    if (!link->dirty) kw_link_mark_dirty(link);
-}
-
-static void start_close(struct kw_link *link) {
-    if (!kw_stream_is_closing(&link->stream)) kw_stream_close(&link->stream);
+    kw_link_mark_dirty(link);
 }
 
 static char *room(struct kw_stream *stream, size_t *size) {
@@ -133,7 +125,6 @@ static void on_read(struct kw_stream *stream, size_t len) {
         return;
     }
     if (link->head && !link->closing) kw_link_check_pause(link);
-    /* Replies refer to the read buffer. Writing them now frees it for the next read, still in the CPU's caches. */
     if (link->worker->rbuf->refs > 1) kw_link_user.read_out(link->worker);
 }
 
@@ -191,9 +182,7 @@ static void start_connect(struct kw_link *link) {
 }
 
 int kw_link_speak(struct kw_link *link, int resp) {
-    char hello[] = "*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n";
-    hello[sizeof(hello) - 4] = (char)('0' + resp);
-    int err = kw_link_send_internal(link, hello, sizeof(hello) - 1, 0, NULL);
+    int err = kw_link_send_command(link, NULL, "HELLO %d", resp);
     if (!err) link->resp = (uint8_t)resp;
     return err;
 }
@@ -209,48 +198,24 @@ static const struct {
     [KW_LINK_PRIVATE] = {false, false, true},  [KW_LINK_PUSH] = {true, false, true},
 };
 
+static void on_client_id(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    kw_internal_check_reply(link, req, text, len);
+    if (text[0] != ':') return;
+    link->node_client_id = kw_digits(text + 1, text + len);
+    if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
+}
+
 /* Without memory for these first bytes of a link nothing works any more, so errors are not looked at. */
 static void queue_handshake(struct kw_link *link) {
+    static const struct kw_reply_handler id_handler = {.reply = on_client_id, .is_setup = true};
     kw_login_new(link);
     if (handshakes[link->kind].resp3) kw_link_speak(link, 3);
-    if (handshakes[link->kind].readonly) {
-        kw_link_send_internal(link, "*1\r\n$8\r\nREADONLY\r\n", 18, KW_REQF_SETUP, NULL);
-    }
-    static const char ask_id[] = "*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
-    if (handshakes[link->kind].tells_id) {
-        kw_link_send_internal(link, ask_id, sizeof(ask_id) - 1, KW_REQF_CLIENT_ID | KW_REQF_SETUP, NULL);
-    }
+    if (handshakes[link->kind].readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
+    if (handshakes[link->kind].tells_id) kw_link_send_command(link, &id_handler, "CLIENT ID");
     if (handshakes[link->kind].readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {
         kw_key_locks_probe(link);
-    }
-}
-
-bool kw_link_set_up_later(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    /* Answers of a node where a script runs for long or data is still being loaded. HELLO and AUTH work even then. */
-    static const char *const busy[] = {"-BUSY ", "-LOADING "};
-    bool passes = false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(busy); i++) {
-        passes |= len > strlen(busy[i]) && memcmp(text, busy[i], strlen(busy[i])) == 0;
-    }
-    if (!passes || !req->frame.chunk) return false;
-    struct kw_request **at = &link->refused_setup;
-    while (*at) at = &(*at)->queue_next;
-    *at = req;
-    return true;
-}
-
-void kw_link_set_up_again(struct kw_link *link) {
-    struct kw_request *req = link->refused_setup;
-    link->refused_setup = NULL;
-    while (req && !link->closing) {
-        struct kw_request *next = req->queue_next;
-        const char *bytes = req->frame.chunk->data + req->frame.off;
-        link->set_up_late = true;
-        if (kw_link_send_internal(link, bytes, req->frame.len, req->flags, NULL)) kw_link_close(link, "out of memory");
-        kw_request_free(link->worker, req);
-        req = next;
     }
 }
 
@@ -284,7 +249,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
         worker->links.dirty = link->dirty_next;
         link->dirty = false;
         if (link->closing) {
-            start_close(link);
+            if (!kw_stream_is_closing(&link->stream)) kw_stream_close(&link->stream);
             continue;
         }
         if (!link->connected || link->login) continue;
@@ -332,10 +297,7 @@ struct kw_request *kw_link_pop(struct kw_link *link) {
 
 /* Makes the request ready for its reply: it may still hold an earlier refusal. */
 static void expect_reply(struct kw_link *link, struct kw_request *req) {
-    if (KW_UNLIKELY(req->reply.bytes > 0)) {
-        if (req->pipeline) req->pipeline->held_bytes -= req->reply.bytes;
-        kw_outq_clear(&req->reply, link->worker->pool);
-    }
+    if (KW_UNLIKELY(req->reply.bytes > 0)) kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     req->skip = req->skip_total;
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
@@ -348,56 +310,54 @@ void kw_link_await(struct kw_link *link, struct kw_request *req) {
 }
 
 void kw_link_close_later(struct kw_link *link) {
-    for (struct kw_request *req = link->head; req; req = req->link_next) {
-        if (!req->pipeline) req->flags |= KW_REQF_INTERNAL;
-    }
     link->unwanted = true;
     kw_link_close(link, "the client disconnected");
 }
 
-int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags,
-                          struct kw_request **out) {
-    struct kw_worker *worker = link->worker;
-    const char *copy = len ? kw_outq_copy_try(&link->out, worker->pool, bytes, len, OUT_CHUNK) : bytes;
-    if (!copy) return KW_ENOMEM;
-    struct kw_request *req = kw_request_new(worker);
-    req->flags = KW_REQF_INTERNAL | flags;
-    if (flags & KW_REQF_SETUP) {
-        req->frame.chunk = kw_chunk_ref(link->out.tail->chunk);
-        req->frame.off = (size_t)(copy - req->frame.chunk->data);
-        req->frame.len = len;
-    }
-    req->state = KW_REQ_INFLIGHT;
+/* Makes the bytes that were just copied to link->out the request's frame, so that it can be resent. */
+static inline void share_frame(struct kw_link *link, struct kw_request *req, const char *copy, size_t len) {
+    struct kw_chunk *chunk = link->out.tail->chunk;
+    req->frame.chunk = kw_chunk_ref(chunk);
+    req->frame.off = (size_t)(copy - chunk->data);
+    req->frame.len = len;
+}
+
+/* Puts a request in flight whose last `len` bytes were just queued. Returns 0. */
+static inline int end_send(struct kw_link *link, struct kw_request *req, size_t len) {
     link->enqueued += len;
     req->link_end = link->enqueued;
     fifo_push(link, req);
     kw_link_mark_dirty(link);
-    if (out) *out = req;
     return 0;
 }
 
-int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call) {
-    struct kw_request *req;
-    int err = kw_link_send_internal(link, bytes, len, KW_REQF_CALL, &req);
-    if (!err) req->call = call;
-    return err;
+int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler, const char *bytes, size_t len) {
+    static const struct kw_reply_handler default_handler = {.reply = kw_internal_check_reply};
+    const char *copy = len ? kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK) : bytes;
+    if (!copy) return KW_ENOMEM;
+    struct kw_request *req = kw_request_new(link->worker);
+    req->flags = KW_REQF_INTERNAL;
+    req->handler = handler ? handler : &default_handler;
+    if (req->handler->is_setup) share_frame(link, req, copy, len);
+    kw_request_move(req, KW_REQ_INFLIGHT);
+    return end_send(link, req, len);
+}
+
+int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
+    static const char asking[] = "*1\r\n$6\r\nASKING\r\n";
+    return req->ask ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
 }
 
 /* A node that is running a long script rejects the switch. The next request then sends it again. */
-static void on_touch_reply(struct kw_own_call *call, char *text, size_t len) {
-    if (text && kw_node_busy_means(text, len))
-        KW_CONTAINER_OF(call, struct kw_link, touch_call)->touch = KW_TOUCH_UNKNOWN;
-    kw_free(text);
+static void on_touch_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    if (kw_node_busy_means(text, len)) link->touch = KW_TOUCH_UNKNOWN;
 }
 
 int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
-    static const char on[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nNO-TOUCH\r\n$2\r\nON\r\n";
-    static const char off[] = "*3\r\n$6\r\nCLIENT\r\n$8\r\nNO-TOUCH\r\n$3\r\nOFF\r\n";
+    static const struct kw_reply_handler handler = {.reply = on_touch_reply};
     uint8_t wanted = no_touch ? KW_TOUCH_DISABLED : KW_TOUCH_DEFAULT;
     if (link->touch == wanted) return 0;
-    const char *command = no_touch ? on : off;
-    link->touch_call.answered = on_touch_reply;
-    int err = kw_link_send_call(link, command, strlen(command), &link->touch_call);
+    int err = kw_link_send_command(link, &handler, "CLIENT NO-TOUCH %s", no_touch ? "ON" : "OFF");
     if (!err) link->touch = wanted;
     return err;
 }
@@ -430,8 +390,7 @@ static int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_
 
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix) {
     char head[KW_RESP_HEADER_MAX + sizeof(link->locks.tag)];
-    const struct kw_seg *first = frame->rest.head;
-    const char *bytes = frame->chunk ? frame->chunk->data + frame->off : first->chunk->data + first->off;
+    const char *bytes = kw_frame_head(frame).data;
     size_t words = 0, at = 1;
     for (; bytes[at] != '\r'; at++) words = words * 10 + (size_t)(bytes[at] - '0');
     size_t skip = at + 2, len = kw_resp_header(head, '*', words + 1);
@@ -467,18 +426,14 @@ __attribute__((always_inline)) static inline int begin_send(struct kw_link *link
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
-    return KW_UNLIKELY(req->ask) ? kw_link_send_internal(link, "*1\r\n$6\r\nASKING\r\n", 16, 0, NULL) : 0;
+    return KW_UNLIKELY(req->ask) ? kw_link_send_asking(link, req) : 0;
 }
 
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
                           const struct kw_arg *prefix) {
     if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
     if (bytes && kw_request_keep_copy(link->worker, req, bytes, len)) return KW_ENOMEM;
-    if (kw_link_queue_prefixed(link, &req->frame, prefix)) return KW_ENOMEM;
-    req->link_end = link->enqueued;
-    fifo_push(link, req);
-    kw_link_mark_dirty(link);
-    return 0;
+    return kw_link_queue_prefixed(link, &req->frame, prefix) ? KW_ENOMEM : end_send(link, req, 0);
 }
 
 int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
@@ -487,10 +442,7 @@ int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes
     if (KW_LIKELY(bytes != NULL)) {
         char *copy = kw_outq_copy_try(&link->out, worker->pool, bytes, len, OUT_CHUNK);
         if (!copy) return KW_ENOMEM;
-        struct kw_chunk *chunk = link->out.tail->chunk;
-        req->frame.chunk = kw_chunk_ref(chunk);
-        req->frame.off = (size_t)(copy - chunk->data);
-        req->frame.len = len;
+        share_frame(link, req, copy, len);
     } else {
         len = kw_frame_bytes(&req->frame);
         if (queue_frame(link, &req->frame, 0)) {
@@ -499,11 +451,7 @@ int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes
             return KW_ENOMEM;
         }
     }
-    link->enqueued += len;
-    req->link_end = link->enqueued;
-    fifo_push(link, req);
-    kw_link_mark_dirty(link);
-    return 0;
+    return end_send(link, req, len);
 }
 
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len) {

@@ -4,19 +4,11 @@
 
 #include "proxy/upstream/upstream.h"
 
-/* Makes a link: starts to connect and queues the handshake. NULL when that failed at once: see node->last_error. */
+/* Makes a link: starts to connect and queues the handshake. Never returns NULL. */
 struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind);
 
 /* Sends HELLO: the node answers all that follows in RESP `resp`. 0 or KW_ENOMEM. */
 int kw_link_speak(struct kw_link *link, int resp);
-
-/*
- * The node has answered `req`, a part of the link's setup (KW_REQF_SETUP), with `text`. True: the node was busy; the
- * link owns `req` now, and the next tick sends it again.
- */
-bool kw_link_set_up_later(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
-/* Sends the setup again that a busy node has refused. */
-void kw_link_set_up_again(struct kw_link *link);
 
 /* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, as the command's first word. */
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,

@@ -24,9 +24,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp/command.h"
 #include "base/secret.h"
 #include "base/str.h"
-#include "base/warning.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -66,19 +66,14 @@ void kw_login_new(struct kw_link *link) {
     if (limits->cluster_password[0] || wants_client_user(link)) link->login = kw_calloc(1, sizeof(*link->login));
 }
 
-void kw_login_free(struct kw_login *login) {
-    kw_free(login);
-}
-
 static void add_auth(struct kw_str *text, const char *user, const char *password) {
-    kw_str_resp_array(text, user[0] ? 3 : 2);
-    kw_str_resp_text(text, "AUTH");
+    kw_resp_command_start(text, user[0] ? 2 : 1, "AUTH");
     if (user[0]) kw_str_resp_text(text, user);
     kw_str_resp_text(text, password);
 }
 
 static void finish(struct kw_link *link) {
-    kw_login_free(link->login);
+    kw_free(link->login);
     link->login = NULL;
     if (link->out.bytes) kw_link_mark_dirty(link);
 }
@@ -144,8 +139,8 @@ static void say_denied(const struct kw_link *link) {
 
 static bool is_awaited(const struct kw_link *link) {
     const struct kw_request *req = link->head;
-    while (req && !req->pipeline && !(req->flags & KW_REQF_PROBE)) req = req->link_next;
-    return req != NULL;
+    while (req && !req->pipeline) req = req->link_next;
+    return req || link->streaming;
 }
 
 /*
@@ -196,14 +191,7 @@ static void answered(struct kw_link *link, char *line) {
     bool ok = line[0] == '+';
     login->awaited &= ~step;
     if (step == OWN && !ok) {
-        if (!kw_node_errors_note(link->node, line, strlen(line))) {
-            char subject[320];
-            snprintf(subject, sizeof(subject), "node %s", link->node->addr);
-            kw_trouble(subject, 1,
-                       "A command that Keyway requires was rejected (%s). Check ACL LOG on the node and the "
-                       "permissions of 'cluster-username'.",
-                       line);
-        }
+        kw_node_errors_report(link->node, line, strlen(line));
     } else if (step == MAKE && !ok) {
         memcpy(login->cause, line + 1, strlen(line));
     } else if (step == BECOME && ok) {

@@ -13,7 +13,6 @@
 #include <stdint.h>
 
 struct kw_link;
-struct kw_login;
 
 /* What is known of the restricted user at a node. */
 enum kw_client_user {
@@ -22,9 +21,8 @@ enum kw_client_user {
     KW_CLIENT_USER_DENIED, /* the configured user may not make it, so all links log in as the configured user */
 };
 
-/* Sets link->login for a new link, unless it needs no login. */
+/* Sets link->login for a new link, unless it needs no login. Free it with kw_free(). */
 void kw_login_new(struct kw_link *link);
-void kw_login_free(struct kw_login *login); /* NULL is allowed */
 
 /* Begins the login of a link that has connected. 0, or a libuv error. */
 int kw_login_start(struct kw_link *link);

@@ -1,9 +1,11 @@
 /* See node_busy.h. */
 #include "proxy/upstream/node_busy.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
+#include "base/resp/reader.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -17,9 +19,8 @@ enum {
 
 /* From the texts of Redis 7.0 to 8 and Valkey 8: "-BUSY Redis is busy running a script. You can only call ...". */
 bool kw_node_busy_means(const char *text, size_t len) {
-    static const char begins[] = "-BUSY ", says[] = " is busy running a ";
-    return len > sizeof(begins) && memcmp(text, begins, sizeof(begins) - 1) == 0 &&
-           memmem(text, len, says, sizeof(says) - 1);
+    static const char says[] = " is busy running a ";
+    return kw_resp_is_error(text, len, "BUSY") && memmem(text, len, says, sizeof(says) - 1);
 }
 
 static bool lasts_too_long(const struct kw_node *node, uint64_t now_us) {
@@ -34,12 +35,8 @@ bool kw_node_busy_note(struct kw_node *node, const struct kw_request *req, const
     if (req->sent_us && req->sent_us < busy->since_us) busy->since_us = req->sent_us;
     busy->seen_us = now_us;
     busy->try_us = now_us + TRY_US;
-    size_t end = 1;
-    while (end < len && end < sizeof(busy->text) && text[end] != '\r') end++;
-    memcpy(busy->text, text + 1, end - 1);
-    busy->text[end - 1] = '\0';
-    uint64_t timeout_us = kw_server_limits(node->worker->server)->request_timeout_us;
-    return !lasts_too_long(node, now_us) && now_us - req->start_us < timeout_us;
+    snprintf(busy->text, sizeof(busy->text), "%.*s", (int)kw_resp_line_len(text, len) - 1, text + 1);
+    return !lasts_too_long(node, now_us) && now_us - req->start_us < kw_request_timeout_us(node->worker);
 }
 
 bool kw_node_busy_lets(struct kw_node *node, const struct kw_request *req) {

@@ -40,13 +40,22 @@ _Static_assert(KW_ARRAY_LEN(refusals) <= KW_NODE_ERRORS_MAX, "struct kw_node_err
 
 bool kw_node_errors_note(struct kw_node *node, const char *text, size_t len) {
     for (size_t i = 0; i < KW_ARRAY_LEN(refusals); i++) {
-        size_t n = strlen(refusals[i].begins);
-        if (len < n || memcmp(text, refusals[i].begins, n) != 0) continue;
+        if (!kw_starts_with(text, len, refusals[i].begins)) continue;
         node->errors.counts[i]++;
         node->errors.all++;
         return true;
     }
     return false;
+}
+
+void kw_node_errors_report(struct kw_node *node, const char *line, size_t len) {
+    char subject[320];
+    if (kw_node_errors_note(node, line, len)) return;
+    snprintf(subject, sizeof(subject), "node %s", node->addr);
+    kw_trouble(subject, 1,
+               "A command that Keyway requires was rejected (%.*s). Check ACL LOG on the node and the permissions of "
+               "'cluster-username'.",
+               (int)len, line);
 }
 
 void kw_node_errors_tick(struct kw_node *node) {

@@ -22,6 +22,8 @@ struct kw_node_errors {
 
 /* Counts an error reply, given with its "-"; the tick logs it. False: the error is not about the node itself. */
 bool kw_node_errors_note(struct kw_node *node, const char *text, size_t len);
+/* Takes the error line for an internal command. If it is not about the node itself, logs it at once. */
+void kw_node_errors_report(struct kw_node *node, const char *line, size_t len);
 /* Logs what was counted; called about ten times a second. */
 void kw_node_errors_tick(struct kw_node *node);
 

@@ -7,8 +7,6 @@
 #ifndef KW_PROXY_UPSTREAM_NODE_RUN_H
 #define KW_PROXY_UPSTREAM_NODE_RUN_H
 
-#include <stddef.h>
-
 struct kw_link;
 
 /*
@@ -16,7 +14,5 @@ struct kw_link;
  * answered; 0 there means that the node was too busy to say. 0 or KW_ENOMEM.
  */
 int kw_node_run_ask(struct kw_link *link);
-/* Takes the answer. */
-void kw_node_run_answered(struct kw_link *link, const char *text, size_t len);
 
 #endif

@@ -10,12 +10,20 @@
 
 enum { ASK_US = 1000 * 1000, STALE_US = 3 * ASK_US };
 
+static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
+    struct kw_rtt *rtt = &link->node->rtt;
+    rtt->answered_us = kw_worker_now_us(link->worker);
+    uint64_t spent_us = rtt->answered_us - req->sent_us;
+    rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
+    rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
+}
+
 static void ask(struct kw_node *node, uint64_t now_us) {
-    static const char ping[] = "*1\r\n$4\r\nPING\r\n";
+    static const struct kw_reply_handler handler = {.reply = on_pong};
     node->rtt.ask_again_us = now_us + ASK_US;
     struct kw_link *link = kw_link_pick(node, node->serves_slots ? KW_LINK_SHARED : KW_LINK_REPLICA, 0);
     /* Without memory the node's distance is unknown for a while, that is all. */
-    if (link) (void)kw_link_send_internal(link, ping, sizeof(ping) - 1, KW_REQF_RTT, NULL);
+    if (link) (void)kw_link_send_command(link, &handler, "PING");
 }
 
 void kw_rtt_tick(struct kw_worker *worker) {
@@ -25,13 +33,6 @@ void kw_rtt_tick(struct kw_worker *worker) {
         bool choice = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
         if (choice && now_us >= node->rtt.ask_again_us) ask(node, now_us);
     }
-}
-
-void kw_rtt_answered(struct kw_node *node, uint64_t spent_us) {
-    struct kw_rtt *rtt = &node->rtt;
-    rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
-    rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
-    rtt->answered_us = kw_worker_now_us(node->worker);
 }
 
 void kw_rtt_forget(struct kw_node *node) {

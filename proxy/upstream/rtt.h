@@ -26,9 +26,6 @@ struct kw_rtt {
 /* Asks the nodes whose turn it is; called about ten times a second. Does nothing but for `read-from nearest`. */
 void kw_rtt_tick(struct kw_worker *worker);
 
-/* A PING of kw_rtt_tick was answered, `spent_us` after it was sent. */
-void kw_rtt_answered(struct kw_node *node, uint64_t spent_us);
-
 /* Forgets earlier answers, as the node could not be reached. */
 void kw_rtt_forget(struct kw_node *node);
 

@@ -2,14 +2,11 @@
 #ifndef KW_PROXY_UPSTREAM_SCRIPT_KILL_H
 #define KW_PROXY_UPSTREAM_SCRIPT_KILL_H
 
-#include <stddef.h>
 #include <stdint.h>
 
 struct kw_link;
 
 /* To be called now and then for each link. */
 void kw_script_kill_late(struct kw_link *link, uint64_t now_us);
-/* The node has answered SCRIPT KILL. */
-void kw_script_kill_answered(const struct kw_link *link, const char *text, size_t len);
 
 #endif

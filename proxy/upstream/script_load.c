@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
+#include "base/resp/command.h"
 #include "base/resp/request.h"
 #include "cluster/catalog/command.h"
 #include "lua/registry/calls.h"
@@ -20,17 +21,10 @@
 enum { MAX_IDLE = 250 }; /* of eviction_clock(), after which a script is loaded again */
 
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
-    struct kw_str text = {0}, load = {0};
-    bool known = kw_scripts_find(link->worker->server->scripts, sha1, len, moment, &text);
-    if (known) {
-        kw_str_resp_array(&load, 3);
-        kw_str_resp_text(&load, "SCRIPT");
-        kw_str_resp_text(&load, "LOAD");
-        kw_str_resp_bulk(&load, text.data ? text.data : "", text.len);
-        known = kw_link_send_internal(link, load.data, load.len, 0, NULL) == 0;
-    }
+    struct kw_str text = {0};
+    bool known = kw_scripts_find(link->worker->server->scripts, sha1, len, moment, &text) &&
+                 kw_link_send_command(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
     kw_str_deinit(&text);
-    kw_str_deinit(&load);
     return known;
 }
 
@@ -61,15 +55,8 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
     entry->used = now;
 }
 
-/* Returns the frame up to its first large argument. `data` is NULL if the frame was not kept. */
-static struct kw_arg frame_head(const struct kw_frame *frame) {
-    const struct kw_seg *first = frame->rest.head;
-    if (frame->chunk) return (struct kw_arg){frame->chunk->data + frame->off, frame->len};
-    return first ? (struct kw_arg){first->chunk->data + first->off, first->len} : (struct kw_arg){NULL, 0};
-}
-
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len) {
-    struct kw_arg word, head = frame_head(&req->frame);
+    struct kw_arg word, head = kw_frame_head(&req->frame);
     if (!head.data || !kw_request_word(head.data, head.len, 1, &word)) return false;
     *sha1 = word.data;
     *len = word.len;
@@ -88,7 +75,7 @@ static void ensure_call(void *context, const struct kw_arg *sha1) {
 
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     if (!bytes) {
-        struct kw_arg head = frame_head(&req->frame);
+        struct kw_arg head = kw_frame_head(&req->frame);
         if (!head.data) return;
         bytes = head.data;
         len = head.len;

@@ -15,13 +15,9 @@ void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out)
 void kw_script_marker_send(struct kw_link *link, const struct kw_request *req, enum kw_script_marker_kind kind) {
     if (KW_LIKELY(kw_alert_word(link->worker->alert) < KW_ALERT_MONITOR) || !req || !req->pipeline) return;
     if (!req->skip_total && !kw_name_rule_runs_script(kw_name_rule(req->cmd))) return; /* Keyway's own script */
-    struct kw_str text = {0}, frame = {0};
+    struct kw_str text = {0};
     kw_script_marker_prefix(link->worker, &text);
     kw_str_printf(&text, "%u %u %u", (unsigned)req->pipeline->database, (unsigned)req->space, (unsigned)kind);
-    kw_str_resp_array(&frame, 2);
-    kw_str_resp_text(&frame, "ECHO");
-    kw_str_resp_bulk(&frame, text.data, text.len);
-    (void)kw_link_send_internal(link, frame.data, frame.len, KW_REQF_SILENT, NULL);
+    (void)kw_link_send_command(link, &kw_ignore_reply, "ECHO %s", text.data);
     kw_str_deinit(&text);
-    kw_str_deinit(&frame);
 }

@@ -18,17 +18,10 @@ static uint64_t node_hash(const struct kw_node *node) {
     return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
 }
 
-/* If the node rejects the command, request/reply.c clears link->seeded. */
+/* If the node rejects the command, kw_internal_check_reply() clears link->seeded. */
 static void send_seed(struct kw_link *link) {
-    struct kw_str frame = {0};
-    uint64_t seed = kw_random_u64();
-    kw_str_resp_array(&frame, 4);
-    kw_str_resp_text(&frame, "EVAL_RO");
-    kw_str_resp_text(&frame, kw_seed_text);
-    kw_str_resp_count(&frame, 0);
-    kw_str_resp_count(&frame, seed & INT32_MAX);
-    link->seeded = kw_link_send_internal(link, frame.data, frame.len, 0, NULL) == 0;
-    kw_str_deinit(&frame);
+    int seed = (int)(kw_random_u64() & INT32_MAX);
+    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_seed_text, seed) == 0;
 }
 
 static void reseed_node(struct kw_worker *worker, uint64_t hash) {

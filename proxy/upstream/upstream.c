@@ -125,7 +125,6 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     unsigned count = node->link_count[kind];
     if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
     struct kw_link *link = kw_link_new(node, kind);
-    if (!link) return NULL;
     node->links[kind][node->link_count[kind]++] = link;
     /* Clients' next requests may now take another link than those in flight. */
     if (count > 0) node->worker->routes.seq++;
@@ -162,7 +161,7 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }
     struct kw_link *last = node->links[kind][count - 1];
-    if (!last->head && !last->paused && !last->held && last->connected) kw_link_close(last, "no longer needed");
+    if (!last->head && last->connected) kw_link_close(last, "no longer needed");
 }
 
 /* Private links must not take the descriptors that shared links need. */
@@ -197,21 +196,22 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     return link;
 }
 
-struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
-    struct kw_link *link = may_connect(node) ? kw_link_new(node, KW_LINK_PUSH) : NULL;
-    if (!link) return NULL;
+static struct kw_link *new_owned(struct kw_node *node, enum kw_link_kind kind, const struct kw_link_owner *owner,
+                                 void *owner_ref) {
+    if (!may_connect(node)) return NULL;
+    struct kw_link *link = kw_link_new(node, kind);
     link->owner = owner;
     link->owner_ref = owner_ref;
+    link->raw = kind == KW_LINK_ADMIN;
     return link;
 }
 
+struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
+    return new_owned(node, KW_LINK_PUSH, owner, owner_ref);
+}
+
 struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
-    struct kw_link *link = may_connect(node) ? kw_link_new(node, KW_LINK_ADMIN) : NULL;
-    if (!link) return NULL;
-    link->owner = owner;
-    link->owner_ref = owner_ref;
-    link->raw = true;
-    return link;
+    return new_owned(node, KW_LINK_ADMIN, owner, owner_ref);
 }
 
 /* A client's reply is still to come. Replies to the proxy's own commands (UNWATCH, HELLO) do not matter. */
@@ -312,7 +312,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     }
     check_held(link, now_us);
     kw_script_kill_late(link, now_us);
-    if (link->refused_setup) kw_link_set_up_again(link);
+    kw_internal_resend_setup(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
 

@@ -22,6 +22,7 @@
 #include "proxy/core/request.h"
 #include "proxy/upstream/confirm.h"
 #include "proxy/upstream/handshakes.h"
+#include "proxy/upstream/internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/login.h"
 #include "proxy/upstream/node_busy.h"
@@ -107,7 +108,7 @@ struct kw_link_owner {
     void (*refused)(struct kw_link *link, const char *text, size_t len);
     /* Like `refused`, for a reply that is not an error. Optional. The reply is cleared when this returns. */
     void (*replied)(struct kw_link *link, const struct kw_outq *reply);
-    /* The node has answered a request flagged KW_REQF_READY, or the CLIENT ID of a KW_LINK_PUSH. */
+    /* The node has answered the CLIENT ID of a KW_LINK_PUSH. */
     void (*ready)(struct kw_link *link);
     /* A request for which the client sent CLIENT CACHING is about to be queued. 0 or KW_ENOMEM. */
     int (*before)(struct kw_link *link, const struct kw_request *req);
@@ -144,7 +145,6 @@ struct kw_link {
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID of this connection at its node; 0: not known (yet) */
     uint32_t run;                      /* names the node's process; 0: not known (yet). See node_run.h */
-    struct kw_own_call touch_call;     /* receives the replies to CLIENT NO-TOUCH */
     uint64_t connect_deadline_us;
     struct kw_handshake_turn turn;
     uint64_t last_read_us;
@@ -183,6 +183,9 @@ struct kw_link_user {
     void (*read_out)(struct kw_worker *worker);
     /* The link is lost: its requests in flight are to be answered with an error or sent again. */
     void (*lost)(struct kw_link *link, const char *why);
+    /* `count` replicas have the writes in link->confirm.answered. If that is unknown, `doubt` is the reason, else "".
+     */
+    void (*confirmed)(struct kw_link *link, size_t count, const char *doubt);
     /* About ten times a second while requests are in flight on the link: their deadlines. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 };
@@ -220,10 +223,8 @@ int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes
  * kw_link_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
  */
 int kw_link_set_no_touch(struct kw_link *link, bool no_touch);
-/* Queues a command of the proxy itself, whose reply no client gets. */
-int kw_link_send_internal(struct kw_link *link, const char *bytes, size_t len, unsigned flags, struct kw_request **out);
-/* The same; `call` gets the whole reply. 0 or KW_ENOMEM: `call` is not used then. */
-int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call);
+/* Queues ASKING if the request was redirected by -ASK. Returns 0 or KW_ENOMEM. */
+int kw_link_send_asking(struct kw_link *link, const struct kw_request *req);
 /* Queues bytes whose replies, if any, come as pushes. 0 or KW_ENOMEM. */
 int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len);
 /* Puts a streamed request in flight, whose bytes follow by kw_link_send_bytes. */

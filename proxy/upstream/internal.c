@@ -1,0 +1,87 @@
+/* See internal.h. kw_link_send_internal() is in link.c, with the other functions that queue requests. */
+#include "proxy/upstream/internal.h"
+
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "proxy/core/worker.h"
+#include "proxy/upstream/link.h"
+
+enum { READ_MAX = 1024, KEPT_CHUNK = 4096, ERROR_SHOWN_MAX = 200 };
+
+const struct kw_reply_handler kw_ignore_reply = {0};
+const struct kw_reply_handler kw_setup_reply = {.reply = kw_internal_check_reply, .is_setup = true};
+
+void kw_internal_check_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    if (text[0] != '-') return;
+    /* The command may have loaded a script or set the random seed. */
+    kw_script_set_deinit(&link->scripts);
+    link->seeded = false;
+    kw_node_errors_report(link->node, text, kw_resp_line_len(text, len < ERROR_SHOWN_MAX ? len : ERROR_SHOWN_MAX));
+}
+
+int kw_link_send_command(struct kw_link *link, const struct kw_reply_handler *handler, const char *format, ...) {
+    struct kw_str frame = {0};
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&frame, 0, format, values);
+    va_end(values);
+    int err = kw_link_send_internal(link, handler, frame.data, frame.len);
+    kw_str_deinit(&frame);
+    return err;
+}
+
+static void on_call_reply(struct kw_link *link KW_UNUSED, struct kw_request *req, const char *text KW_UNUSED,
+                          size_t len KW_UNUSED) {
+    struct kw_own_call *call = req->context;
+    call->answered(call, kw_request_copy_reply(req), req->reply.bytes);
+}
+
+static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
+    struct kw_own_call *call = req->context;
+    call->answered(call, NULL, 0);
+}
+
+int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call) {
+    static const struct kw_reply_handler handler = {.reply = on_call_reply, .lost = on_call_lost, .keeps_reply = true};
+    int err = kw_link_send_internal(link, &handler, bytes, len);
+    if (!err) link->tail->context = call;
+    return err;
+}
+
+static void complete(struct kw_link *link, const char *text, size_t len) {
+    struct kw_request *req = kw_link_pop(link);
+    if (req->handler->is_setup && (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {
+        struct kw_request **at = &link->refused_setup;
+        while (*at) at = &(*at)->queue_next;
+        *at = req;
+        return;
+    }
+    if (req->handler->reply) req->handler->reply(link, req, text, len);
+    kw_request_free(link->worker, req);
+}
+
+void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done) {
+    struct kw_outq *kept = &link->head->reply;
+    bool keeps_all = link->head->handler->keeps_reply, is_whole = done && kept->bytes == 0;
+    size_t room = is_whole || kept->bytes >= READ_MAX ? 0 : READ_MAX - kept->bytes;
+    size_t copied = keeps_all || len < room ? len : room;
+    if (copied && !kw_outq_copy_try(kept, link->worker->pool, bytes, copied, KEPT_CHUNK)) {
+        kw_link_close(link, "out of memory");
+    } else if (is_whole) {
+        complete(link, bytes, len);
+    } else if (done) {
+        char text[READ_MAX];
+        complete(link, text, kw_outq_peek(kept, text, sizeof(text)));
+    }
+}
+
+void kw_internal_resend_setup(struct kw_link *link) {
+    while (link->refused_setup && !link->closing) {
+        struct kw_request *req = link->refused_setup;
+        struct kw_arg frame = kw_frame_chunk(&req->frame);
+        link->refused_setup = req->queue_next;
+        link->set_up_late = true;
+        if (kw_link_send_internal(link, req->handler, frame.data, frame.len)) kw_link_close(link, "out of memory");
+        kw_request_free(link->worker, req);
+    }
+}
