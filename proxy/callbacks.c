@@ -14,7 +14,6 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
-#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/session/delivery.h"

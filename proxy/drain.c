@@ -1,22 +1,22 @@
 /*
- * See drain.h. A client is closed once all its requests are answered. A command
+ * The shutdown of a worker. Started work is finished, waiting work is canceled without loss, and anything that is not
+ * settled by the deadline is logged.
+ *
+ * A client is closed once all its requests are answered. A command
  * that blocks is ended by its node (CLIENT UNBLOCK), not by closing the link:
  * if the node has taken an element in that very moment, the client gets it.
  * Otherwise the connection ends without a reply, as it does when one Redis
  * shuts down.
  */
-#include "proxy/drain.h"
-
 #include "base/log.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/loop.h"
 #include "proxy/request/abandoned.h"
-#include "proxy/request/group.h"
 #include "proxy/request/requeue.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
-#include "proxy/upstream/upstream.h"
 
 /* The client's request that may block for ever; NULL: all its requests end by themselves. */
 static const struct kw_request *blocked_request(const struct kw_session *session) {

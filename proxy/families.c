@@ -165,12 +165,8 @@ static void ask(struct kw_families_work *work, bool (*test)(const struct kw_work
     kw_server_barrier(work->server, test, on_asked, asked);
 }
 
-static void end(struct kw_families_work *work, const char *why) {
-    work->done(work->ctx, why);
-}
-
 static void on_all_done(struct kw_families_work *work, bool good KW_UNUSED) {
-    end(work, NULL);
+    work->done(work->ctx, NULL);
 }
 
 /* Commands go on as always. */
@@ -220,7 +216,7 @@ static void on_settled(struct kw_families_work *work, bool good) {
     } else if (work->phase == KW_FAMILIES_CHANGED) {
         use_next(work);
     } else {
-        end(work, written(work, why, sizeof(why)));
+        work->done(work->ctx, written(work, why, sizeof(why)));
     }
 }
 
@@ -264,8 +260,10 @@ static const struct kw_families *keep(struct kw_families_work *work, const char 
 }
 
 static void on_unknown(struct kw_families_work *work, bool good KW_UNUSED) {
-    end(work, "A proxy runs an older version that cannot read the new key families. No changes were made. Upgrade that "
-              "proxy.");
+    work->done(
+        work->ctx,
+        "A proxy runs an older version that cannot read the new key families. No changes were made. Upgrade that "
+        "proxy.");
 }
 
 void kw_families_work_enter(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done *done,

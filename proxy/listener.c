@@ -2,13 +2,13 @@
 #include "proxy/listener.h"
 
 #include <errno.h>
-#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "base/net/bind.h"
 #include "base/warning.h"
@@ -38,7 +38,7 @@ static int check_ports(const long long ports[KW_PORT_KINDS]) {
         for (unsigned other = 0; other < kind; other++) {
             if (!ports[kind] || ports[kind] != ports[other]) continue;
             fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
-                    directives[kind], ports[kind], other ? directives[other] : "port");
+                    directives[kind], ports[kind], directives[other]);
             return KW_EINVALID;
         }
     }
@@ -95,15 +95,11 @@ static void refuse(int fd) {
     close(fd);
 }
 
-static void on_ready(uv_poll_t *poll, int status, int events);
-
 static void on_pause_over(uv_timer_t *timer) {
     kw_listener_start(timer->data);
 }
 
-static void on_ready(uv_poll_t *poll, int status, int events) {
-    (void)status;
-    (void)events;
+static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED) {
     struct kw_listener *listener = poll->data;
     int listening = listener->fds[poll - listener->polls];
     unsigned kind = listener->kinds[poll - listener->polls];
@@ -151,8 +147,4 @@ void kw_listener_close(struct kw_listener *listener) {
         uv_close((uv_handle_t *)&listener->polls[i], on_poll_closed);
     }
     uv_close((uv_handle_t *)&listener->pause, NULL);
-}
-
-void kw_listener_free(struct kw_listener *listener) {
-    kw_free(listener);
 }

@@ -24,9 +24,7 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
 /* The directive of the port that a connection to host:port would come in by; NULL: none. May block to resolve. */
 const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port);
 void kw_listener_start(struct kw_listener *listener);
-/* No new connections from here on. */
+/* Stops accepting connections. Free the listener with kw_free() after the loop has ended. */
 void kw_listener_close(struct kw_listener *listener);
-/* To be called after the loop has ended. */
-void kw_listener_free(struct kw_listener *listener);
 
 #endif

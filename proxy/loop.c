@@ -5,7 +5,6 @@
  */
 #include "proxy/loop.h"
 
-#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -26,7 +25,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/drain.h"
 #include "proxy/keyspace/family_stats.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
@@ -126,7 +124,7 @@ static void begin_stop(struct kw_worker *worker) {
 static void on_tick(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     struct kw_session *next;
-    uint32_t now_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
+    uint32_t now_s = kw_worker_now_s(worker);
     size_t active = 0;
     kw_evict_begin(worker);
     for (struct kw_session *session = worker->sessions; session; session = next) {

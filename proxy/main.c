@@ -5,8 +5,6 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
-#include "base/error.h"
-#include "base/log.h"
 #include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
 #include "proxy/settings.h"
@@ -43,39 +41,18 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "  --commands\n"
                             "      Print the Redis command reference as Markdown.\n";
 
-static int print_page(struct kw_config *cfg, const char *what) {
-    if (strcmp(what, "--version") == 0 || strcmp(what, "-v") == 0) {
-        printf("keyway-proxy %s\n", KW_VERSION);
-    } else if (strcmp(what, "--help") == 0 || strcmp(what, "-h") == 0) {
-        fputs(usage, stdout);
-        kw_config_help(cfg, stdout);
-    } else if (strcmp(what, "--reference") == 0) {
-        kw_config_reference(cfg, kw_settings_topics, stdout);
-    } else if (strcmp(what, "--commands") == 0) {
-        kw_command_reference(stdout);
-    } else {
-        return -1;
-    }
-    return 0;
-}
-
 static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, char **argv) {
     struct kw_config_error err;
-    if (kw_config_load_args(cfg, argc, argv, &err)) {
-        fprintf(stderr, "keyway-proxy: %s\n", err.text);
-        return EXIT_BAD_SETTING;
-    }
-    if (kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
+    if (kw_config_load_args(cfg, argc, argv, &err) ||
+        kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
         fprintf(stderr, "keyway-proxy: %s\n", err.text);
         return EXIT_BAD_SETTING;
     }
     kw_config_hide_args(cfg, argc, argv);
-    if (kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel)) {
-        fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->logfile, strerror(errno));
+    if (kw_daemon_open_log(&settings->daemon)) {
+        fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->daemon.logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
-    kw_log_set_format((enum kw_log_format)settings->log_format);
-    kw_log_set_rate((unsigned)settings->log_rate_limit);
     kw_alloc_give_back();
     return kw_process_run(cfg, settings);
 }
@@ -83,7 +60,12 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
 int main(int argc, char **argv) {
     struct kw_settings settings;
     struct kw_config *cfg = kw_config_new(kw_settings_rows, kw_settings_row_count, &settings);
-    int code = argc == 2 && print_page(cfg, argv[1]) == 0 ? 0 : run(cfg, &settings, argc, argv);
+    int code = 0;
+    if (argc == 2 && strcmp(argv[1], "--commands") == 0) {
+        kw_command_reference(stdout);
+    } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg, kw_settings_topics)) {
+        code = run(cfg, &settings, argc, argv);
+    }
     kw_config_free(cfg);
     return code;
 }

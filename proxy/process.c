@@ -5,9 +5,6 @@
  */
 #include "proxy/process.h"
 
-#include <errno.h>
-#include <fcntl.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,7 +20,6 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
-#include "base/pidfile.h"
 #include "base/random.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
@@ -37,7 +33,6 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
 #include "proxy/clients/pause.h"
-#include "proxy/core/alert.h"
 #include "proxy/core/client_limit.h"
 #include "proxy/core/history.h"
 #include "proxy/core/server.h"
@@ -54,7 +49,7 @@ enum { OPEN_LATE_MS = 500, FAMILIES_LATE_MS = 3000, TICK_MS = 1000 };
 struct kw_process {
     struct kw_server server; /* what workers share */
     uv_loop_t loop;
-    uv_signal_t on_term, on_int, on_hup;
+    struct kw_daemon_signals signals;
     uv_timer_t tick; /* for kw_trouble_tick */
     struct kw_listener *listener;
     struct kw_discovery *discovery;
@@ -74,14 +69,6 @@ struct kw_process {
     bool stopping;
     _Atomic bool workers_done;
 };
-
-static void on_wakeup(uv_async_t *handle) {
-    struct kw_process *process = handle->data;
-    if (atomic_exchange(&process->server.topology_doubt, false) && process->discovery && !process->stopping) {
-        kw_discovery_refresh_soon(process->discovery);
-    }
-    kw_mailbox_run(&process->server.mailbox, NULL);
-}
 
 /* Tells the workers which of the announced proxies do not answer. */
 static void on_proxies(void *ctx) {
@@ -108,10 +95,8 @@ static void settings_changed(struct kw_process *process) {
         process->settings->cluster_emulation = KW_EMULATION_NO;
     }
     process->settings->cross_slot %= 2; /* off and on are other words for no and yes */
-    struct kw_limits *limits = kw_limits_new(process->settings);
-    /* The old ones stay: a worker may be reading them. They are few and small. */
-    limits->older = atomic_load(&process->server.limits);
-    limits->credentials = kw_limits_credentials(limits);
+    /* The old limits stay allocated because a worker may be reading them. They are few and small. */
+    struct kw_limits *limits = kw_limits_new(process->settings, atomic_load(&process->server.limits));
     atomic_store_explicit(&process->server.limits, limits, memory_order_release);
     watch_proxies(process);
     if (process->discovery) {
@@ -147,10 +132,7 @@ int kw_apply_maxclients(void *process, char *why, size_t why_size) {
 }
 
 int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    const struct kw_settings *settings = ((struct kw_process *)process)->settings;
-    kw_log_set_level((enum kw_log_level)settings->loglevel);
-    kw_log_set_format((enum kw_log_format)settings->log_format);
-    kw_log_set_rate((unsigned)settings->log_rate_limit);
+    kw_daemon_configure_log(&((struct kw_process *)process)->settings->daemon);
     return 0;
 }
 
@@ -227,18 +209,13 @@ static void on_client(void *ctx, int fd, unsigned port_kind) {
     kw_worker_post_client(&process->server.workers[best], fd, port_kind);
 }
 
-static size_t client_count(void *ctx) {
-    struct kw_process *process = ctx;
-    size_t count = 0;
-    for (unsigned i = 0; i < process->server.worker_count; i++) {
-        count += atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
-    }
-    return count;
-}
-
 static bool may_accept(void *ctx, int fd) {
     struct kw_process *process = ctx;
-    if (kw_client_limit_allows(&process->server.client_limit, client_count(ctx), fd)) return true;
+    size_t clients = 0;
+    for (unsigned i = 0; i < process->server.worker_count; i++) {
+        clients += atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
+    }
+    if (kw_client_limit_allows(&process->server.client_limit, clients, fd)) return true;
     kw_trouble("clients", 1,
                "Rejecting connections because 'maxclients' (%lld) is reached. Run CLIENT LIST to see the connected "
                "clients. Raise 'maxclients', or set 'timeout' to close idle connections.",
@@ -273,10 +250,13 @@ static void on_follow_closed(void *ctx) {
     kw_discovery_close(process->discovery, on_discovery_closed, process);
 }
 
-static void on_all_joined(uv_async_t *handle) {
+static void on_wakeup(uv_async_t *handle) {
     struct kw_process *process = handle->data;
     bool done = atomic_load(&process->workers_done); /* read first: then the mailbox has their last messages */
-    on_wakeup(handle);
+    if (atomic_exchange(&process->server.topology_doubt, false) && process->discovery && !process->stopping) {
+        kw_discovery_refresh_soon(process->discovery);
+    }
+    kw_mailbox_run(&process->server.mailbox, NULL);
     if (!done || uv_is_closing((uv_handle_t *)handle)) return;
     kw_status_close(process->status);
     kw_keeper_close(process->server.keeper);
@@ -290,42 +270,30 @@ static void on_all_joined(uv_async_t *handle) {
     kw_fingerprint_free(process->fingerprint);
     kw_families_work_close(process->families);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
-    uv_close((uv_handle_t *)&process->on_term, NULL);
-    uv_close((uv_handle_t *)&process->on_int, NULL);
-    uv_close((uv_handle_t *)&process->on_hup, NULL);
+    kw_daemon_signals_close(&process->signals);
     uv_close((uv_handle_t *)&process->tick, NULL);
     uv_close((uv_handle_t *)&process->open_late, NULL);
 }
 
-static void on_signal(uv_signal_t *handle, int signum) {
-    struct kw_process *process = handle->data;
+static void on_signal(void *ctx, const char *name) {
+    struct kw_process *process = ctx;
     if (process->stopping) {
         kw_log(KW_LOG_WARNING,
-               "Received a second signal (%s). Exiting immediately without completing in-flight requests.",
-               signum == SIGINT ? "SIGINT" : "SIGTERM");
+               "Received a second signal (%s). Exiting immediately without completing in-flight requests.", name);
         _exit(1);
     }
     process->stopping = true;
     kw_status_set_phase(process->status, KW_STATUS_STOPPING);
     kw_notify("STOPPING=1\nSTATUS=Waiting for in-flight requests");
-    kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.",
-           signum == SIGINT ? "SIGINT" : "SIGTERM", process->settings->shutdown_timeout_s);
+    kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.", name,
+           process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
     process->server.drain_deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
     kw_server_broadcast(&process->server, kw_worker_drain, NULL);
     uv_thread_create(&process->joiner, join_workers, process);
 }
 
-static void on_hangup(uv_signal_t *handle, int signum) {
-    struct kw_process *process = handle->data;
-    (void)signum;
-    kw_log_reopen();
-    kw_config_reload(process->server.cfg);
-    kw_tls_reload();
-}
-
-static void on_tick(uv_timer_t *timer) {
-    (void)timer;
+static void on_tick(uv_timer_t *timer KW_UNUSED) {
     kw_trouble_tick();
     kw_log_tick();
 }
@@ -452,18 +420,6 @@ static int start_follow(struct kw_process *process) {
     return err;
 }
 
-static void start_signals(struct kw_process *process) {
-    uv_signal_init(&process->loop, &process->on_term);
-    uv_signal_init(&process->loop, &process->on_int);
-    uv_signal_init(&process->loop, &process->on_hup);
-    process->on_term.data = process->on_int.data = process->on_hup.data = process;
-    uv_signal_start(&process->on_term, on_signal, SIGTERM);
-    uv_signal_start(&process->on_int, on_signal, SIGINT);
-    uv_signal_start(&process->on_hup, on_hangup, SIGHUP);
-    uv_timer_init(&process->loop, &process->tick);
-    uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
-}
-
 /* Reads the certificates. Prints why not. */
 static int start_tls(const struct kw_settings *settings) {
     char why[512];
@@ -477,21 +433,7 @@ static int start_tls(const struct kw_settings *settings) {
     return err;
 }
 
-/* Binds the ports. Prints why not. */
-static int open_listeners(struct kw_process *process) {
-    struct kw_listener_hooks hooks = {on_client, may_accept, process};
-    int err = kw_listener_open(&process->listener, &process->loop, process->settings, &hooks);
-    return err ? err : start_tls(process->settings);
-}
-
-static void spread_databases(const struct kw_settings *settings) {
-    unsigned databases;
-    if (kw_space_parse_spread(settings->databases_spread, &databases)) kw_space_spread(databases);
-}
-
-int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
-    static struct kw_process only; /* a start that fails leaves its parts to the end of the process */
-    struct kw_process *process = &only;
+static void process_init(struct kw_process *process, struct kw_config *cfg, struct kw_settings *settings) {
     process->server.cfg = cfg;
     process->server.meta_nodes = settings->meta_nodes;
     process->server.meta_secret = settings->meta_secret;
@@ -506,20 +448,32 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     atomic_init(&process->server.next_client_id, 1);
     uv_loop_init(&process->loop);
     uv_mutex_init(&process->server.mailbox.lock);
-    uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_all_joined);
+    uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_wakeup);
     process->server.mailbox.wakeup.data = process;
     fill_identity(process);
-    spread_databases(settings);
+    unsigned databases;
+    if (kw_space_parse_spread(settings->databases_spread, &databases)) kw_space_spread(databases);
     process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
     settings_changed(process);
     kw_config_bind(cfg, process);
+}
+
+int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
+    static struct kw_process only; /* a start that fails leaves its parts to the end of the process */
+    struct kw_process *process = &only;
+    process_init(process, cfg, settings);
     process->server.keeper = kw_keeper_new(&process->loop, &process->server, settings, share_topology, process);
     if (!process->server.keeper) return 1;
-    if (open_listeners(process) || check_seeds(process)) return 1;
+    struct kw_listener_hooks hooks = {on_client, may_accept, process};
+    if (kw_listener_open(&process->listener, &process->loop, settings, &hooks)) return 1;
+    if (start_tls(settings) || check_seeds(process)) return 1;
     if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
-    kw_pidfile_write(settings->pidfile);
+    kw_pidfile_write(settings->daemon.pidfile);
     kw_client_limit_begin(&process->server.client_limit, settings, worker_count(settings));
-    start_signals(process);
+    process->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = process};
+    kw_daemon_signals_start(&process->signals, &process->loop);
+    uv_timer_init(&process->loop, &process->tick);
+    uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
     /* The workers come last: they read server.follow from their first tick on. */
     if (start_discovery(process) || start_follow(process) || start_workers(process)) return 1;
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
@@ -542,9 +496,9 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
-    kw_pidfile_remove(settings->pidfile);
+    kw_pidfile_remove(settings->daemon.pidfile);
     kw_topology_unref(process->topology);
-    kw_listener_free(process->listener);
+    kw_free(process->listener);
     kw_tls_stop();
     kw_scripts_free(process->server.scripts);
     kw_status_free(process->status);

@@ -12,7 +12,6 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/tls/tls.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/discovery.h"
@@ -25,10 +24,6 @@ static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL}
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
 static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL};
-
-static int valid_nodes(const char *value, char *why, size_t why_size) {
-    return kw_discovery_seeds_check(value, why, why_size);
-}
 
 static int valid_prefix(const char *value, char *why, size_t why_size) {
     if (strlen(value) <= 256 && !value[strcspn(value, "\t\r\n")]) return 0;
@@ -105,15 +100,15 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", kw_apply_limits),
     INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", kw_apply_limits),
     INT("tcp-backlog", tcp_backlog, 0, "511", 1, 65535, "connections", "Maximum number of connections that the kernel queues until the proxy accepts them", NULL),
-    TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", valid_nodes, NULL),
+    TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must match 'secret' on the metadata nodes", NULL, NULL),
     TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
-    TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", valid_nodes, NULL),
+    TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_cluster_username),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
     TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
     ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'. 'auto' is a deprecated alias for 'no'", kw_apply_limits),
-    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", valid_nodes, kw_apply_limits),
+    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
     INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
     INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for polling the Redis nodes for topology changes while the cluster is stable, in milliseconds", NULL),
@@ -149,11 +144,11 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses for 'metrics-port' to listen on. If unset, the 'bind' addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve 'metrics-port' over HTTPS, using 'tls-cert-file' and 'tls-auth-clients'", NULL, NULL},
-    ENUM("loglevel", loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
-    ENUM("log-format", log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
-    INT("log-rate-limit", log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Maximum number of notices, and separately of warnings, to log per second. The log reports how many were suppressed. 0 disables the limit", kw_apply_log),
-    TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the log goes to standard output", NULL, NULL),
-    TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
+    ENUM("loglevel", daemon.loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
+    ENUM("log-format", daemon.log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
+    INT("log-rate-limit", daemon.log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Maximum number of notices, and separately of warnings, to log per second. The log reports how many were suppressed. 0 disables the limit", kw_apply_log),
+    TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the log goes to standard output", NULL, NULL),
+    TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
 /* clang-format on */
 const size_t kw_settings_row_count = KW_ARRAY_LEN(kw_settings_rows);
@@ -192,7 +187,7 @@ static int take_output_limit(void *ctx, const struct kw_arg *words, size_t count
     return 0;
 }
 
-struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
+struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older) {
     struct kw_limits *limits = kw_calloc(1, sizeof(*limits));
     *limits = (struct kw_limits){
         .request_timeout_us = (uint64_t)settings->request_timeout_ms * 1000,
@@ -232,19 +227,17 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings) {
         .cluster_username = kw_strdup(settings->cluster_username),
         .cluster_password = kw_strdup(settings->cluster_password),
         .client_username = kw_strdup(settings->client_username),
+        .older = older,
     };
+    if (older) {
+        bool same = strcmp(limits->cluster_username, older->cluster_username) == 0 &&
+                    strcmp(limits->cluster_password, older->cluster_password) == 0;
+        limits->credentials = older->credentials + !same;
+    }
     kw_config_table_each(settings->output_limits, take_output_limit, limits);
     int err = kw_proxies_parse(&limits->proxies, settings->cluster_announce_proxies);
     KW_ASSERT(err == 0); /* each word was judged when it was set */
     return limits;
-}
-
-unsigned kw_limits_credentials(const struct kw_limits *limits) {
-    const struct kw_limits *older = limits->older;
-    if (!older) return 0;
-    bool same = strcmp(limits->cluster_username, older->cluster_username) == 0 &&
-                strcmp(limits->cluster_password, older->cluster_password) == 0;
-    return older->credentials + !same;
 }
 
 void kw_limits_free(struct kw_limits *limits) {

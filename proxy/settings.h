@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "base/config/config.h"
+#include "base/daemon.h"
 #include "base/resp/request.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
@@ -73,11 +74,7 @@ struct kw_settings {
     long long script_kill_ms;
     long long shutdown_timeout_s;
     struct kw_site_settings metrics;
-    int loglevel;
-    int log_format;
-    long long log_rate_limit;
-    char *logfile;
-    char *pidfile;
+    struct kw_daemon_settings daemon;
 };
 
 /* client-output-buffer-limit: how much a client may leave unread, by its class. */
@@ -147,10 +144,8 @@ int kw_settings_check_usernames(const struct kw_settings *settings, char *why, s
  */
 int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config_error *err);
 
-/* A copy of what the settings say now. Own. */
-struct kw_limits *kw_limits_new(const struct kw_settings *settings);
-/* The number for limits->credentials, going by limits->older. */
-unsigned kw_limits_credentials(const struct kw_limits *limits);
+/* Returns a new copy of the current settings, which takes ownership of `older` (may be NULL). */
+struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older);
 void kw_limits_free(struct kw_limits *limits); /* with all older ones */
 
 #endif

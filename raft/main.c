@@ -5,8 +5,6 @@
 #include <string.h>
 
 #include "base/config/config.h"
-#include "base/error.h"
-#include "base/log.h"
 #include "raft/server.h"
 #include "raft/settings.h"
 #include "raft/state/level.h"
@@ -39,20 +37,6 @@ static const char usage[] =
     "      Show this help and exit\n"
     "\n"
     "Directives:\n";
-
-static int print_page(struct kw_config *cfg, const char *what) {
-    if (strcmp(what, "--version") == 0 || strcmp(what, "-v") == 0) {
-        printf("keyway-meta %s\n", KW_VERSION);
-    } else if (strcmp(what, "--help") == 0 || strcmp(what, "-h") == 0) {
-        printf("%s", usage);
-        kw_config_help(cfg, stdout);
-    } else if (strcmp(what, "--reference") == 0) {
-        kw_config_reference(cfg, kw_meta_settings_topics, stdout);
-    } else {
-        return -1;
-    }
-    return 0;
-}
 
 /* Reads from the identity file which node the folder belongs to. False: there is none that can be read. */
 static bool read_identity(const char *dir, unsigned long long *id, char cluster[256]) {
@@ -96,12 +80,10 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
     }
     kw_config_hide_args(cfg, argc, argv);
     kw_format_pretend(getenv("KEYWAY_META_FORMATS")); /* of tests alone */
-    if (kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel)) {
-        fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->logfile, strerror(errno));
+    if (kw_daemon_open_log(&settings->daemon)) {
+        fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;
     }
-    kw_log_set_format((enum kw_log_format)settings->log_format);
-    kw_log_set_rate((unsigned)settings->log_rate_limit);
     return kw_meta_server_run(cfg, settings);
 }
 
@@ -109,7 +91,8 @@ int main(int argc, char **argv) {
     struct kw_meta_settings settings;
     if (argc == 3 && strcmp(argv[1], "--check-dir") == 0) return check_dir(argv[2]);
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
-    int code = argc == 2 && print_page(cfg, argv[1]) == 0 ? 0 : run(cfg, &settings, argc, argv);
+    bool printed = argc == 2 && kw_daemon_print_page(argv[1], "keyway-meta", usage, cfg, kw_meta_settings_topics);
+    int code = printed ? 0 : run(cfg, &settings, argc, argv);
     kw_config_free(cfg);
     return code;
 }

@@ -10,23 +10,17 @@
  */
 #include "raft/server.h"
 
-#include <errno.h>
-#include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 #include <uv.h>
 
-#include "base/alloc.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/net/descriptors.h"
-#include "base/pidfile.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
-#include "base/warning.h"
 #include "raft/api/api.h"
 #include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
@@ -43,7 +37,7 @@ enum {
 
 struct kw_meta_server {
     uv_loop_t loop;
-    uv_signal_t on_term, on_int, on_hup;
+    struct kw_daemon_signals signals;
     uv_timer_t hand_on; /* bounds the transfer of leadership */
     struct kw_config *cfg;
     struct kw_meta_settings *settings;
@@ -60,7 +54,7 @@ struct kw_meta_server {
 
 static void complain(const struct kw_meta_settings *settings, const char *why) {
     fprintf(stderr, "keyway-meta: %s\n", why);
-    if (settings->logfile[0]) kw_log(KW_LOG_WARNING, "%s", why);
+    if (settings->daemon.logfile[0]) kw_log(KW_LOG_WARNING, "%s", why);
 }
 
 /* ---- the replica's events */
@@ -88,17 +82,14 @@ static void on_role(void *ctx) {
 static void on_fatal(void *ctx, int code, const char *why) {
     struct kw_meta_server *server = ctx;
     complain(server->settings, why);
-    kw_pidfile_remove(server->settings->pidfile);
+    kw_pidfile_remove(server->settings->daemon.pidfile);
     _exit(code == KW_EINVALID ? KW_META_EXIT_FOLDER : KW_META_EXIT_DISK);
 }
 
 /* ---- settings that change */
 
 int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    const struct kw_meta_settings *settings = ((struct kw_meta_server *)server)->settings;
-    kw_log_set_level((enum kw_log_level)settings->loglevel);
-    kw_log_set_format((enum kw_log_format)settings->log_format);
-    kw_log_set_rate((unsigned)settings->log_rate_limit);
+    kw_daemon_configure_log(&((struct kw_meta_server *)server)->settings->daemon);
     return 0;
 }
 
@@ -122,9 +113,7 @@ int kw_meta_apply_maxclients(void *server, char *why, size_t why_size) {
 static void on_api_closed(void *ctx) {
     struct kw_meta_server *server = ctx;
     server->api = NULL;
-    uv_close((uv_handle_t *)&server->on_term, NULL);
-    uv_close((uv_handle_t *)&server->on_int, NULL);
-    uv_close((uv_handle_t *)&server->on_hup, NULL);
+    kw_daemon_signals_close(&server->signals);
     uv_close((uv_handle_t *)&server->hand_on, NULL);
 }
 
@@ -187,9 +176,8 @@ static void stop(struct kw_meta_server *server) {
     if (err) uv_timer_start(&server->hand_on, on_hand_on_over, 0, 0);
 }
 
-static void on_signal(uv_signal_t *handle, int signum) {
-    struct kw_meta_server *server = handle->data;
-    const char *name = signum == SIGINT ? "SIGINT" : "SIGTERM";
+static void on_signal(void *ctx, const char *name) {
+    struct kw_meta_server *server = ctx;
     if (server->stopping) {
         kw_log(KW_LOG_WARNING,
                "Received a second signal (%s). Exiting immediately without replying to pending requests.", name);
@@ -197,14 +185,6 @@ static void on_signal(uv_signal_t *handle, int signum) {
     }
     kw_log(KW_LOG_NOTICE, "Received %s. Shutting down.", name);
     stop(server);
-}
-
-static void on_hangup(uv_signal_t *handle, int signum) {
-    struct kw_meta_server *server = handle->data;
-    (void)signum;
-    kw_log_reopen();
-    kw_config_reload(server->cfg);
-    kw_tls_reload();
 }
 
 static void on_shutdown(void *ctx) {
@@ -258,17 +238,6 @@ static int open_replica(struct kw_meta_server *server, char *why, size_t why_siz
     return kw_raft_node_new(&server->raft_node, &server->loop, &options, why, why_size);
 }
 
-static void start_signals(struct kw_meta_server *server) {
-    uv_signal_init(&server->loop, &server->on_term);
-    uv_signal_init(&server->loop, &server->on_int);
-    uv_timer_init(&server->loop, &server->hand_on);
-    uv_signal_init(&server->loop, &server->on_hup);
-    server->on_term.data = server->on_int.data = server->on_hup.data = server->hand_on.data = server;
-    uv_signal_start(&server->on_term, on_signal, SIGTERM);
-    uv_signal_start(&server->on_int, on_signal, SIGINT);
-    uv_signal_start(&server->on_hup, on_hangup, SIGHUP);
-}
-
 static void say_ready(const struct kw_meta_settings *settings) {
     const char *cursor = settings->bind;
     struct kw_bind_host at;
@@ -297,7 +266,7 @@ static int open_all(struct kw_meta_server *server) {
         complain(settings, why);
         return KW_META_EXIT_CONFIG;
     }
-    kw_pidfile_write(settings->pidfile);
+    kw_pidfile_write(settings->daemon.pidfile);
     return 0;
 }
 
@@ -340,7 +309,10 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     server->settings = settings;
     uv_loop_init(&server->loop);
     uv_loop_configure(&server->loop, UV_METRICS_IDLE_TIME);
-    start_signals(server);
+    server->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = server};
+    kw_daemon_signals_start(&server->signals, &server->loop);
+    uv_timer_init(&server->loop, &server->hand_on);
+    server->hand_on.data = server;
     settings->maxclients = kw_descriptors_fit(settings->maxclients, RESERVE).clients;
     kw_config_bind(cfg, server);
     int code = open_all(server);
@@ -351,7 +323,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     say_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
-    kw_pidfile_remove(settings->pidfile);
+    kw_pidfile_remove(settings->daemon.pidfile);
     kw_tls_stop();
     uv_loop_close(&server->loop);
     memset(server, 0, sizeof(*server)); /* so that a leak checker sees what was forgotten */

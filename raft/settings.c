@@ -77,11 +77,11 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on. If unset, the bind addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve metrics-port over HTTPS, using tls-cert-file and tls-auth-clients", NULL, NULL},
     TEXT("metrics-password", KW_CONFIG_SECRET, metrics_password, KW_CONFIG_MUTABLE, "", "Password that grants access to /metrics only, so that Prometheus does not need the secret", NULL, NULL),
-    {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_apply_log},
-    {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_apply_log},
-    {"log-rate-limit", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, log_rate_limit), "1000", 0, INT_MAX, NULL, NULL, "lines", "Maximum number of notices, and separately of warnings, to log per second. The number of dropped lines is logged. 0 disables the limit", NULL, kw_meta_apply_log},
-    TEXT("logfile", KW_CONFIG_STRING, logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the node logs to standard output", NULL, NULL),
-    TEXT("pidfile", KW_CONFIG_STRING, pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
+    {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_apply_log},
+    {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_apply_log},
+    {"log-rate-limit", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, daemon.log_rate_limit), "1000", 0, INT_MAX, NULL, NULL, "lines", "Maximum number of notices, and separately of warnings, to log per second. The number of dropped lines is logged. 0 disables the limit", NULL, kw_meta_apply_log},
+    TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the node logs to standard output", NULL, NULL),
+    TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
 /* clang-format on */
 const size_t kw_meta_settings_row_count = KW_ARRAY_LEN(kw_meta_settings_rows);

@@ -10,6 +10,7 @@
 #include <stddef.h>
 
 #include "base/config/config.h"
+#include "base/daemon.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
 #include "cluster/migration/pace.h"
@@ -45,11 +46,7 @@ struct kw_meta_settings {
     char *cluster_password;
     struct kw_site_settings metrics;
     char *metrics_password;
-    int loglevel;
-    int log_format;
-    long long log_rate_limit;
-    char *logfile;
-    char *pidfile;
+    struct kw_daemon_settings daemon;
 };
 
 extern const struct kw_config_row kw_meta_settings_rows[];

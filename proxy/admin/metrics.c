@@ -1,8 +1,8 @@
 /*
- * See metrics.h. No label has a key, a client or a user. Commands, nodes and workers are bounded by the installation,
- * and error codes, which scripts can make up, by KW_STATS_ERRORS_MAX.
+ * The Prometheus metrics of a proxy. No label has a key, a client or a user. Commands, nodes and workers are bounded by
+ * the installation, and error codes, which scripts can make up, by KW_STATS_ERRORS_MAX.
  */
-#include "proxy/admin/metrics.h"
+#include "proxy/admin/report.h"
 
 #include <string.h>
 

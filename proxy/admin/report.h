@@ -1,10 +1,12 @@
-/* What a proxy contributes to the status page, as maps in RESP3. base/status/page/model.js reads them. Main thread.
- */
+/* Renders a snapshot for /metrics and, as RESP3 maps that base/status/page/model.js reads, for the status page. */
 #ifndef KW_PROXY_ADMIN_REPORT_H
 #define KW_PROXY_ADMIN_REPORT_H
 
-#include "base/str.h"
+#include "base/metrics/exposition.h"
 #include "proxy/admin/snapshot.h"
+
+/* Writes the metrics that docs/reference/metrics.md lists (metrics.c). */
+void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot);
 
 /* Its traffic, slow commands and hot keys. The page of the metadata service shows these of all proxies. */
 void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot);

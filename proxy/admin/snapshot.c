@@ -12,7 +12,7 @@
 #include "base/clock.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/follow.h"
-#include "proxy/session/census.h"
+#include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
 enum { PATIENCE_MS = 500 };

@@ -11,7 +11,6 @@
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "cluster/acl/users.h"
-#include "proxy/admin/metrics.h"
 #include "proxy/admin/report.h"
 #include "proxy/admin/snapshot.h"
 #include "proxy/meta/follow.h"
@@ -75,19 +74,26 @@ static void wait_for(struct kw_status *status, unsigned parts, kw_site_gathered 
 
 /* ---- the site ---- */
 
-/* Metrics tell what INFO tells. The page also has other users' keys and arguments, as the slow log does. */
-static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const struct kw_arg *user,
+/* `command` is a full name such as "slowlog|get". */
+static bool may_run(const struct kw_user *user, const char *command) {
+    const struct kw_command *cmd = kw_command_by_full_name(command, strlen(command));
+    KW_ASSERT(cmd);
+    for (size_t i = 0; i < user->selector_count; i++) {
+        if (kw_selector_allows_command(&user->selectors[i], cmd, NULL)) return true;
+    }
+    return false;
+}
+
+/* The metrics reveal as much as INFO. The page also shows other users' keys and arguments, as the slow log does. */
+static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const struct kw_arg *name,
                                   const struct kw_arg *password) {
-    static const enum kw_site_verdict verdicts[] = {
-        [KW_PERMITTED] = KW_SITE_ADMITTED,
-        [KW_WRONG_LOGIN] = KW_SITE_UNKNOWN,
-        [KW_NOT_PERMITTED] = KW_SITE_NOT_PERMITTED,
-    };
     struct kw_server *server = ((struct kw_status *)ctx)->next.server;
-    enum kw_permit permit = kw_server_permits(server, user, password, "info");
-    if (permit == KW_PERMITTED && content == KW_SITE_PAGE)
-        permit = kw_server_permits(server, user, password, "slowlog|get");
-    return verdicts[permit];
+    struct kw_users *users = kw_server_users(server);
+    const struct kw_user *user = name->len ? kw_users_find(users, name) : users->default_user;
+    bool known = kw_user_accepts(user, password, kw_server_limits(server)->password_also);
+    bool allowed = known && may_run(user, "info") && (content != KW_SITE_PAGE || may_run(user, "slowlog|get"));
+    kw_users_unref(users);
+    return allowed ? KW_SITE_ADMITTED : known ? KW_SITE_NOT_PERMITTED : KW_SITE_UNKNOWN;
 }
 
 /* Whether every client is answered LOADING, until the metadata service has said who may do what. */

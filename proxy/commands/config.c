@@ -424,7 +424,7 @@ static void reset_free(void *context) {
 
 static void reset_visit(struct kw_worker *worker, void *context) {
     (void)context;
-    kw_stats_reset(&worker->stats);
+    kw_stats_deinit(&worker->stats);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_hot_keys_init(&worker->hot_keys, kw_worker_now_us(worker));
     if (worker->scripts.uses) kw_script_uses_reset(worker->scripts.uses);

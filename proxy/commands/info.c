@@ -30,7 +30,6 @@
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/census.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 

@@ -20,11 +20,6 @@ struct kw_blocked_place {
     bool queued; /* used only by `worker` */
 };
 
-struct wakeup {
-    struct kw_message message;
-    uint64_t client_id;
-};
-
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static struct kw_blocked_place *youngest;
 static atomic_uint length;
@@ -74,19 +69,18 @@ bool kw_blocked_order_is_next(const struct kw_request *req) {
     return !other;
 }
 
-static void on_wakeup(struct kw_worker *worker, struct kw_message *message) {
-    struct wakeup *wakeup = KW_CONTAINER_OF(message, struct wakeup, message);
+static void on_wakeup(struct kw_worker *worker, void *ctx) {
+    uint64_t *client_id = ctx;
     for (uint32_t i = 0; i < worker->dispatch.irregular_count; i++) {
-        if (worker->dispatch.irregular[i]->id == wakeup->client_id) worker->dispatch.irregular[i]->needs_pass = true;
+        if (worker->dispatch.irregular[i]->id == *client_id) worker->dispatch.irregular[i]->needs_pass = true;
     }
-    kw_free(wakeup);
+    kw_free(client_id);
 }
 
 static void wake(const struct kw_blocked_place *place) {
-    struct wakeup *wakeup = kw_calloc(1, sizeof(*wakeup));
-    wakeup->message.run = on_wakeup;
-    wakeup->client_id = place->client_id;
-    if (!kw_worker_post(place->worker, &wakeup->message)) kw_free(wakeup);
+    uint64_t *client_id = kw_malloc(sizeof(*client_id));
+    *client_id = place->client_id;
+    if (!kw_mailbox_call(&place->worker->mailbox, on_wakeup, client_id)) kw_free(client_id);
 }
 
 void kw_blocked_order_leave(struct kw_request *req) {

@@ -1,8 +1,6 @@
 /* See server.h. Threads give each other a flag, a number, or a message in the main thread's mailbox. */
 #include "proxy/core/server.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/warning.h"
@@ -14,20 +12,6 @@ struct kw_users *kw_server_users(struct kw_server *server) {
     struct kw_users *users = kw_users_ref(server->users);
     uv_mutex_unlock(&server->users_lock);
     return users;
-}
-
-enum kw_permit kw_server_permits(struct kw_server *server, const struct kw_arg *name, const struct kw_arg *password,
-                                 const char *command) {
-    const struct kw_command *cmd = kw_command_by_full_name(command, strlen(command));
-    struct kw_users *users = kw_server_users(server);
-    const struct kw_user *user = name->len ? kw_users_find(users, name) : users->default_user;
-    bool known = kw_user_accepts(user, password, kw_server_limits(server)->password_also), allowed = false;
-    KW_ASSERT(cmd);
-    for (size_t i = 0; known && i < user->selector_count; i++) {
-        allowed |= kw_selector_allows_command(&user->selectors[i], cmd, NULL);
-    }
-    kw_users_unref(users);
-    return allowed ? KW_PERMITTED : known ? KW_NOT_PERMITTED : KW_WRONG_LOGIN;
 }
 
 void kw_server_topology_doubt(struct kw_server *server) {

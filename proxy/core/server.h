@@ -77,15 +77,6 @@ static inline const struct kw_limits *kw_server_limits(const struct kw_server *s
 /* The newest users. Own reference. */
 struct kw_users *kw_server_users(struct kw_server *server);
 
-enum kw_permit { KW_PERMITTED, KW_WRONG_LOGIN, KW_NOT_PERMITTED };
-
-/*
- * For those who come by another way than a session: whether the user may log in with the password, and run `command`,
- * a full name such as "info" or "slowlog|get". An empty name is the default user. Nothing is counted or logged.
- */
-enum kw_permit kw_server_permits(struct kw_server *server, const struct kw_arg *name, const struct kw_arg *password,
-                                 const char *command);
-
 /* To be called when something hints at a changed topology (a redirect, a lost link): the nodes are asked soon. */
 void kw_server_topology_doubt(struct kw_server *server);
 

@@ -381,32 +381,19 @@ void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *en
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry) {
     const char *at = entry->words.data;
     struct kw_arg name = kept(&at, NAME_BYTES_MAX);
-    if (entry->client_id) {
-        char address[INET6_ADDRSTRLEN + 16];
-        kw_address_print(&entry->address.any, address, sizeof(address));
-        kw_str_resp_text(out, address);
-    } else {
-        kw_str_resp_text(out, "");
-    }
+    char address[INET6_ADDRSTRLEN + 16] = "";
+    if (entry->client_id) kw_address_print(&entry->address.any, address, sizeof(address));
+    kw_str_resp_text(out, address);
     kw_str_resp_bulk(out, name.data, name.len);
 }
 
 void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
-    const struct {
-        const char *name;
-        uint64_t value;
-    } numbers[] = {
-        {"id", entry->id},
-        {"timestamp", entry->wall_s},
-        {"microseconds", entry->total_us},
-        {"node-microseconds", entry->node_us},
-        {"proxy-microseconds", entry->total_us - entry->node_us},
-    };
-    kw_str_resp_map(out, resp, KW_ARRAY_LEN(numbers) + 2);
-    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
-        kw_str_resp_text(out, numbers[i].name);
-        kw_str_resp_int(out, (long long)numbers[i].value);
-    }
+    kw_str_resp_map(out, resp, 7);
+    kw_str_resp_named_int(out, "id", (long long)entry->id);
+    kw_str_resp_named_int(out, "timestamp", (long long)entry->wall_s);
+    kw_str_resp_named_int(out, "microseconds", (long long)entry->total_us);
+    kw_str_resp_named_int(out, "node-microseconds", (long long)entry->node_us);
+    kw_str_resp_named_int(out, "proxy-microseconds", (long long)(entry->total_us - entry->node_us));
     kw_str_resp_text(out, "arguments");
     kw_slow_entry_print_args(out, entry);
     kw_str_resp_text(out, "client");

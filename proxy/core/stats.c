@@ -11,10 +11,6 @@ void kw_stats_deinit(struct kw_stats *stats) {
     *stats = (struct kw_stats){0};
 }
 
-void kw_stats_reset(struct kw_stats *stats) {
-    kw_stats_deinit(stats);
-}
-
 static struct kw_command_stats *row_for(struct kw_stats *stats, unsigned id) {
     if (KW_UNLIKELY(id >= stats->command_count)) {
         size_t count = kw_command_count();

@@ -65,8 +65,8 @@ struct kw_stats {
     uint64_t pool_bytes;
 };
 
+/* Frees the memory and zeroes the counters, which can then be used again. */
 void kw_stats_deinit(struct kw_stats *stats);
-void kw_stats_reset(struct kw_stats *stats);
 /* Counts an answered command; `failed`: the answer was an error. */
 void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed);
 /* Counts how long it took, from parsed to replied. A command that may block waits because it was asked to. */

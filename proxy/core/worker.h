@@ -101,7 +101,7 @@ struct kw_worker {
     struct kw_worker_thread *thread; /* owned by loop.c */
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
-    bool draining, stopping;       /* see drain.h */
+    bool draining, stopping;       /* see drain.c */
     unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
     uint32_t abandoned;            /* blocked requests whose clients have left; see request/abandoned.h */
     struct kw_put_back *put_backs; /* owned list; see request/requeue.h */
@@ -162,6 +162,10 @@ static inline uint64_t kw_worker_now_us(struct kw_worker *worker) {
         worker->clock.now_valid = true;
     }
     return worker->clock.now_us;
+}
+
+static inline uint32_t kw_worker_now_s(struct kw_worker *worker) {
+    return (uint32_t)(kw_worker_now_us(worker) / 1000000);
 }
 
 /* The same in milliseconds. It wraps after 49 days, so only differences count. */

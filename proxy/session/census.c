@@ -1,6 +1,4 @@
-/* See census.h. */
-#include "proxy/session/census.h"
-
+/* Counts a worker's clients, requests and links for INFO and the metrics. */
 #include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"

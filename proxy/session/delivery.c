@@ -11,10 +11,6 @@
 #include "proxy/request/abandoned.h"
 #include "proxy/session/session.h"
 
-static int socket_of(const struct kw_session *session) {
-    return kw_stream_fd(&session->stream);
-}
-
 static struct kw_request *begin(const struct kw_request *req) {
     struct kw_session *session = kw_session_of(req->pipeline);
     struct kw_worker *worker = session->worker;
@@ -56,7 +52,7 @@ static bool all_taken(int fd) {
 }
 
 bool kw_delivery_is_known(const struct kw_session *session) {
-    int fd = socket_of(session);
+    int fd = kw_stream_fd(&session->stream);
     struct tcp_info info = {0};
     socklen_t size = sizeof(info);
     return fd < 0 || all_taken(fd) || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) ||
@@ -64,7 +60,7 @@ bool kw_delivery_is_known(const struct kw_session *session) {
 }
 
 static bool is_delivered(const struct kw_session *session) {
-    int fd = socket_of(session), error = 0;
+    int fd = kw_stream_fd(&session->stream), error = 0;
     socklen_t size = sizeof(error);
     if (fd < 0 || kw_session_output_bytes(session) > 0) return false;
     return getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) == 0 && error == 0 && all_taken(fd);

@@ -1,11 +1,6 @@
 /* See evict.h. Beyond the limit, the worker that has the largest client of all closes it, one in each tick. */
 #include "proxy/session/evict.h"
 
-#include <stdlib.h>
-#include <string.h>
-#include <uv.h>
-
-#include "base/config/config.h"
 #include "base/log.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

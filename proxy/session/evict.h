@@ -7,8 +7,6 @@
 #ifndef KW_PROXY_SESSION_EVICT_H
 #define KW_PROXY_SESSION_EVICT_H
 
-#include <stddef.h>
-
 struct kw_session;
 struct kw_worker;
 

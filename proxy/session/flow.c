@@ -22,10 +22,6 @@ enum {
     AHEAD_BYTES = 16 * 1024 * 1024,
 };
 
-static uint32_t now_s(const struct kw_session *session) {
-    return (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
-}
-
 /*
  * How much a client may leave unread before its requests wait. A client that writes all its requests before it reads
  * must be able to write them. They wait here as long as they take less room than the replies that it has not read. A
@@ -37,7 +33,7 @@ static size_t unread_allowed(const struct kw_session *session) {
     size_t allowed = UNREAD_BYTES;
     size_t waiting = kw_intake_backlog(session);
     if (waiting > kw_server_limits(session->worker->server)->query_buffer_max / 2) return SIZE_MAX;
-    uint32_t still_s = now_s(session) - session->wrote_s;
+    uint32_t still_s = kw_worker_now_s(session->worker) - session->wrote_s;
     if (still_s > PATIENCE_S) {
         still_s -= PATIENCE_S;
         allowed <<= still_s < SHIFT_MAX ? still_s : SHIFT_MAX;
@@ -103,7 +99,7 @@ void kw_flow_tick(struct kw_session *session) {
     size_t queued = kw_stream_unsent(&session->stream);
     uint32_t seen = queued < UINT32_MAX ? (uint32_t)queued : UINT32_MAX;
     /* The kernel took a part of what is being written: the client reads, if slowly. */
-    if (seen < session->queued_seen) session->wrote_s = now_s(session);
+    if (seen < session->queued_seen) session->wrote_s = kw_worker_now_s(session->worker);
     session->queued_seen = seen;
     /* With time the client may leave more unread: its requests may go on. */
     if (session->intake || session->pipeline.stalls_link) kw_session_mark_dirty(session);
@@ -130,7 +126,7 @@ bool kw_flow_over_limit(struct kw_session *session) {
     enum kw_output_class class = session->subscribed ? KW_OUTPUT_PUBSUB : KW_OUTPUT_NORMAL;
     const struct kw_output_limit *limit = &kw_server_limits(session->worker->server)->output[class];
     size_t bytes = kw_flow_unread(session);
-    uint32_t now = now_s(session);
+    uint32_t now = kw_worker_now_s(session->worker);
     bool over_soft = limit->soft && bytes > limit->soft;
     if (!over_soft) {
         session->over_soft_s = 0;

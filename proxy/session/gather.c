@@ -9,12 +9,10 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"
-#include "proxy/upstream/upstream.h"
 
 struct gather {
     kw_gather_finish *finish;

@@ -5,7 +5,6 @@
 #ifndef KW_PROXY_SESSION_IDENTITY_H
 #define KW_PROXY_SESSION_IDENTITY_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/arg.h"

@@ -10,8 +10,6 @@
 #include "proxy/core/pipeline.h"
 
 struct kw_command;
-struct kw_session;
-struct kw_request;
 
 /* A large payload of the frame being received. */
 struct kw_big {

@@ -11,10 +11,6 @@
 
 enum { LINGER_S = 2, LINGER_LONGEST_S = 30, LINGERERS_MAX = 1000 };
 
-static uint32_t now_s(struct kw_worker *worker) {
-    return (uint32_t)(kw_worker_now_us(worker) / 1000000);
-}
-
 /* Bytes of one of the kernel's two queues of the socket: SIOCOUTQ, not acknowledged; SIOCINQ, not read by us. */
 static int queued(const struct kw_session *session, unsigned long which) {
     int bytes = 0;
@@ -23,19 +19,13 @@ static int queued(const struct kw_session *session, unsigned long which) {
 
 static void end(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
-    if (session->prev) {
-        session->prev->next = session->next;
-    } else {
-        worker->clients.lingerers = session->next;
-    }
-    if (session->next) session->next->prev = session->prev;
+    kw_session_list_remove(&worker->clients.lingerers, session);
     worker->clients.lingerer_count--;
     if (kw_delivery_pending(session)) kw_delivery_settle(session);
     kw_stream_close(&session->stream);
 }
 
-static void on_read(struct kw_stream *stream, size_t len) {
-    (void)len;
+static void on_read(struct kw_stream *stream, size_t len KW_UNUSED) {
     KW_CONTAINER_OF(stream, struct kw_session, stream)->quiet = false;
 }
 
@@ -58,11 +48,8 @@ bool kw_linger_begin(struct kw_session *session) {
     if (shutdown(kw_stream_fd(&session->stream), SHUT_WR)) return false;
     session->lingers = true;
     session->quiet = false;
-    session->last_s = now_s(worker);
-    session->prev = NULL;
-    session->next = worker->clients.lingerers;
-    if (worker->clients.lingerers) worker->clients.lingerers->prev = session;
-    worker->clients.lingerers = session;
+    session->last_s = kw_worker_now_s(worker);
+    kw_session_list_add(&worker->clients.lingerers, session);
     worker->clients.lingerer_count++;
     session->stream.user = &lingerer;
     kw_stream_read(&session->stream, true);
@@ -73,7 +60,7 @@ void kw_linger_tick(struct kw_worker *worker) {
     struct kw_session *next;
     for (struct kw_session *session = worker->clients.lingerers; session; session = next) {
         next = session->next;
-        uint32_t age_s = now_s(worker) - session->last_s;
+        uint32_t age_s = kw_worker_now_s(worker) - session->last_s;
         if (kw_delivery_pending(session) && kw_delivery_is_known(session)) {
             end(session);
             continue;

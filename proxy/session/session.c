@@ -2,21 +2,18 @@
  * Client connections: accept, read, write, close. intake.c makes requests of
  * the bytes; flow.c says how many are taken. kw_session_close ends a connection
  * at once: replies to requests that are still at nodes are dropped.
- * kw_session_finish answers everything first. The close callback frees the
+ * finish() answers everything first. The close callback frees the
  * session.
  */
 #include "proxy/session/session.h"
 
 #include <netinet/in.h>
 #include <stdio.h>
-#include <string.h>
 #include <sys/socket.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/net/address.h"
-#include "base/str.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -30,7 +27,6 @@
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/linger.h"
-#include "proxy/upstream/upstream.h"
 
 enum {
     /*
@@ -61,23 +57,25 @@ void kw_session_closed(struct kw_stream *stream) {
     kw_free(session);
 }
 
-static void leave_lists(struct kw_session *session) {
-    struct kw_worker *worker = session->worker;
-    if (session->prev) {
-        session->prev->next = session->next;
-    } else {
-        worker->sessions = session->next;
-    }
+void kw_session_list_add(struct kw_session **list, struct kw_session *session) {
+    session->prev = NULL;
+    session->next = *list;
+    if (*list) (*list)->prev = session;
+    *list = session;
+}
+
+void kw_session_list_remove(struct kw_session **list, struct kw_session *session) {
+    *(session->prev ? &session->prev->next : list) = session->next;
     if (session->next) session->next->prev = session->prev;
-    worker->clients.count--;
-    atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
 }
 
 void kw_session_close(struct kw_session *session) {
     if (session->pipeline.closing) return;
     session->pipeline.closing = true;
     struct kw_worker *worker = session->worker;
-    leave_lists(session);
+    kw_session_list_remove(&worker->sessions, session);
+    worker->clients.count--;
+    atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     kw_release_all(&session->pipeline);
     kw_session_reader.closing(session);
     kw_session_logout(session);
@@ -126,7 +124,7 @@ static bool end_blocking(struct kw_session *session) {
     if (session->wait_unpause || !kw_flow_waits_for_others(session)) return false;
     bool at_node = kw_unblock_all(last);
     /* A command that was sent just now may still wait for what is before it. */
-    uint32_t age_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000) - session->last_s;
+    uint32_t age_s = kw_worker_now_s(session->worker) - session->last_s;
     return session->pipeline.queue_head != last || age_s <= (at_node ? 2 * PARTING_S : PARTING_S);
 }
 
@@ -145,10 +143,14 @@ static void drop_cut_off(struct kw_session *session) {
     kw_intake_free(session);
 }
 
-void kw_session_finish(struct kw_session *session) {
+/*
+ * The client has closed its sending side. Replies to everything that was received, and then closes. A blocking command
+ * is unblocked. If it has a result, that is delivered. Otherwise, nothing after it runs, as in Redis.
+ */
+static void finish(struct kw_session *session) {
     if (session->pipeline.closing || session->pipeline.ended) return;
     session->pipeline.ended = true;
-    session->last_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    session->last_s = kw_worker_now_s(session->worker);
     stop_reading(session);
     drop_cut_off(session);
     bool uploads = session->intake && session->intake->streaming; /* the rest of the value has been received */
@@ -169,7 +171,7 @@ static void on_end(struct kw_stream *stream, int err) {
     if (session->pipeline.closing) return;
     if (err == UV_EOF) {
         /* A client may close its sending side behind a pipeline: all that it has asked for is still answered. */
-        kw_session_finish(session);
+        finish(session);
     } else {
         kw_session_close(session);
     }
@@ -179,7 +181,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     struct kw_worker *worker = session->worker;
     if (session->pipeline.closing) return;
-    session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
+    session->last_s = kw_worker_now_s(worker);
     worker->stats.bytes_in += len;
     if (KW_UNLIKELY(is_deaf(session))) return;
     worker->clock.came_us = kw_worker_now_us(worker);
@@ -217,7 +219,7 @@ static void on_flushed(struct kw_stream *stream, int status) {
         kw_session_close(session);
         return;
     }
-    session->last_s = session->wrote_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    session->last_s = session->wrote_s = kw_worker_now_s(session->worker);
     kw_session_mark_dirty(session);
 }
 
@@ -237,11 +239,9 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
     kw_session_select(session, 0);
     session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
     session->pipeline.reply_avg = FIRST_REPLY_GUESS;
-    session->created_s = session->last_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
+    session->created_s = session->last_s = kw_worker_now_s(worker);
     kw_session_login_default(session);
-    session->next = worker->sessions;
-    if (worker->sessions) worker->sessions->prev = session;
-    worker->sessions = session;
+    kw_session_list_add(&worker->sessions, session);
     worker->clients.count++;
     worker->stats.connections++;
     if (kw_stream_open(&session->stream, fd) ||
@@ -269,7 +269,7 @@ static bool write_out(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     size_t before = session->pipeline.out.bytes;
     if (!before) return true;
-    uint32_t now_s = (uint32_t)(kw_worker_now_us(worker) / 1000000);
+    uint32_t now_s = kw_worker_now_s(worker);
     if (!session->stream.writing) session->wrote_s = now_s; /* the kernel has taken everything before this */
     int err = kw_stream_flush(&session->stream, &session->pipeline.out, worker->pool);
     worker->stats.bytes_out += before - session->pipeline.out.bytes;
@@ -328,7 +328,7 @@ void kw_session_flush_all(struct kw_worker *worker) {
 
 void kw_session_tick(struct kw_session *session) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    uint32_t now_s = kw_worker_now_s(session->worker);
     if (session->pipeline.out.bytes || session->stream.writing || session->pipeline.held_bytes || session->intake) {
         if (kw_flow_over_limit(session)) {
             kw_session_close(session);

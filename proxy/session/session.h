@@ -7,7 +7,6 @@
 
 #include <stdbool.h>
 #include <stdint.h>
-#include <uv.h>
 
 #include "base/base.h"
 #include "base/buffer.h"
@@ -18,7 +17,7 @@ struct kw_worker;
 struct kw_request;
 struct kw_frame_source;
 struct kw_intake;
-struct kw_str;
+struct kw_stats;
 
 /* What few clients have: a name, something watched, subscriptions. Allocated when the first of these comes. */
 struct kw_session_rare {
@@ -107,11 +106,10 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
 void kw_session_close(struct kw_session *session);
 /* Closes as soon as what is in the queue has left. */
 void kw_session_close_after_reply(struct kw_session *session);
-/*
- * The client has closed its sending side: answers all that was received, and then closes. A command that blocks is
- * ended. What it could take at once is delivered; otherwise nothing behind it runs, as in Redis.
- */
-void kw_session_finish(struct kw_session *session);
+
+/* For the worker's lists of open and of lingering sessions. A session is in at most one. */
+void kw_session_list_add(struct kw_session **list, struct kw_session *session);
+void kw_session_list_remove(struct kw_session **list, struct kw_session *session);
 
 /* The close callback of the session's handle: frees the session. */
 void kw_session_closed(struct kw_stream *stream);
@@ -154,6 +152,9 @@ struct kw_outq *kw_session_push_queue(struct kw_session *session);
 static inline int kw_session_resp(const struct kw_session *session) {
     return session->pipeline.resp3 ? 3 : 2;
 }
+
+/* Adds the worker's counters, and its current clients, requests and links, to `sum` (census.c). */
+void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker);
 
 /* intake.c: bytes from the client become requests. */
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len);

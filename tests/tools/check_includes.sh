@@ -12,7 +12,7 @@ base module
 base/resp
 base/config
 base/tls
-base/net base/metrics
+base/net base/metrics base/daemon
 base/http
 base/status
 cluster

@@ -80,7 +80,7 @@ static void test_history_has_an_hour_and_survives_a_reset(void **state KW_UNUSED
     kw_history_take(history, &stats, second);
     stats.requests += 2;
     kw_history_take(history, &stats, 11 * second);
-    kw_stats_reset(&stats);
+    kw_stats_deinit(&stats);
     stats.requests = 5;
     kw_history_take(history, &stats, 12 * second);
     assert_history_begins(history, 15, "[[100,1,96,3072],[0,0,0,0],[7,0,0,0]]");

@@ -51,7 +51,7 @@ static void test_commands_are_counted_apart(void **state KW_UNUSED) {
                           "cmdstat_get:calls=3,usec=25,usec_per_call=8.33,rejected_calls=0,failed_calls=1\r\n"
                         : "cmdstat_get:calls=3,usec=25,usec_per_call=8.33,rejected_calls=0,failed_calls=1\r\n"
                           "cmdstat_config|get:calls=0,usec=0,usec_per_call=0.00,rejected_calls=1,failed_calls=0\r\n");
-    kw_stats_reset(&stats);
+    kw_stats_deinit(&stats);
     assert_int_equal(stats.requests, 0);
     assert_commands(&stats, "");
     kw_stats_deinit(&stats);

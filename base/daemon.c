@@ -1,0 +1,82 @@
+/* See daemon.h. */
+#include "base/daemon.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/base.h"
+#include "base/file.h"
+#include "base/log.h"
+#include "base/tls/tls.h"
+
+bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
+                          const struct kw_config_topic *topics) {
+    if (strcmp(option, "--version") == 0 || strcmp(option, "-v") == 0) {
+        printf("%s %s\n", program, KW_VERSION);
+    } else if (strcmp(option, "--help") == 0 || strcmp(option, "-h") == 0) {
+        fputs(usage, stdout);
+        kw_config_help(cfg, stdout);
+    } else if (strcmp(option, "--reference") == 0) {
+        kw_config_reference(cfg, topics, stdout);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+void kw_daemon_configure_log(const struct kw_daemon_settings *settings) {
+    kw_log_set_level((enum kw_log_level)settings->loglevel);
+    kw_log_set_format((enum kw_log_format)settings->log_format);
+    kw_log_set_rate((unsigned)settings->log_rate_limit);
+}
+
+int kw_daemon_open_log(const struct kw_daemon_settings *settings) {
+    int err = kw_log_open(settings->logfile, (enum kw_log_level)settings->loglevel);
+    if (!err) kw_daemon_configure_log(settings);
+    return err;
+}
+
+static void on_signal(uv_signal_t *handle, int signum) {
+    struct kw_daemon_signals *signals = handle->data;
+    if (signum == SIGHUP) {
+        kw_log_reopen();
+        kw_config_reload(signals->cfg);
+        kw_tls_reload();
+    } else {
+        signals->stop(signals->ctx, signum == SIGINT ? "SIGINT" : "SIGTERM");
+    }
+}
+
+void kw_daemon_signals_start(struct kw_daemon_signals *signals, uv_loop_t *loop) {
+    static const int numbers[KW_ARRAY_LEN(signals->handles)] = {SIGTERM, SIGINT, SIGHUP};
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        uv_signal_init(loop, &signals->handles[i]);
+        signals->handles[i].data = signals;
+        uv_signal_start(&signals->handles[i], on_signal, numbers[i]);
+    }
+}
+
+void kw_daemon_signals_close(struct kw_daemon_signals *signals) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(signals->handles); i++) uv_close((uv_handle_t *)&signals->handles[i], NULL);
+}
+
+void kw_pidfile_write(const char *path) {
+    if (!path[0]) return;
+    FILE *file = fopen(path, "we");
+    int failure = file ? 0 : errno;
+    if (file && fprintf(file, "%d\n", (int)getpid()) < 0) failure = errno;
+    if (file && fclose(file) != 0) failure = errno;
+    if (!failure) return;
+    kw_log(KW_LOG_WARNING,
+           "Cannot write PID file %s: %s. The process keeps running, but tools that read this file will not find it. "
+           "Check 'pidfile' and the permissions of its directory.",
+           path, strerror(failure));
+}
+
+void kw_pidfile_remove(const char *path) {
+    char text[32];
+    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) > 0 && strtol(text, NULL, 10) == getpid()) unlink(path);
+}

@@ -1,0 +1,44 @@
+/* What keyway-proxy and keyway-meta share as processes: help options, the log, signals and the PID file. Main thread.
+ */
+#ifndef KW_BASE_DAEMON_H
+#define KW_BASE_DAEMON_H
+
+#include <stdbool.h>
+#include <uv.h>
+
+#include "base/config/config.h"
+
+struct kw_daemon_settings {
+    int loglevel;
+    int log_format;
+    long long log_rate_limit; /* lines per second */
+    char *logfile, *pidfile;
+};
+
+/* Handles --version, --help or --reference. Returns false for any other option. */
+bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
+                          const struct kw_config_topic *topics);
+
+/* Opens and configures the log. Returns 0, or KW_EIO with errno set. */
+int kw_daemon_open_log(const struct kw_daemon_settings *settings);
+/* Applies the log settings that can change at run time. */
+void kw_daemon_configure_log(const struct kw_daemon_settings *settings);
+
+/* SIGHUP reopens the log and reloads `cfg` and the certificates. SIGTERM and SIGINT call `stop`. */
+struct kw_daemon_signals {
+    struct kw_config *cfg; /* borrowed */
+    void (*stop)(void *ctx, const char *signal_name);
+    void *ctx;
+    uv_signal_t handles[3];
+};
+
+/* Starts handling the signals. The caller has set all fields but `handles`. */
+void kw_daemon_signals_start(struct kw_daemon_signals *signals, uv_loop_t *loop);
+void kw_daemon_signals_close(struct kw_daemon_signals *signals);
+
+/* Writes the process ID to `path`, unless that is "". A failure is only logged. */
+void kw_pidfile_write(const char *path);
+/* Removes the file, unless it has the ID of another process that started while this one was exiting. */
+void kw_pidfile_remove(const char *path);
+
+#endif
